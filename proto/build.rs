@@ -1,4 +1,4 @@
-//! Compiles the protobuf definitions with protox, so that no machine needs protoc, and lists their calls.
+//! Compiles the protobuf definitions, and lists their calls. Uses protox, so that no machine needs protoc.
 
 use std::path::Path;
 
@@ -20,7 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(Path::new(&out).join("calls.rs"), calls_macro(&api) + &services_macro(&api))?;
     let peer = protox::compile(PEER, ["proto"])?;
     std::fs::write(Path::new(&out).join("holdfast.peer.v1.bin"), peer.encode_to_vec())?;
-    // First, because it also writes a file for the part of the API that it imports.
+    // Compile the peer API first, because that step also writes a file for the imported part of the client API.
     tonic_prost_build::configure()
         .bytes(".holdfast.peer.v1")
         .extern_path(".holdfast.v1", "crate::v1")

@@ -61,7 +61,8 @@ fn main() -> ExitCode {
 }
 
 /// Restricts the umask for commands whose files hold all data and the CA's key. sled creates its own files, so only the
-/// umask affects them. Other commands keep the caller's umask, for exports and for the programs they run.
+/// umask can restrict their permissions. Other commands keep the caller's umask, for exports and for the programs they
+/// run.
 fn keep_data_private(command: &Command) {
     use Command::{Backup, Form, Join, Recover, Restore, Serve};
     if matches!(command, Serve(_) | Join(_) | Form(_) | Backup(_) | Restore(_) | Recover(_)) {
@@ -69,8 +70,8 @@ fn keep_data_private(command: &Command) {
     }
 }
 
-/// Stops ignoring SIGCHLD, which can be inherited from the caller. While it is ignored, the kernel discards the exit
-/// codes of children (wait(2)).
+/// Stops ignoring SIGCHLD, in case the caller ignored it and this process inherited that setting. While SIGCHLD is
+/// ignored, the kernel discards the exit codes of children (wait(2)).
 fn keep_exit_codes() {
     signal_hook::flag::register(signal_hook::consts::SIGCHLD, std::sync::Arc::default())
         .expect("SIGCHLD can be caught");

@@ -13,27 +13,27 @@
 //! ```
 //!
 //! # The model
-//! A [`Client`] starts with some endpoints and learns the others. It finds the leader from the answers of
-//! the nodes, and avoids nodes that are down or hang. Writes go through a *session*, so that each write is
-//! applied at most once, even if it was sent several times. A master owns change sources while its *lease*
-//! is live; [`LeaseHolder`] keeps a lease alive and reports its loss in time.
+//! A [`Client`] starts with some endpoints and learns the others. The client finds the leader from the answers of the
+//! nodes, and avoids nodes that are down or hang. Writes go through a *session*, so that each write is applied at most
+//! once, even if it was sent several times. A master owns change sources while its *lease* is live; [`LeaseHolder`]
+//! keeps a lease alive and reports its loss in time.
 //!
 //! A secured cluster needs a [`Credential`]; see [`Client::connect_with`].
 //!
 //! # Another cluster at the same addresses
-//! A client belongs to the cluster that answered first. When a new cluster has replaced that one, the
-//! client switches to it with a new session. Ids, leases and revisions of the old cluster are then refused
-//! with the reason `OTHER_CLUSTER`: look them up again by name. A write that may have reached the old
-//! cluster has an unknown outcome, and a watch ends with the reason `COMPACTED`.
+//! A client belongs to the cluster that answered first. If a new cluster replaces that cluster, the client switches to
+//! the new cluster and opens a new session. Ids, leases and revisions of the old cluster are then refused with the
+//! reason `OTHER_CLUSTER`: look them up again by name. A write that may have reached the old cluster has an unknown
+//! outcome, and a watch ends with the reason `COMPACTED`.
 //!
 //! # Invariants
-//! - A caller can always tell apart *applied*, *definitely not applied* and *outcome unknown*
-//!   ([`Error::applied`]).
+//! - A caller can always tell apart *applied*, *definitely not applied* and *outcome unknown* ([`Error::applied`]).
 //! - A write is never applied twice, and never moved to another session.
-//! - A holder learns that its lease is lost before the cluster can give its claims to another master.
+//! - A holder learns that its lease is lost before the cluster can give the holder's claims to another master.
 //!
 //! # Rooms
-//! Each room imports only those below it, which `cluster-tests/tests/imports.rs` checks.
+//! The crate is divided into layers, called rooms. Each room imports only the rooms below it in this list.
+//! `cluster-tests/tests/imports.rs` checks this rule.
 //!
 //! 1. [`persistence`], [`stm`]: stores of objects, and variables with transactions
 //! 2. `lease`: leases, locks and the right to create a value, kept alive in the background

@@ -2,31 +2,33 @@
 //!
 //! # Model
 //!
-//! A [`State`] is one ordered map of bytes plus a [`Header`]. [`State::apply`] takes the next log entry and
-//! answers with one [`Response`] for each request in it and with the list of rows that changed. Every node
-//! of a cluster applies the same entries in the same order, so every node holds the same rows.
+//! A [`State`] is one ordered map of bytes plus a [`Header`]. [`State::apply`] takes the next log entry. It returns one
+//! [`Response`] per request, and the list of rows that changed. Every node of a cluster applies the same entries in the
+//! same order, so every node holds the same rows.
 //!
-//! A request comes with the session it was made in, so that a retry finds the outcome of the first try
-//! ([`sessions`]). What a request does belongs to its connector: [`values`] (object state) with [`creators`]
-//! (who may create a value), [`masters`] (masters and their leases), [`changesources`] (who owns a change
-//! source), [`locks`], [`objects`] (stored objects) and [`stm`] (variables that transactions share).
+//! A request names its session, so that a retry finds the outcome of the first attempt ([`sessions`]). Each kind of
+//! request is implemented by a *connector*: [`values`] (object state) with [`creators`] (who may create a value),
+//! [`masters`] (masters and their leases), [`changesources`] (who owns a change source), [`locks`], [`objects`] (stored
+//! objects) and [`stm`] (variables that transactions share).
 //!
 //! # Invariants
 //!
-//! - Apply reads nothing but the state and the entry: no clock, randomness, IO, floats, hash-map order.
-//! - Folding all changes over an empty map gives all rows; with the header row they give back the state.
-//!   Bodies of stored objects are in no row; folding what goes out of them gives those that rows name.
-//! - A request is carried out whole or not at all; a [`Refusal`] changes no row but its session's.
-//! - The revision rises by one with each request, and each ended lease, that changed rows.
-//! - Time is [`Header::clock_ms`], the cluster clock, which only entries advance. A lease whose deadline it
-//!   has reached is never treated as held, even while its row is still there.
-//! - A refusal is deterministic and part of the reply. Anything else is a [`Fault`] and stops the node.
-//! - The limits in [`limits`] are checked by apply, not only before it: they are part of the function, and
-//!   a changed limit needs a new feature [`level`].
+//! - Apply reads nothing but the state and the entry. It uses no system clock, randomness, IO, floats or hash-map
+//!   order.
+//! - Replaying all changes on an empty map gives all rows. These rows and the header row restore the state. Bodies of
+//!   stored objects are not in rows. Replaying all body changes gives the bodies that the rows refer to.
+//! - A request is applied completely or not at all. A [`Refusal`] changes only the rows of the request's session.
+//! - The revision rises by one with each request that changed rows, and with each ended lease that changed rows.
+//! - Time is [`Header::clock_ms`], the cluster clock, which only entries advance. Once the clock reaches a lease's
+//!   deadline, the lease is never treated as held, even if its row still exists.
+//! - A refusal is deterministic and part of the reply. Any other error is a [`Fault`] and stops the node.
+//! - Apply checks the [`limits`] itself, so the limits are part of the function. Changing a limit needs a new feature
+//!   [`level`].
 //!
 //! # Rooms
 //!
-//! Each room imports only those below it, which `cluster-tests/tests/imports.rs` checks.
+//! The crate has three layers, called rooms. Each room imports only the rooms below it, and
+//! `cluster-tests/tests/imports.rs` checks this rule.
 //!
 //! 1. `apply`: [`Entry`] and the list of connectors, apply, sessions, and what the leader decides before it proposes
 //! 2. `connectors`: what requests do to object state, leases, change sources, locks, objects and variables
@@ -34,10 +36,10 @@
 //!
 //! # What it leaves out
 //!
-//! The API's protocol buffers, the log, the disk, who watches and quotas: they are the node's.
+//! The node handles the API's protocol buffers, the log, the disk, watches and quotas.
 
 #![forbid(unsafe_code)]
-// Floats round differently; clippy.toml bans the rest of what apply may not depend on.
+// Float rounding is not deterministic across machines. clippy.toml bans everything else that apply must not depend on.
 #![deny(clippy::float_arithmetic, clippy::disallowed_types, clippy::disallowed_methods)]
 
 mod apply;
@@ -51,7 +53,7 @@ pub use apply::machine::{Applied, Payload};
 pub use apply::successor::Succession;
 pub use apply::{import, inspect, sessions};
 pub use connectors::ownership::{changesources, locks, masters};
-/// The name of [`values`] in programs that were written for commit ea948bb.
+/// The old name of [`values`], for programs written against commit ea948bb.
 #[doc(hidden)]
 pub use connectors::values as state;
 pub use connectors::values::creators;

@@ -1,6 +1,6 @@
-//! A node put together from its parts: stores, consensus, and what runs beside the calls.
+//! Builds a node from its parts: stores, Raft and background tasks.
 //!
-//! What belongs to a process (settings, lock, sockets, identity, servers, stopping) is not here.
+//! Process-level concerns (settings, lock, sockets, identity, servers, shutdown) are handled elsewhere.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,33 +36,32 @@ use crate::store::{DataDir, LogStore, StateStore, StoreError};
 use crate::tasks::rejoin::{self, Unfit};
 use crate::tasks::{divergence, feature_level, health, log_purge, members};
 
-/// How long consensus may have stopped by itself before the node stops too.
+/// How often the node checks whether Raft has failed. If Raft has failed, the node stops too.
 const FAILURE_WATCH_PAUSE: Duration = Duration::from_millis(250);
-/// What one replication message carries at most, in entries; the log bounds its bytes.
+/// Maximum number of entries per replication message. The log storage limits the size in bytes.
 const ENTRIES_PER_MESSAGE_MAX: u64 = 1024;
 
-/// What a node is made of.
+/// The inputs for building a node.
 pub(crate) struct Parts {
     pub(crate) config: Config,
     pub(crate) dir: DataDir,
     pub(crate) peers: Peers,
-    /// This node as the only member of the cluster that it is to form, should that not have
-    /// happened yet.
+    /// If set, the node forms a cluster with only this member, unless the cluster is already formed.
     pub(crate) forms: Option<Member>,
     /// The term that the state must have reached before this node stands for election.
     pub(crate) first_term: u64,
-    /// Set once, by whatever makes the node stop by itself.
+    /// Set once, when the node decides to stop itself.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
 }
 
-/// Why a node could not be put together.
+/// Why a node could not be built.
 #[derive(Debug)]
 pub(crate) enum Unusable {
     /// The stores could not be opened.
     Store(StoreError),
-    /// What they hold cannot be used.
+    /// The contents of the stores are unusable.
     Damaged(String),
-    /// This node may never take part again.
+    /// This node may never participate in the cluster again.
     Unfit(Unfit),
 }
 
@@ -78,7 +77,7 @@ impl From<StoreError> for Unusable {
     }
 }
 
-/// A node at work.
+/// Builds and starts a node.
 pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     let Parts { config, dir, peers, forms, first_term, stop_reason } = parts;
     let Opened { log, raft_log, store, machine } = open(&dir).await?;
@@ -143,7 +142,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     Ok(node)
 }
 
-/// What a directory holds.
+/// The opened stores of a data directory.
 struct Opened {
     log: LogStore,
     raft_log: Log,
@@ -176,7 +175,7 @@ async fn open(dir: &DataDir) -> Result<Opened, Unusable> {
     Ok(Opened { log, raft_log, store, machine })
 }
 
-/// Finds out, before consensus starts, whether this node may take part.
+/// Checks, before Raft starts, whether this node may participate in the cluster.
 async fn check_rejoin(
     peers: &Peers,
     log: &Log,
@@ -186,7 +185,7 @@ async fn check_rejoin(
     let meta = snapshot_meta(&applied.state()).map_err(Unusable::damaged)?;
     let members = meta.last_membership.membership();
     peers.roster().set_members(members.nodes());
-    // A snapshot that was taken in is durable before the log knows of it.
+    // A received snapshot becomes durable before the log records it, so the state may be ahead of the log.
     let mut began_at = log.progress();
     if let Some(applied) = meta.last_log_id
         && began_at.last.is_none_or(|last| last.index < applied.index)
@@ -219,7 +218,7 @@ async fn start_raft(
     Ok(raft)
 }
 
-/// A node that does not stand for election yet is told later that it may.
+/// If `elects` is false, elections are enabled later.
 fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, Unusable> {
     let raft = openraft::Config {
         cluster_name: "holdfast".to_owned(),
@@ -228,16 +227,16 @@ fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, U
         election_timeout_max: config.election_max_ms,
         enable_pre_vote: Some(true),
         enable_elect: elects,
-        // A restarted leader stands for election like any other node: its term's first entry is
-        // what makes its state, and its clock, good for calls.
+        // A restarted leader must win a new election like any other node. A leader's state and clock can serve calls
+        // only after the first entry of its term.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every_entries),
-        // `log_purge` purges the log, because it also knows the bytes and the snapshots in transit.
+        // Leave purging to `log_purge`, which also knows the log's size and the snapshots in transit.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A follower is sent a snapshot only when the log it needs is gone.
+        // A follower gets a snapshot only if the entries that it needs were purged.
         replication_lag_threshold: u64::MAX,
         max_payload_entries: ENTRIES_PER_MESSAGE_MAX,
-        // The same pause each time. By default it grows to a second, which a node that is back waits out.
+        // Use a constant backoff. The default grows to a second, which would delay a node that comes back.
         backoff: format!("{0}ms {0}ms {0}ms", REDIAL_AFTER.as_millis()),
         ..openraft::Config::default()
     };
@@ -251,7 +250,7 @@ async fn form(raft: &Raft, id: u64, member: Member) -> Result<(), Unusable> {
     raft.initialize(BTreeMap::from([(id, member)])).await.map_err(Unusable::damaged)
 }
 
-/// Keeps the directory of peers in step with the membership.
+/// Keeps the list of peers in sync with the membership.
 fn follow_members(raft: &Raft, peers: &Peers, tasks: &runtime::Tasks) {
     let mut metrics = raft.server_metrics();
     let peers = peers.clone();
@@ -268,7 +267,7 @@ fn follow_members(raft: &Raft, peers: &Peers, tasks: &runtime::Tasks) {
     });
 }
 
-/// What runs for the node's life beside the calls.
+/// Spawns the node's background tasks.
 fn background(node: &Arc<Node>) {
     let ticks = ticks::run(node.raft.clone(), Arc::clone(&node.applied), node.lead.clone());
     node.tasks.spawn(ticks);
@@ -282,7 +281,7 @@ fn background(node: &Arc<Node>) {
         Arc::clone(&node.quota),
         keep,
     ));
-    // These hold the node weakly through their task's owner: the node aborts them.
+    // These tasks do not keep the node alive forever, because the node owns and aborts them.
     node.tasks.spawn(members::complete(Arc::clone(node), node.lead.clone()));
     node.tasks.spawn(health::run(Arc::clone(node)));
     node.tasks.spawn(rejoin::remember(Arc::clone(node.peers.roster())));
@@ -304,7 +303,7 @@ fn background(node: &Arc<Node>) {
             if metrics.changed().await.is_err() {
                 return;
             }
-            // They change with every tick and entry, and this is looked for once in a node's life.
+            // Limit the rate: the metrics change with every tick and entry, but Raft fails at most once.
             runtime::next_period(FAILURE_WATCH_PAUSE).await;
         }
     });

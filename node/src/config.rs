@@ -1,4 +1,4 @@
-//! What one node is told at its start.
+//! The startup configuration of a node.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -6,44 +6,44 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The port for clients, unless told otherwise.
+/// The default port for clients.
 pub const CLIENT_PORT: u16 = 7480;
-/// The port for other nodes, unless told otherwise.
+/// The default port for other nodes.
 pub const PEER_PORT: u16 = 7481;
 
-/// The smallest quota, in bytes: one value of the greatest length nearly fills it.
+/// Minimum quota in bytes. One value of maximum length nearly fills it.
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
 
-/// The lowest floor, in bytes: the store's files grow by 8 MiB at a time.
+/// Minimum disk floor in bytes. The store's files grow by 8 MiB at a time.
 const DISK_FLOOR_BYTES_MIN: u64 = 64 << 20;
 
-/// The most hosts of `allow_host`. The certificate lists them, and a TLS message has at most 64 KiB.
+/// Maximum number of hosts in `allow_host`. The certificate lists all these hosts, and a TLS message is limited to 64
+/// KiB.
 const ALLOWED_HOSTS_MAX: usize = 64;
 
-/// How a node comes to its cluster. Needed at the first start only: a directory that belongs to a
-/// cluster goes on in it, whatever this says.
+/// How a node finds its cluster on the first start. Ignored once the data directory belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Only go on; an empty directory is refused.
+    /// Resume in the existing cluster. An empty directory is refused.
     Existing,
-    /// Form a new cluster of this one node.
+    /// Form a new single-node cluster.
     Form,
-    /// Ask the cluster at one of these client endpoints (host:port) to take this node in.
+    /// Join the cluster at one of these client endpoints (host:port).
     Join(Vec<String>),
 }
 
-/// How a log is written.
+/// The format of the node's log output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// A line for people.
+    /// Human-readable lines.
     Text,
-    /// One JSON object a line, the fields of an event beside its message.
+    /// One JSON object per line, with an event's fields next to its message.
     Json,
 }
 
 impl LogFormat {
-    /// As flags and files spell it.
+    /// The name used in flags and configuration files.
     pub fn name(self) -> &'static str {
         match self {
             LogFormat::Text => "text",
@@ -55,66 +55,66 @@ impl LogFormat {
 /// The settings of one node; see `docs/operations.md` for each.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where everything durable is kept. One process at a time.
+    /// The directory for all durable data. Only one process may use it at a time.
     pub data_dir: PathBuf,
-    /// Where clients are served.
+    /// The listen address for clients.
     pub client_addr: SocketAddr,
-    /// Where other nodes are served.
+    /// The listen address for other nodes.
     pub peer_addr: SocketAddr,
-    /// Where clients reach this node, host:port, if not at `client_addr`.
+    /// The host:port advertised to clients, if it differs from `client_addr`.
     pub advertise_client: Option<String>,
-    /// Where other nodes reach this node, host:port, if not at `peer_addr`.
+    /// The host:port advertised to other nodes, if it differs from `peer_addr`.
     pub advertise_peer: Option<String>,
-    /// Further names and addresses under which HTTP clients reach this node, such as a proxy's.
+    /// Additional names and addresses that HTTP clients may use for this node, such as a proxy's.
     pub allow_host: Vec<String>,
-    /// The address that other nodes are dialled from; none: the system's choice. For machines with
-    /// several, and for whoever has to tell nodes on one machine apart.
+    /// The source address for connections to other nodes; `None` lets the system choose. Useful on machines with
+    /// several addresses, and to distinguish nodes on one machine.
     pub peer_source_addr: Option<IpAddr>,
-    /// The id to form or join with; none: 1 when forming, the cluster's choice when joining.
+    /// The node id for forming or joining a cluster. If `None`, a forming node takes id 1, and a joining node gets its
+    /// id from the cluster.
     pub node_id: Option<u64>,
-    /// How the node comes to its cluster.
+    /// How the node finds its cluster.
     pub start: Start,
-    /// The seed file. With it, [`Start::Join`] lists all nodes, and an empty node waits for an init or a cluster.
+    /// The seed file. If set, [`Start::Join`] lists all nodes, and an empty node waits until it is initialized or finds
+    /// a cluster.
     pub seed: Option<PathBuf>,
-    /// Accept that the data directory was moved: it is not the one that its identity was written in.
+    /// Accept a data directory that was moved since its identity was written.
     pub moved: bool,
-    /// How often the leader shows life, in milliseconds.
+    /// Heartbeat interval in milliseconds.
     pub heartbeat_ms: u64,
-    /// Followers wait at least this long for a sign of life before they elect, in milliseconds;
-    /// more than twice the heartbeat.
+    /// Minimum election timeout in milliseconds. Must be more than twice the heartbeat interval.
     pub election_min_ms: u64,
-    /// And at most this long; more than the minimum.
+    /// Maximum election timeout in milliseconds. Must be greater than the minimum.
     pub election_max_ms: u64,
-    /// A snapshot is taken, and the log behind it dropped, after this many entries.
+    /// Number of log entries between snapshots. After a snapshot, the older entries are purged.
     pub snapshot_every_entries: u64,
-    /// How many entries behind the snapshot are kept, for followers that were away for a moment.
+    /// Number of entries kept before the snapshot, for followers that were briefly offline.
     pub log_keep_entries: u64,
-    /// The most that keys and values of the state may take, in bytes: growth beyond it is refused.
+    /// Limit on the total size of the state's keys and values, in bytes. Growth beyond it is refused.
     pub quota_bytes: u64,
-    /// Growth is refused while less than this is free on the disk of the data directory, in bytes;
-    /// the rest is the reserve: overwrites may use half of it, deletes and leases all. 0: no floor.
+    /// The free bytes on the data directory's disk below which the state may not grow; 0 disables this floor. The space
+    /// below the floor is a reserve. Overwrites may use half of the reserve, and deletes and leases may use all of it.
     pub disk_floor_bytes: u64,
-    /// How whoever runs the node writes its log; the node itself only speaks to `tracing`.
+    /// The log format for the program that runs the node. The node itself only emits `tracing` events.
     pub log_format: LogFormat,
-    /// Leave out the syncs that make writes durable. For tests only: a power cut loses
-    /// acknowledged writes.
+    /// Skip the syncs that make writes durable. For tests only: a power cut loses acknowledged writes.
     pub unsafe_no_sync: bool,
 }
 
-/// A setting that cannot work.
+/// An invalid setting.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{field} is {value}: {rule}")]
 pub struct Invalid {
     /// The setting.
     pub field: &'static str,
-    /// Its value.
+    /// The value of the setting.
     pub value: String,
-    /// What it must be.
+    /// The rule that the value breaks.
     pub rule: &'static str,
 }
 
 impl Config {
-    /// The defaults for a data directory: loopback only, going on in the cluster it belongs to.
+    /// The default settings for a data directory: listen on loopback only, and resume in the existing cluster.
     pub fn new(data_dir: impl Into<PathBuf>) -> Config {
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
         Config {
@@ -181,7 +181,7 @@ impl Config {
         Ok(())
     }
 
-    /// The names and addresses of this node, as [`host_and_port`] spells them. Tunnels end on loopback.
+    /// This node's names and addresses, normalized by [`host_and_port`]. Includes loopback, because tunnels end there.
     pub(crate) fn hosts(&self) -> BTreeSet<String> {
         let named =
             self.advertise_client.iter().chain(&self.advertise_peer).chain(&self.allow_host);
@@ -192,20 +192,20 @@ impl Config {
         hosts
     }
 
-    /// Where clients reach this node, given the address that is really listened on.
+    /// The endpoint advertised to clients, given the bound address.
     pub(crate) fn client_endpoint(&self, bound: SocketAddr) -> String {
         self.advertise_client.clone().unwrap_or_else(|| bound.to_string())
     }
 
-    /// Where other nodes reach this node, given the address that is really listened on.
+    /// The endpoint advertised to other nodes, given the bound address.
     pub(crate) fn peer_endpoint(&self, bound: SocketAddr) -> String {
         self.advertise_peer.clone().unwrap_or_else(|| bound.to_string())
     }
 }
 
-/// Splits `HOST` or `HOST:PORT`; `None` if it is neither.
+/// Splits `HOST` or `HOST:PORT` into host and port; `None` if the text has neither form.
 ///
-/// A name is returned in lower case and without a final dot, an IPv6 address without brackets and zone.
+/// A name is returned in lower case and without a final dot. An IPv6 address is returned without brackets and zone.
 pub(crate) fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
         return Some((ip.to_string(), None));
@@ -219,7 +219,7 @@ pub(crate) fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
         let ip: Ipv6Addr = inner.strip_suffix(']')?.split('%').next()?.parse().ok()?;
         return Some((ip.to_string(), port));
     }
-    // The lengths are those of RFC 1035, section 2.3.4. Names of containers often have underscores.
+    // The length limits are from RFC 1035, section 2.3.4. Container names often contain underscores.
     let is_label = |label: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)

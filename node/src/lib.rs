@@ -2,7 +2,8 @@
 //!
 //! # Rooms
 //!
-//! Each room imports only those below it, which `cluster-tests/tests/imports.rs` checks.
+//! A room is a top-level module. Each room imports only the rooms below it in this list, and
+//! `cluster-tests/tests/imports.rs` checks that rule.
 //!
 //! 1. `recovery`, `sim`: work on the directory of a stopped node; whole clusters in one process, driven from a seed
 //! 2. `serve`: starting and stopping a node, and its two ports
@@ -16,7 +17,7 @@
 //! 10. `store`: the data directory, the log and the state on disk
 //! 11. `runtime`, `config`: tasks, timers and clocks; the settings of a node
 //!
-//! Only `store` uses sled, and only `raft` implements openraft's traits. Only `grpc`, `web`, `serve` and
+//! Only `store` uses sled, and only `raft` implements openraft's traits. Only `grpc`, `web`, `serve`, `sim` and
 //! `raft::network` use tonic, and only `runtime` names the async runtime.
 //!
 //! With the cargo feature `sim`, the room `sim` replaces the runtime, the network and the disk.

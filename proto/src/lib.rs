@@ -1,19 +1,19 @@
-//! The wire API of Holdfast: what clients send to a node, and what nodes send to each other.
+//! The wire API of Holdfast: the messages between clients and nodes, and between nodes.
 //!
-//! The definitions under `proto/` are the contract; this crate holds the Rust generated from them. It
-//! contains nothing of Raft, storage or commands: the API and the log are separate formats, and only the
-//! service files of the node convert between them.
+//! The definitions under `proto/` are the contract, and this crate holds the Rust generated from them. The crate
+//! contains no Raft, storage or commands. The API and the log are separate formats, and only the node's service files
+//! convert between the two.
 //!
-//! [`for_each_call!`] lists the calls, so that neither the node nor the client keeps a list. It invokes the
-//! macro that it is given with a line like this one for each call:
+//! [`for_each_call!`] lists the calls, so that neither the node nor the client keeps its own list. It invokes the given
+//! macro with a line like this for each call:
 //!
 //! ```text
 //! piped "/holdfast.v1.Stm/Commit" "stm.commit" stm_server::Stm stm_client::StmClient
 //!     commit(CommitRequest) -> CommitResponse, context
 //! ```
 //!
-//! The first word is `piped` or `single` for a unary call, `parts` for one answer in several messages, and
-//! `stream` for any other stream. `context` marks a write in a session.
+//! The first word is `piped` or `single` for a unary call, `parts` for one answer in several messages, and `stream` for
+//! any other stream. `context` marks a write in a session.
 //!
 //! [`for_each_service!`] lists the same calls by service, with the types of the server's trait:
 //!
@@ -21,8 +21,8 @@
 //! watch_server::Watch "Watch" watch(WatchRequest) -> Self::WatchStream, WatchStream;
 //! ```
 //!
-//! [`secrets`] and [`tls`] hold what both ends of a secured connection must agree on. [`text`] decodes and
-//! quotes text that others wrote.
+//! [`secrets`] and [`tls`] hold what both ends of a secured connection must agree on. [`text`] decodes and quotes
+//! untrusted text.
 
 pub mod secrets;
 pub mod text;
@@ -30,10 +30,10 @@ pub mod tls;
 
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
-/// Whether the cluster `new` was recovered from `old`, so that `old` must no longer be used.
+/// Whether the cluster `new` was recovered from `old`. If so, `old` must no longer be used.
 ///
-/// Both are ids as in `ResponseHeader.cluster_id`. Their last two groups are 62 random bits, which only a
-/// recovery keeps, and they begin with a time (RFC 9562, version 7).
+/// Both arguments are cluster ids as in `ResponseHeader.cluster_id`. An id begins with a time (RFC 9562, version 7).
+/// The id's last two groups are 62 random bits. Only a recovery carries these bits over to a new cluster.
 pub fn succeeds(new: &str, old: &str) -> bool {
     let [ours, theirs] = [new, old].map(|id| id.splitn(4, '-').nth(3));
     ours.is_some() && ours == theirs && new > old
@@ -55,7 +55,7 @@ pub mod peer {
     #![expect(missing_docs, reason = "generated from documented definitions")]
     tonic::include_proto!("holdfast.peer.v1");
 
-    /// The compiled definitions, with those that they import.
+    /// The compiled definitions, including the imported ones.
     pub const FILE_DESCRIPTOR_SET: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/holdfast.peer.v1.bin"));
 }

@@ -1,4 +1,4 @@
-//! The texts that give access to a secured cluster: credential files, seed files and join lines.
+//! The secrets that give access to a secured cluster: credential files, seed files and join lines.
 //!
 //! Invariant: no error and no `Debug` output of this module contains a secret.
 
@@ -16,7 +16,7 @@ const TOKEN_PREFIX: &str = "hfc1_";
 const LINE_PREFIX: &str = "hfj1_";
 const SCHEMA: &str = "holdfast.credential/v1";
 const SEED_SCHEMA: &str = "holdfast.seed/v1";
-/// The largest credential file, seed file or join line, in bytes. Each has about 1 KiB for three nodes.
+/// Maximum size of a credential file, seed file or join line, in bytes. For three nodes, each takes about 1 KiB.
 pub const TEXT_BYTES_MAX: u64 = 64 << 10;
 
 /// The SHA-256 hash of some bytes.
@@ -25,7 +25,7 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// A text without the tokens and join lines in it, for messages that repeat what a user typed.
+/// Removes tokens and join lines from a text, for messages that repeat user input.
 pub fn redacted(text: &str) -> String {
     [TOKEN_PREFIX, LINE_PREFIX].iter().fold(text.to_owned(), |text, prefix| {
         let mut parts = text.split(prefix);
@@ -38,7 +38,7 @@ pub fn redacted(text: &str) -> String {
     })
 }
 
-/// 128 random bits that prove who a caller is.
+/// 128 random bits that authenticate a caller.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Token([u8; 16]);
@@ -51,17 +51,17 @@ impl Token {
         Token(bytes)
     }
 
-    /// The hash of its text, which is all that a cluster stores.
+    /// The hash of the token's text. A cluster stores only this hash.
     pub fn hash(&self) -> [u8; 32] {
         sha256(String::from(self.clone()).as_bytes())
     }
 
-    /// The public number under which a cluster lists it.
+    /// The public id under which a cluster lists the token.
     pub fn id(&self) -> u64 {
         u64::from_be_bytes(*self.hash().first_chunk().expect("a hash has 32 bytes"))
     }
 
-    /// The value of the metadata `authorization`.
+    /// The value for the gRPC metadata key `authorization`.
     pub fn bearer(&self) -> tonic::metadata::AsciiMetadataValue {
         let text = format!("Bearer {}", String::from(self.clone()));
         let mut value: tonic::metadata::AsciiMetadataValue = text.parse().expect("it is ASCII");
@@ -99,7 +99,7 @@ pub struct CredentialFile {
     pub name: String,
     /// The client endpoints of the members when the file was written.
     pub endpoints: Vec<String>,
-    /// The namespace of clients that name none. Set for a credential that has only one.
+    /// The default namespace for clients. Set if the credential has only one namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// The cluster's CA, as PEM.
@@ -109,13 +109,13 @@ pub struct CredentialFile {
 }
 
 impl CredentialFile {
-    /// A credential with a new token, which no cluster knows yet.
+    /// A credential with a new token. No cluster knows the token yet.
     pub fn new(name: &str, endpoints: Vec<String>, ca: &str) -> CredentialFile {
         let (schema, name, ca) = (SCHEMA.to_owned(), name.to_owned(), ca.to_owned());
         CredentialFile { schema, name, endpoints, namespace: None, ca, token: Token::random() }
     }
 
-    /// Reads and checks a file. The error names it.
+    /// Reads and validates a file. Errors include the path.
     pub fn read(path: &Path) -> io::Result<CredentialFile> {
         read(path, "credential", CredentialFile::parse)
     }
@@ -129,7 +129,7 @@ impl CredentialFile {
         Ok(file)
     }
 
-    /// Creates or replaces a file, whole and durably. Only its owner can read it.
+    /// Creates or replaces a file, atomically and durably. Only the file's owner can read the file.
     pub fn write(&self, path: &Path) -> io::Result<()> {
         let path = std::path::absolute(path)?;
         let dir = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
@@ -150,15 +150,15 @@ pub struct SeedFile {
     /// The CA's private key, as PKCS #8.
     #[serde(with = "in_hex")]
     pub ca_key: Vec<u8>,
-    /// Admits the listed names. Sent only to a node that has proved the CA.
+    /// The secret that admits the listed names. Sent only to a node that has authenticated with the CA.
     pub secret: Token,
-    /// The hash of the token that may found the cluster, and becomes its first admin.
+    /// The hash of the token that may found the cluster. That token becomes the cluster's first admin.
     #[serde(with = "in_hex")]
     pub admin_hash: [u8; 32],
 }
 
 impl SeedFile {
-    /// A seed with a new secret, which no cluster knows yet.
+    /// A seed with a new secret. No cluster knows the secret yet.
     pub fn new(authority: &crate::v1::Authority, admin: &Token) -> SeedFile {
         SeedFile {
             schema: SEED_SCHEMA.to_owned(),
@@ -169,7 +169,7 @@ impl SeedFile {
         }
     }
 
-    /// Reads and checks a file. The error names it.
+    /// Reads and validates a file. Errors include the path.
     pub fn read(path: &Path) -> io::Result<SeedFile> {
         read(path, "seed", SeedFile::parse)
     }
@@ -224,7 +224,7 @@ fn from_json<T: DeserializeOwned>(bytes: &[u8], kind: &str) -> io::Result<T> {
         return Err(invalid(format!("it is larger than {TEXT_BYTES_MAX} bytes (the limit)")));
     }
     let text = crate::text::decode(bytes).map_err(invalid)?;
-    // The parser's own message can quote the file.
+    // Do not use the parser's own message, because that message can quote the file.
     serde_json::from_str(text).map_err(|error| {
         invalid(format!("it is damaged at line {}, or is no {kind} file", error.line()))
     })
@@ -241,14 +241,14 @@ pub struct JoinLine {
     pub cluster_id: [u8; 16],
     /// The SHA-256 hash of the CA's certificate.
     pub ca_hash: [u8; 32],
-    /// Sent only to a node that has proved that CA.
+    /// The secret. Sent only to a node that has authenticated with the cluster's CA.
     pub secret: Token,
     /// Client endpoints of members.
     pub endpoints: Vec<String>,
 }
 
 impl JoinLine {
-    /// A line with a new secret, which the cluster does not know yet. `ca` is PEM.
+    /// A join line with a new secret. The cluster does not know the secret yet. `ca` is PEM.
     pub fn new(cluster_id: &str, ca: &str, endpoints: Vec<String>) -> io::Result<JoinLine> {
         let id =
             u128::from_str_radix(&cluster_id.replace('-', ""), 16).map_err(io::Error::other)?;
@@ -256,7 +256,7 @@ impl JoinLine {
         Ok(JoinLine { cluster_id: id.to_be_bytes(), ca_hash, secret: Token::random(), endpoints })
     }
 
-    /// The word that follows `holdfast join`: the fields in order and 4 bytes of their hash, in base64url.
+    /// Encodes the argument of `holdfast join`: the fields in order and 4 bytes of their hash, in base64url.
     pub fn encode(&self) -> String {
         let endpoints = self.endpoints.join(",");
         let mut bytes =
@@ -265,7 +265,7 @@ impl JoinLine {
         format!("{LINE_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// Finds that word in a text, such as the whole command. `None` if it is missing or mistyped.
+    /// Finds and decodes a join line in a text, such as the whole command. `None` if the line is missing or mistyped.
     pub fn decode(text: &str) -> Option<JoinLine> {
         let word =
             text.split_once(LINE_PREFIX)?.1.split([' ', '\t', '\r', '\n', '"', '\'']).next()?;

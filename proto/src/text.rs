@@ -1,19 +1,19 @@
-//! Text that others wrote, on its way in and out. Nodes and the command share these rules.
+//! Decodes and quotes untrusted text. Nodes and the command line share these rules.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-/// Bytes as text, without a byte-order mark.
+/// Decodes bytes as text, and strips a byte-order mark.
 ///
 /// # Errors
-/// Why they are not UTF-8, for people. The message quotes at most one byte.
+/// A human-readable reason why the bytes are not UTF-8. It quotes at most one byte.
 pub fn decode(bytes: &[u8]) -> Result<&str, String> {
     let convert = |from| format!("it is {from}; convert it: iconv -f {from} -t UTF-8");
     match bytes {
         [0x1f, 0x8b, ..] => return Err("it is compressed; unpack it: gunzip".to_owned()),
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(convert("UTF-32")),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => return Err(convert("UTF-16")),
-        // A letter of ASCII in two bytes. Without a mark, iconv must be told their order.
+        // An ASCII character encoded in two bytes. Without a byte-order mark, iconv must be told the byte order.
         [0, 1..=0x7f, ..] => return Err(convert("UTF-16BE")),
         [1..=0x7f, 0, ..] => return Err(convert("UTF-16LE")),
         _ => {}
@@ -35,12 +35,13 @@ pub fn is_control(c: char) -> bool {
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// A text as one word of a POSIX shell, without control characters.
+/// Quotes a text as one word for a POSIX shell, without control characters.
 pub fn word(text: &str) -> String {
     quoted(text.as_bytes())
 }
 
-/// A path as one word of a POSIX shell, which no program takes for an option. `-` stays standard input.
+/// Quotes a path as one word for a POSIX shell, in a form that no program mistakes for an option. `-` still means
+/// standard input.
 pub fn path(path: &Path) -> String {
     match path.as_os_str().as_bytes() {
         bytes @ [b'-', _, ..] => quoted(&[b"./", bytes].concat()),
@@ -59,12 +60,14 @@ fn quoted(bytes: &[u8]) -> String {
     }
 }
 
-/// `$'…'` of POSIX.1-2024. It has no quote inside, so an older shell reads a wrong word but runs nothing.
+/// Quotes with `$'…'` from POSIX.1-2024. The result contains no inner quote character. So an older shell misreads the
+/// word, but executes nothing.
 fn dollar_quoted(bytes: &[u8]) -> String {
     let spell = |&byte: &u8| match byte {
         b'\n' => r"\n".to_owned(),
         b'\\' => r"\\".to_owned(),
-        // No argument can hold it. bash would end the word there, which may then be the name of something else.
+        // An argument cannot contain NUL. bash would end the word at the NUL, and the shorter word might name something
+        // else.
         0 => r"\\0".to_owned(),
         b' '..=b'~' if byte != b'\'' => char::from(byte).to_string(),
         _ => format!("\\{byte:03o}"),

@@ -1,4 +1,4 @@
-//! The calling end of a TLS connection to a node.
+//! The client side of a TLS connection to a node.
 //!
 //! Every caller asks for [`CLUSTER_NAME`], because it may reach a node at any address.
 
@@ -20,13 +20,13 @@ pub const CLUSTER_NAME: &str = "holdfast.internal";
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
-/// The cryptography of both ends.
+/// The cryptography provider for both ends.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange; see decision 22")]
 pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// The beginning of every caller's settings: TLS 1.3, whatever else the program links.
+/// The base settings of every caller: TLS 1.3, regardless of what else the program links.
 pub fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -46,12 +46,12 @@ pub fn certificate(pem: &str) -> io::Result<CertificateDer<'static>> {
         .map_err(|_| io::Error::other("the CA is not a certificate in PEM format"))
 }
 
-/// The other end is not a node of the caller's cluster. Nothing was sent to it.
+/// The other end is not a node of the caller's cluster. Nothing was sent to that end.
 #[derive(Debug)]
 pub struct Untrusted(&'static str);
 
 impl Untrusted {
-    /// Whether this is why [`connect`] failed.
+    /// Whether [`connect`] failed because the other end is untrusted.
     pub fn caused(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|cause| cause.is::<Untrusted>())
     }
@@ -65,7 +65,7 @@ impl std::fmt::Display for Untrusted {
 
 impl std::error::Error for Untrusted {}
 
-/// Makes the handshake for HTTP/2.
+/// Performs the TLS handshake for HTTP/2.
 pub async fn connect(
     stream: TcpStream,
     mut config: ClientConfig,

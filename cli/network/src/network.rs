@@ -18,7 +18,7 @@ use crate::hosts::node_at;
 use crate::relay::{Flow, Lane, carry};
 use crate::rules::Rules;
 
-/// How long traffic may be held before its connection is closed. It exceeds the nodes' keepalive timeouts (3 s
+/// How long traffic may be held before its connection is closed. This time exceeds the nodes' keepalive timeouts (3 s
 /// outbound, 20 s inbound), so both ends have given up by then. It is short enough that connections do not pile up
 /// during a long cut.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ impl Network {
         self.order(Order::Close(node))
     }
 
-    /// Changes the rules, which are in force when this returns. Blocks only until the network finishes its current
+    /// Changes the rules. The new rules are in force when this call returns. It waits only for the network's current
     /// writes, which are non-blocking.
     pub fn change<R>(&self, change: impl FnOnce(&mut Rules) -> R) -> R {
         let mut result = None;
@@ -222,8 +222,8 @@ impl Door {
     }
 }
 
-/// Relays one connection. It is established once both directions are open. It is closed if that never happens, or if
-/// the node does not accept it.
+/// Relays one connection. The connection is established once the rules open both directions. It is closed if they never
+/// open, or if the node does not accept it.
 async fn connect(near: TcpStream, target: SocketAddr, mut up: Lane<Rules>, mut down: Lane<Rules>) {
     if up.wait_to_open().await.is_err() || down.wait_to_open().await.is_err() {
         return;

@@ -24,11 +24,11 @@ pub const HELD_BYTES_MAX: usize = 4 << 20;
 /// What happens to the bytes of one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
-    /// They are passed on at once.
+    /// The bytes are passed on at once.
     Pass,
-    /// They are read and held until the rules change.
+    /// The bytes are read and held until the rules change.
     Stall,
-    /// They are passed on after this delay.
+    /// The bytes are passed on after this delay.
     Delay(Duration),
 }
 
@@ -40,7 +40,7 @@ pub struct Lane<T> {
     pub flow: Box<dyn Fn(&T) -> Flow + Send + Sync>,
     /// Whether the rules say to discard incoming bytes.
     pub deaf: fn(&T) -> bool,
-    /// Counts the bytes that are held; several lanes may share it.
+    /// Counts the bytes that are held. Several lanes may share this counter.
     pub held: Arc<AtomicUsize>,
     /// How long traffic may be stalled before the connection is closed. `None` means no limit.
     pub patience: Option<Duration>,
@@ -59,7 +59,7 @@ pub struct Over;
 /// Relays a connection until both directions have ended and nothing is held, or until one direction is aborted. `up`
 /// goes from `near` to `far`.
 pub async fn carry<T>(near: TcpStream, far: TcpStream, up: Lane<T>, down: Lane<T>) {
-    // Otherwise small frames would wait for each other. This fails only on closed sockets.
+    // Without `TCP_NODELAY`, small frames would wait for each other. Setting it fails only on closed sockets.
     let _ = near.set_nodelay(true);
     let _ = far.set_nodelay(true);
     let (near_reads, near_writes) = near.into_split();
@@ -162,7 +162,7 @@ async fn write<T>(
                 Ok(length) => rest = &rest[length..],
                 Err(error) => return Ok(Err(error)),
             },
-            // While a slow reader blocks the write, the rules may change and stall it.
+            // While a slow reader blocks the write, the rules may change and stall this direction.
             changed = lane.rules.changed() => changed.map_err(|_| Over)?,
         }
         if rest.is_empty() {

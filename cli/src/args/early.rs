@@ -1,8 +1,8 @@
 //! Options given before the command: `holdfast --endpoints a:1 state list`.
 //!
 //! The commands that talk to a cluster define `--endpoints`, `--name`, `--timeout` and `--namespace`. Other programs
-//! accept such options before the command, so Holdfast does too. They are moved after the command before clap parses
-//! the arguments. A command without such an option rejects it as usual.
+//! accept such options before the command, so Holdfast does too. These early options are moved after the command before
+//! clap parses the arguments. A command that does not define the option rejects it as usual.
 
 use std::ffi::{OsStr, OsString};
 
@@ -53,7 +53,7 @@ pub(crate) fn in_order(words: Vec<OsString>) -> Vec<OsString> {
     let mut moved = Vec::new();
     while let Some(word) = words.next() {
         let Some(arg) = option(&with_early, &word) else {
-            // The command, or an unknown option.
+            // This word is the command or an unknown option.
             ordered.push(word);
             break;
         };

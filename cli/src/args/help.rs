@@ -54,7 +54,7 @@ fn unknown_topic(words: &[String]) -> Failure {
     }
 }
 
-/// Returns a command without its hidden parts, which clap omits from help but not from completions.
+/// Returns a command without its hidden parts. Clap omits them from help, but not from completions.
 fn visible(command: &Command) -> Command {
     Command::new(command.get_name().to_owned())
         .about(command.get_about().cloned().unwrap_or_default())
@@ -84,7 +84,7 @@ fn completion_script(shell: Shell) -> String {
     String::from_utf8_lossy(&script).trim_end().to_owned()
 }
 
-/// Prints the version, and the commit if the build knew it.
+/// Prints the version, and the git commit if it was known at build time.
 pub(crate) fn version(output: Output) -> Exit {
     let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("HOLDFAST_COMMIT"));
     let commit = commit.filter(|commit| !commit.is_empty());

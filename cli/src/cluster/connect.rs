@@ -16,7 +16,7 @@ use crate::output::{Code, Failure, Outcome, Output, Progress};
 
 /// Timeout for closing a session, which would expire anyway.
 const CLOSE_WITHIN: Duration = Duration::from_millis(500);
-/// Idle time of a single command's session. It is raised to at least twice the call time-out.
+/// Idle timeout of a single command's session. It is raised to at least twice the call timeout.
 const SESSION_IDLE: Duration = Duration::from_secs(60);
 
 /// A client for one command.
@@ -53,7 +53,7 @@ impl Connection {
         Self { client, endpoints, output: None }
     }
 
-    /// Returns the same connection for reads. With `local`, one node answers them, even without a quorum.
+    /// Returns this connection, configured for reads. With `local`, one node answers reads even without a quorum.
     pub(crate) fn reading(&self, local: bool) -> Self {
         let connection = self.clone();
         match local {
@@ -91,7 +91,7 @@ impl Connection {
         close(&self.client).await;
     }
 
-    /// Converts an error, using the nodes' status as its cause where that is more informative.
+    /// Converts a client error to a user-facing error. The nodes' status is given as the cause if it explains more.
     pub(crate) async fn explain(&self, error: &Error) -> Failure {
         let failure = failure(error);
         if !matches!(failure.code, Code::NoQuorum | Code::Unreachable | Code::OutcomeUnknown) {

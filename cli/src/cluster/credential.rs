@@ -18,7 +18,7 @@ use crate::output::{Code, Failure, Outcome};
 
 static CHOSEN: OnceLock<Credential> = OnceLock::new();
 
-/// Chooses the file of `--credential`, or else of `HOLDFAST_CREDENTIAL`.
+/// Chooses the credential file. `--credential` takes precedence over `HOLDFAST_CREDENTIAL`.
 pub(crate) fn choose(flag: Option<&Path>) -> Outcome<Option<&'static Credential>> {
     if chosen().is_some() {
         return Ok(chosen());
@@ -35,7 +35,7 @@ pub(crate) fn choose(flag: Option<&Path>) -> Outcome<Option<&'static Credential>
 }
 
 /// Copies a credential from a stream into an in-memory file that lasts as long as this process. A client rereads the
-/// file for each connection, and so does a lock's command.
+/// file for each connection. The command that runs under a lock also reads it.
 fn from_stream(from: &Path) -> Outcome<Credential> {
     let name =
         if input::is_dash(from) { "on stdin".to_owned() } else { from.display().to_string() };
@@ -60,7 +60,7 @@ pub(crate) fn chosen() -> Option<&'static Credential> {
     CHOSEN.get()
 }
 
-/// Returns `named`. If that is empty, returns the credential's only namespace, or else `default`.
+/// Returns `named` unless it is empty. Falls back to the credential's only namespace, then to `default`.
 pub(crate) fn namespace(named: &str) -> &str {
     match named {
         "" => chosen().and_then(|chosen| chosen.file().namespace.as_deref()).unwrap_or("default"),

@@ -1,10 +1,10 @@
 //! Asks individual nodes for their own view of themselves and their cluster.
 //!
-//! A probe never waits for a quorum and has a time limit, so it works even when nothing else does. `status` and all
-//! waits for a local cluster are built on it.
+//! A probe never waits for a quorum and has a time limit, so it works even when nothing else does. `status` uses
+//! probes, as does every wait for a local cluster.
 //!
-//! Its timeouts adapt to latency. Each is extended by three times the duration of the first answer, and by three times
-//! the longest round trip that the nodes report. Nearby nodes add nothing.
+//! A probe's timeouts adapt to latency. Each timeout is extended by three times the duration of the first answer, and
+//! by three times the longest round trip that the nodes report. Nearby nodes do not extend the timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -32,7 +32,7 @@ const NEAR: Duration = Duration::from_millis(100);
 const ROUND_TRIPS: u32 = 3;
 /// Minimum interval between two requests to a node.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// The minimum interval for nodes on this machine.
+/// Minimum interval between two requests to a node on this machine.
 const ASK_EAGERLY: Duration = Duration::from_millis(20);
 
 /// Asks nodes individually. It is cheap to clone, and reuses its connections.
@@ -85,7 +85,7 @@ impl Probe {
         Self { ask_every: ASK_EAGERLY, ..Self::new(endpoints) }
     }
 
-    /// The first refusal by a running node that needs a different credential.
+    /// The first error in which a running node asked for a different credential.
     pub(crate) fn refusal(&self) -> Option<&Error> {
         self.shared.refusal.get()
     }
@@ -95,7 +95,7 @@ impl Probe {
         (NODE_WITHIN + self.distance()).min(WAIT_MAX)
     }
 
-    /// A client of these endpoints, whose calls may take [`Probe::patience`].
+    /// Creates a client for these endpoints. Its call timeout is [`Probe::patience`].
     pub(crate) fn client(&self, endpoints: &[String]) -> Client {
         let connect = || {
             let config = ClientConfig::new(endpoints.iter().cloned());
@@ -105,7 +105,7 @@ impl Probe {
         clients.entry(endpoints.to_vec()).or_insert_with(connect).with_timeout(self.patience())
     }
 
-    /// Asks once, and returns the nodes that answer. Waits long enough for a distant node among nearby ones.
+    /// Asks once, and returns the nodes that answer. Waits long enough for a distant node even if others are near.
     pub(crate) async fn answering(&self) -> Vec<NodeStatus> {
         self.all(FAR_WITHIN).await.into_values().filter_map(Result::ok).collect()
     }
@@ -116,8 +116,8 @@ impl Probe {
         self.until(within, |_, has_all| has_all).await
     }
 
-    /// Polls all nodes until `is_settled` returns true. It gets their latest answers, and whether each has answered or
-    /// failed at least once. A slow node does not delay the others.
+    /// Polls all nodes until `is_settled` returns true. `is_settled` receives the latest answers, and whether each node
+    /// has answered or failed at least once. A slow node does not delay the others.
     pub(crate) async fn until(
         &self,
         within: Duration,
@@ -127,7 +127,7 @@ impl Probe {
         self.gather(false, within, is_settled).await.seen
     }
 
-    /// As [`Probe::until`], and asks each node that answers for its verdict too.
+    /// Like [`Probe::until`], but also asks each answering node for its verdict.
     pub(crate) async fn verdicts(
         &self,
         within: Duration,
@@ -199,7 +199,7 @@ impl Probe {
             Question::Health => Reply::Health(match cluster.health(&endpoint).await {
                 Ok(health) => Some(health),
                 Err(Error::Refused { code: Code::Unimplemented, .. }) => Some(Default::default()),
-                // The reply to the other question carries the error.
+                // The error is reported through the status request to the same node.
                 Err(_) => None,
             }),
         };
@@ -244,8 +244,8 @@ fn wait(
     (least + (distance + apart).saturating_sub(NEAR)).min(WAIT_MAX)
 }
 
-/// Finds the leader among the nodes that answered: one that claims to lead in the latest term. A newly elected node
-/// briefly reports its predecessor, and does not count yet.
+/// Finds the leader among the nodes that answered: the node that claims to lead in the latest term. A newly elected
+/// node briefly reports its predecessor as the leader, and does not count until it reports itself.
 pub(crate) fn leader(seen: &[NodeStatus]) -> Option<&NodeStatus> {
     let leads = |s: &&NodeStatus| s.role == Role::Leader && s.header.leader_id == s.header.node_id;
     seen.iter().filter(leads).max_by_key(|s| s.header.term)
@@ -259,7 +259,7 @@ fn reason(error: &Error) -> String {
     }
 }
 
-/// A node's role, as it reports it.
+/// The role that a node reports for itself.
 pub(crate) fn role_name(status: &NodeStatus) -> &'static str {
     match status.role {
         Role::Leader => "leader",

@@ -1,7 +1,7 @@
 //! Fails fast if nothing listens at the cluster's endpoints.
 //!
 //! The client library retries for the whole call timeout, because a cluster in an election or a restarting node answers
-//! soon. But usually nothing listens because no node is running, and the user should not wait 10 s to learn that. A
+//! soon. But if nothing listens, usually no node is running, and the user should not wait 10 s to learn that. A
 //! graceful restart takes about 30 ms, and a starting node listens before it does anything slow. So the cluster counts
 //! as down if all endpoints refuse connections for [`REFUSED_MAX`].
 
@@ -21,7 +21,8 @@ const REFUSED_MAX: Duration = Duration::from_millis(500);
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Returns once an endpoint accepts connections, or might. Waiting for an unresponsive endpoint is left to the call.
+/// Returns once an endpoint accepts connections or does not respond. The call that follows does the waiting for an
+/// unresponsive endpoint.
 pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
     let begin = Instant::now();
     // A machine that is off does not respond at all, and the kernel would retry for two minutes.
@@ -30,7 +31,7 @@ pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
-        // Use the error that `status` would give. If a node has come up in the meantime, there is none.
+        // Use the error that `status` would give. There is no error if a node has come up in the meantime.
         let failure = status::look(&Probe::new(endpoints)).await.failure();
         return failure.filter(|failure| failure.code == Code::Unreachable).map_or(Ok(()), Err);
     }

@@ -1,4 +1,4 @@
-//! The commands that work with a cluster or its data. Each module has the flags and the code of one noun.
+//! The commands that work with a cluster or its data. Each module has the flags and code of one subcommand.
 
 pub(crate) mod changesource;
 pub(crate) mod clients;

@@ -70,7 +70,7 @@ impl Destination {
         Ok(destination)
     }
 
-    /// Accepts only a regular file. For names that the command has chosen itself.
+    /// Resolves a destination that must be a regular file. Used for file names that the command chooses itself.
     pub(crate) fn regular(path: &Path) -> Outcome<Destination> {
         if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
             return Err(failed(path, &io::Error::other("it exists, and is not a regular file")));
@@ -180,7 +180,7 @@ impl Destination {
 
 /// Content being written. If it is dropped, a regular file stays unchanged.
 pub(crate) struct Draft<'a> {
-    // Closed before its directory is removed.
+    // The file is closed before its directory is removed.
     file: File,
     aside: Option<(PathBuf, Scratch)>,
     destination: &'a Destination,
@@ -238,7 +238,7 @@ impl To {
 }
 
 /// Resolves all symlinks. Returns `None` if the path leads through a descriptor. An open file must not be replaced,
-/// because its holder would keep writing to the old one.
+/// because the process that has it open would keep writing to the old file.
 fn behind_links(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..=LINKS_MAX {

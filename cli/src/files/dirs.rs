@@ -1,8 +1,8 @@
 //! Expands `~` in the paths of data directories.
 //!
-//! A shell expands `~` only at the start of a word, so it arrives unexpanded from configuration files, unit files and
-//! `--data-dir=~/x`. It still means the home directory. Older releases created a directory literally named `~`, which
-//! stays in use if it holds a node's data.
+//! A shell expands `~` only at the start of a word. So `~` arrives unexpanded from configuration files, unit files and
+//! `--data-dir=~/x`, but still means the home directory. Older releases created a directory literally named `~`. Such a
+//! directory stays in use if it holds a node's data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ fn data_dir_of(dir: &Path, home: Option<PathBuf>) -> Outcome<PathBuf> {
     })
 }
 
-/// Whether a directory is a node's data directory, or contains those of a local cluster.
+/// Whether a directory is a node's data directory, or contains the data directories of a local cluster.
 fn holds_nodes(dir: &Path) -> bool {
     let is_node = |dir: &Path| dir.join(IDENTITY).exists();
     is_node(dir)

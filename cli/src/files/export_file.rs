@@ -105,7 +105,7 @@ impl<'de, T: FromStr> Deserialize<'de> for Number<T> {
     }
 }
 
-/// A value: its text, or an object with its base64.
+/// A value, encoded as text or as an object that holds base64.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Bytes {

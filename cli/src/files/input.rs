@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A pipe works wherever a file does.
-//! - Input over its limit is refused without being read to the end. It is never truncated.
+//! - Input over the size limit is refused without being read to the end. Input is never truncated.
 //! - Standard input has only one reader.
 
 use std::fs::File;

@@ -28,7 +28,7 @@ pub(crate) struct Lines<R> {
     input: R,
     /// The last line that was read.
     line: u64,
-    /// Whether that line ended with CR, so that a following LF does not end another line.
+    /// Whether the last line ended with CR. If so, an LF that follows does not end another line.
     is_behind_cr: bool,
 }
 

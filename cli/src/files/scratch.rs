@@ -1,6 +1,7 @@
-//! A private directory for unfinished work, which is cleaned up even if its process is killed.
+//! A private directory for unfinished work. The directory is cleaned up even if its process is killed.
 //!
-//! Its owner locks a file in it. Creating another scratch directory in the same place removes those that are unlocked.
+//! The owning process locks a file in the directory. Creating a scratch directory removes all unlocked scratch
+//! directories in the same place.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -15,7 +16,7 @@ const PREFIX: &str = ".holdfast-scratch-";
 const OWNER: &str = "owner";
 
 pub(crate) struct Scratch {
-    // Closed first: NFS cannot remove a directory with an open file.
+    // This file is closed first, because NFS cannot remove a directory that has an open file.
     _owner: File,
     dir: TempDir,
 }
@@ -36,15 +37,15 @@ impl Scratch {
             if entry.file_name().to_string_lossy().starts_with(PREFIX)
                 && owner().is_ok_and(|owner| owner.try_lock().is_ok())
             {
-                // Another process may be removing it, too.
+                // Another process may be removing this directory too.
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
         let private = Permissions::from_mode(0o700);
         let dir =
             tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
-        // The lock file gets its name only once it is locked. On a file system without locks, the directory is thus
-        // never swept.
+        // The lock file gets its final name only once it is locked. So on a file system without locks, other processes
+        // never remove the directory.
         let unnamed = dir.path().join("unlocked");
         let owner = File::create(&unnamed)?;
         if owner.try_lock().is_ok() {

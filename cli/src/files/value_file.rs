@@ -4,8 +4,8 @@
 //! {"object": "demo", "key": "greeting", "json": "hello"}
 //! ```
 //!
-//! Such a file has no ids, counts or checksum, so truncation is not detected. An export has all of these. The first
-//! line distinguishes the two formats.
+//! Unlike an export, such a file has no ids, counts or checksum, so truncation is not detected. The first line
+//! distinguishes the two formats.
 
 use std::io::BufRead;
 
@@ -19,7 +19,7 @@ use crate::words::ObjectName;
 /// A value, and where it belongs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Value {
-    /// Its line number.
+    /// The value's line number.
     pub(crate) line: u64,
     /// The object, in command-line syntax.
     pub(crate) object: ObjectName,

@@ -12,7 +12,7 @@
 pub(crate) enum Exit {
     /// Done, or the answer is yes.
     Done,
-    /// The answer is no: absent, lost, not the owner.
+    /// The answer is no: something is absent, a comparison failed, or the caller is not the owner.
     No,
     /// The command line or a configuration file is wrong.
     Usage,
@@ -20,13 +20,13 @@ pub(crate) enum Exit {
     Unreachable,
     /// Nodes answer, but the cluster cannot write.
     CannotWrite,
-    /// The cluster refused, for example for a stale fence, a limit or an indispensable member.
+    /// The cluster refused, for example because of a stale fence, a limit or an indispensable member.
     Refused,
     /// Not healthy, but writes work.
     Degraded,
     /// A write was sent and its outcome is not known.
     Unknown,
-    /// Data that cannot be used: corrupt, of another cluster, copied.
+    /// The data cannot be used: it is corrupt, belongs to another cluster, or was copied.
     BadData,
     /// A conflict, such as a port or directory in use, or a cluster that is already up.
     InTheWay,
@@ -80,7 +80,7 @@ Exit codes:
 
 macro_rules! codes {
     ($($variant:ident $name:literal $exit:ident),* $(,)?) => {
-        /// The code of an error: `error[no-quorum]`, and the runbook section of that name.
+        /// The code of an error, as in `error[no-quorum]`. The runbook has a section of the same name.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) enum Code { $(#[doc = $name] $variant),* }
 
@@ -229,7 +229,7 @@ mod tests {
         assert_eq!(Code::from_name("no-such-code"), None);
     }
 
-    /// Searches the node's source files for its codes, because no type lists them.
+    /// Searches the node's source files for error codes, because no type lists them.
     #[test]
     fn every_code_of_the_node_is_ours_too() {
         let node = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/src");

@@ -28,11 +28,11 @@ use super::escape::one_line;
 pub(crate) struct Failure {
     /// The runbook section, which also determines the exit code.
     pub(crate) code: Code,
-    /// What failed, naming the thing and its value.
+    /// What failed. The text names the affected thing and its value.
     pub(crate) what: String,
-    /// Why it failed. Omitted if `what` already says so.
+    /// The reason for the failure. Omitted if `what` already gives the reason.
     pub(crate) cause: Option<String>,
-    /// What to do about it.
+    /// What the user can do about the failure.
     pub(crate) help: Option<String>,
     /// Further lines of the cause and of the help.
     pub(crate) more: Box<More>,
@@ -51,19 +51,19 @@ pub(crate) struct More {
 pub(crate) type Outcome<T> = Result<T, Failure>;
 
 impl Failure {
-    /// An error with its first part only.
+    /// Creates an error without a cause or help.
     pub(crate) fn new(code: Code, what: impl Into<String>) -> Self {
         let (what, more) = (what.into(), Box::default());
         Self { code, what, cause: None, help: None, more, fields: Vec::new() }
     }
 
-    /// Adds why it failed.
+    /// Adds the reason for the failure.
     pub(crate) fn cause(mut self, cause: impl Into<String>) -> Self {
         self.cause = Some(cause.into());
         self
     }
 
-    /// Adds what to do about it.
+    /// Adds advice on what to do about the failure.
     pub(crate) fn help(mut self, help: impl Into<String>) -> Self {
         self.help = Some(help.into());
         self

@@ -1,8 +1,8 @@
 //! Escapes untrusted text so that it is safe to display.
 //!
-//! `output` applies these rules to everything it prints, so commands rarely need them. Human-readable text is always
-//! escaped, because logs and pagers end up on terminals too. Stored bytes and JSON are escaped only on a terminal, and
-//! reach programs unchanged.
+//! `output` applies these rules to everything it prints, so commands rarely call this module. Human-readable text is
+//! always escaped, because logs and pagers end up on terminals too. Stored bytes and JSON are escaped only on a
+//! terminal, and reach programs unchanged.
 
 use std::borrow::Cow;
 use std::io::IsTerminal;
@@ -20,7 +20,8 @@ pub(crate) fn one_line(text: &str) -> String {
 pub(crate) fn json(text: &str) -> String {
     let mut json = String::with_capacity(text.len());
     for c in text.chars() {
-        // Control characters below U+0020 can occur only between values. All others fit into four hex digits.
+        // Control characters below U+0020 can occur only between values. Any other control character fits into four hex
+        // digits.
         match c > ' ' && is_control(c) {
             true => json += &format!("\\u{:04x}", u32::from(c)),
             false => json.push(c),

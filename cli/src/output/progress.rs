@@ -1,7 +1,8 @@
 //! Progress indicators for slow operations.
 //!
-//! On a terminal, a spinner appears after half a second, or a bar if the total is known. Otherwise a plain line is
-//! printed after two seconds, and then every ten. Nothing is shown for quick operations, or with `-o json`.
+//! On a terminal, an indicator appears after half a second: a bar if the total is known, and a spinner if not. Without
+//! a terminal, a plain line is printed after two seconds, and then every ten seconds. Nothing is shown for quick
+//! operations, or with `-o json`.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -27,7 +28,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// As [`Progress::start`], on a terminal; elsewhere nothing is shown.
+    /// Like [`Progress::start`], but shows nothing without a terminal.
     pub(crate) fn on_terminal(output: Output, what: impl Into<String>) -> Self {
         match std::io::stderr().is_terminal() {
             true => Self::start(output, what),

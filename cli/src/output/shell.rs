@@ -1,5 +1,5 @@
-//! Builds commands for the user to copy. Any name is quoted so that a POSIX shell passes it as one word, and `holdfast`
-//! does not mistake it for an option.
+//! Builds commands for the user to copy. Every name is quoted so that a POSIX shell passes it as one word, and
+//! `holdfast` does not mistake it for an option.
 
 use holdfast_proto::secrets::JoinLine;
 
@@ -13,7 +13,7 @@ pub(crate) fn option(name: &str, value: &str) -> String {
 
 /// Builds a `holdfast` command line. The operands are quoted here, but the options must already be quoted.
 ///
-/// Do not use it for `holdfast lock`, where `--` begins a command.
+/// Do not use this function for `holdfast lock`, where `--` begins a command.
 pub(crate) fn command(verb: &str, operands: &[&str], options: &[&str]) -> String {
     let words: Vec<String> = operands.iter().map(|operand| word(operand)).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();

@@ -4,7 +4,7 @@ use comfy_table::ContentArrangement;
 
 use super::escape::one_line;
 
-/// Its cells are escaped, so each row is one line.
+/// A table. Its cells are escaped, so each row is one line.
 #[derive(Debug)]
 pub(crate) struct Table(comfy_table::Table);
 

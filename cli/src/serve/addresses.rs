@@ -3,7 +3,8 @@
 //! Other nodes must be able to reach a node wherever clients can. So by default the peer port uses the client port's
 //! host, and the advertised peer address uses the advertised client host.
 //!
-//! Nodes with a seed share their settings, so each derives its addresses from the list of names and its host name.
+//! Nodes with a seed share their settings. So each such node derives its addresses from its own host name and the list
+//! of names.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -41,7 +42,7 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
     }
 }
 
-/// Finds the only name that matches this host name, or else the host name's first label.
+/// Finds the only name that matches this host name. If that fails, compares only the first label of each name.
 fn name_of<'a>(host: &str, names: &'a [String]) -> Option<&'a String> {
     [&[':'][..], &[':', '.']].into_iter().find_map(|ends| {
         let front = |text: &str| text.split(ends).next().map(str::to_ascii_lowercase);

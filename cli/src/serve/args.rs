@@ -97,7 +97,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "HOLDFAST_UNSAFE_NO_SYNC", hide = true)]
     #[arg(action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
     pub(crate) unsafe_no_sync: bool,
-    /// Leave the session of whoever started us, so that closing their terminal does not reach us
+    /// Start a new session, so that closing the terminal does not end the node
     #[arg(long, hide = true)]
     pub(crate) own_session: bool,
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// Memory that a node needs besides its state, in bytes: code, buffers, and writes waiting for the disk.
 const BESIDE_BYTES: u64 = 128 << 20;
-/// The smallest rows take seven times their size in memory.
+/// Memory needed per byte of state. In memory, the smallest rows take seven times their size.
 const BYTES_PER_STATE_BYTE: u64 = 8;
 /// Enough for the state of a Buildbot site, in bytes.
 const QUOTA_BYTES_MIN: u64 = 4 << 20;
@@ -17,8 +17,8 @@ pub(crate) fn quota_bytes() -> Option<u64> {
     Some((limit.saturating_sub(BESIDE_BYTES) / BYTES_PER_STATE_BYTE).max(QUOTA_BYTES_MIN))
 }
 
-/// The lowest limit of a process's groups and their ancestors, in either version of cgroups(7). A container
-/// sees its own group at the root.
+/// The lowest memory limit among a process's cgroups and their ancestors, in either version of cgroups(7). A container
+/// sees its own cgroup at the root.
 fn limit(root: &Path, own: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

@@ -44,7 +44,7 @@ pub(crate) struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// The keys that it sets.
+    /// The keys that the file sets.
     pub(crate) fn keys(&self) -> BTreeSet<String> {
         // TOML has no null, so unset keys are omitted.
         let set = toml::Table::try_from(self).expect("settings are strings, numbers and lists");
@@ -52,7 +52,7 @@ impl ConfigFile {
     }
 }
 
-/// Reads a configuration file; without one, nothing is set.
+/// Reads a configuration file. If no path is given, nothing is set.
 pub(crate) fn of(path: Option<&Path>) -> Outcome<ConfigFile> {
     let Some(path) = path else { return Ok(ConfigFile::default()) };
     let unusable = |failure: Failure| {

@@ -5,9 +5,9 @@
 //! memory, and its background thread returns unused pages to the system (jemalloc(3), `dirty_decay_ms`,
 //! `background_thread`).
 //!
-//! That thread runs ten times a second, and an upload frees tens of MiB in between. So buffers of 256 KiB or more,
-//! which small writes never need, are returned at once. This `oversize_threshold` is set in .cargo/config.toml, because
-//! it is read before the program runs.
+//! The background thread runs ten times a second, and an upload frees tens of MiB between two runs. So buffers of 256
+//! KiB or more, which small writes never need, are returned at once. This `oversize_threshold` is set in
+//! .cargo/config.toml, because jemalloc reads it before the program runs.
 
 use tikv_jemalloc_ctl::{Access as _, AsName as _, Result, background_thread};
 

@@ -60,7 +60,7 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
     run_with(args, config_file::of(args.config.as_deref())?, access)
 }
 
-/// Like [`run`], with the configuration file and the means of admission given.
+/// Like [`run`], but the caller supplies the configuration file and the way the node is admitted to its cluster.
 pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -> Outcome<Exit> {
     become_node();
     if args.own_session {
@@ -113,7 +113,8 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
     }
 }
 
-/// One worker thread per core, less one core for the threads that write to disk. More threads would only add wake-ups.
+/// The number of worker threads: one per core, minus one to leave a core for disk writes. More threads would only add
+/// wake-ups.
 fn workers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     processors.saturating_sub(1).max(1)
@@ -129,7 +130,7 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// Whether an event is shutdown noise: openraft reports an error for each append that arrives after it has stopped. The
+/// Whether an event is shutdown noise. Once openraft has stopped, it reports an error for each append that arrives. The
 /// node logs real disk failures itself.
 fn is_part_of_stopping(event: &Metadata<'_>) -> bool {
     IS_STOPPING.load(Ordering::Relaxed)

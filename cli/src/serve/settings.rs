@@ -1,8 +1,9 @@
 //! The single list of all node settings that a configuration file can hold.
 //!
-//! The command-line definition gives each setting's meaning, flag and variable, and [`Config::validate`] checks its
-//! value. This list links them to the resolved value. The known file keys, `config show` and the example configuration
-//! are derived from it. Tests check that the list, the command line and the file have the same keys.
+//! The command-line definition gives each setting's meaning, flag and environment variable. [`Config::validate`] checks
+//! the setting's value. This list links each setting to its resolved value. The known file keys, `config show` and the
+//! example configuration are derived from this list. Tests check that the list, the command line and the file have the
+//! same keys.
 
 use std::fmt::{Display, Write as _};
 
@@ -14,13 +15,13 @@ use super::args::ServeArgs;
 /// One setting.
 #[derive(Debug)]
 pub(crate) struct Setting {
-    /// The key in the file. Its flag has dashes instead of underscores.
+    /// The key in the file. The matching flag has dashes instead of underscores.
     pub(crate) key: &'static str,
     /// Constraints on the value beyond its type, or empty.
     bound: &'static str,
     /// What the example file shows if there is no default.
     example: &'static str,
-    /// Its value in the file's syntax, or `None` if it is not set.
+    /// The setting's value in the file's syntax, or `None` if it is not set.
     pub(crate) value: fn(&Config) -> Option<String>,
 }
 
@@ -90,20 +91,20 @@ impl Setting {
         Setting { example, ..self }
     }
 
-    /// Its flag in `serve`, with help text and environment variable.
+    /// The setting's flag in `serve`, including its help text and environment variable.
     pub(crate) fn arg(&self) -> Option<Arg> {
         flags().get_arguments().find(|arg| arg.get_id() == self.key).cloned()
     }
 
-    /// The environment variable that sets it.
+    /// The environment variable for this setting.
     pub(crate) fn variable(&self) -> Option<String> {
         let arg = self.arg()?;
         arg.get_env().map(|name| name.to_string_lossy().into_owned())
     }
 }
 
-/// A commented configuration file that gives every setting's meaning, unit, default and constraints. Nothing in it is
-/// set. Each line shows the default, or an example if there is no default.
+/// A commented configuration file that gives every setting's meaning, unit, default and constraints. The file sets
+/// nothing. Each line shows the default, or an example if there is no default.
 pub(crate) fn example() -> String {
     let defaults = Config::new("");
     let mut text = "# Settings of a Holdfast node: holdfast serve --config FILE.\n\
@@ -176,7 +177,7 @@ mod tests {
         }
     }
 
-    /// The example with every line set.
+    /// The example file with every setting uncommented.
     fn all_set() -> String {
         let set = |line: &str| match line.strip_prefix('#') {
             Some(rest) if !rest.starts_with(' ') => rest.to_owned(),

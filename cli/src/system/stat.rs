@@ -7,7 +7,7 @@ use std::str::FromStr;
 pub(crate) struct Stat(String);
 
 impl Stat {
-    /// `None` if the process has ended.
+    /// Reads the fields of a process. Returns `None` if the process has exited.
     pub(crate) fn read(pid: impl Display) -> Option<Stat> {
         Stat::parse(&std::fs::read(format!("/proc/{pid}/stat")).ok()?)
     }
@@ -18,7 +18,7 @@ impl Stat {
         Some(Stat(str::from_utf8(&line[name_end + 1..]).ok()?.to_owned()))
     }
 
-    /// The field that has this number in the manual, from 3 on.
+    /// Returns a field by its number in proc_pid_stat(5). The number must be at least 3.
     pub(crate) fn field<T: FromStr>(&self, number: usize) -> Option<T> {
         self.0.split_ascii_whitespace().nth(number - 3)?.parse().ok()
     }

@@ -69,8 +69,8 @@ impl Backup {
     /// The next part; `None` when the file is complete.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if the stream broke; refused as `SLOW_READER` if it was not read for 10 s, or
-    /// as `COPY_DAMAGED`. Begin a new backup then.
+    /// [`Error::Unavailable`] if the stream broke; refused as `SLOW_READER` if the stream was not read for 10 s, or as
+    /// `COPY_DAMAGED`. After any of these errors, begin a new backup.
     pub async fn next(&mut self) -> Result<Option<BackupPart>, Error> {
         Ok(self.0.next().await?.map(|part| {
             let proto::TakeBackupResponse { data, done_bytes, total_bytes, .. } = part;

@@ -55,7 +55,7 @@ pub enum Claimed {
         /// Proof of the claim, for [`Fence`](crate::Fence) and [`ChangeSources::release`].
         token: u64,
     },
-    /// Another lease or master owns it; nothing changed.
+    /// Another lease or master owns the change source; nothing changed.
     AlreadyClaimed(Claimant),
 }
 
@@ -67,7 +67,7 @@ pub enum Awaited {
         /// Proof of the claim, for [`Fence`](crate::Fence) and [`ChangeSources::release`].
         token: u64,
     },
-    /// Another lease or master owns it, and the lease is queued.
+    /// Another lease or master owns the change source, and the caller's lease is queued.
     Waiting {
         /// The number of leases ahead of this one.
         ahead: u64,
@@ -139,8 +139,8 @@ impl ChangeSources {
         Ok(self.read(change_source, true).await?.line.map(|queue| queue.lease_ids))
     }
 
-    /// Lists the change sources of the namespace by id. `active` selects the owned (true) or the free ones
-    /// (false), `master` those of one owner. Linearizable.
+    /// Lists the change sources of the namespace by id. `active` selects the owned (true) or the free ones (false).
+    /// `master` selects the change sources of one owner. Linearizable.
     ///
     /// # Errors
     /// As for any read.
@@ -181,7 +181,7 @@ impl ChangeSources {
         }
     }
 
-    /// Releases a claim if it is still held under this token; returns whether it was.
+    /// Releases a claim if it is still held under this token. Returns whether the claim was released.
     ///
     /// # Errors
     /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`.

@@ -1,7 +1,7 @@
 //! Cluster status and membership.
 //!
-//! Membership changes use no session. They are idempotent, and are retried while their outcome is unknown. A refusal
-//! after a lost attempt proves nothing, so it is reported as an unknown outcome.
+//! Membership changes use no session. They are idempotent, and are retried while their outcome is unknown. If a retry
+//! is refused, an earlier unanswered attempt may still have taken effect, so the outcome is reported as unknown.
 
 use std::time::Duration;
 
@@ -23,23 +23,23 @@ pub struct NodeStatus {
     pub header: Header,
     /// Its Raft role.
     pub role: Role,
-    /// Whether it can currently serve linearizable calls.
+    /// Whether the node can currently serve linearizable calls.
     pub ready: bool,
     /// Raft index of its last log entry.
     pub last_log_index: u64,
-    /// Raft index of the last entry it has applied.
+    /// Raft index of the last entry that the node has applied.
     pub applied_index: u64,
     /// Raft index up to which its log has been purged.
     pub purged_index: u64,
-    /// The cluster's clock in its applied state, in milliseconds.
+    /// The cluster clock in the node's applied state, in milliseconds.
     pub clock_ms: u64,
-    /// The members in its applied state.
+    /// The members in the node's applied state.
     pub members: Vec<Member>,
     /// Active alarms, one line each.
     pub alarms: Vec<String>,
     /// Number of change sources in all namespaces.
     pub change_sources: u32,
-    /// Number of those that are owned.
+    /// Number of change sources that are owned.
     pub change_sources_owned: u32,
     /// Number of masters with a live lease.
     pub masters_alive: u32,
@@ -92,9 +92,9 @@ pub struct Member {
     pub voter: bool,
     /// Whether it leads.
     pub leader: bool,
-    /// Last log index known to be replicated to it. Only the leader reports it; 0 from other nodes.
+    /// Last log index known to be replicated to this member. Only the leader reports the index; other nodes give 0.
     pub matched_index: u64,
-    /// Time since the leader last heard from it. Only the leader reports it.
+    /// Time since the leader last heard from this member. Only the leader reports this time.
     pub silent: Option<Duration>,
 }
 
@@ -141,21 +141,21 @@ impl Client {
 }
 
 impl Cluster {
-    /// Asks the node at this address (`host:port`, not necessarily a known one) for its status. Asks once,
-    /// within the client's call time-out, and no other node.
+    /// Asks the node at this address (`host:port`, not necessarily a known one) for its status. Makes one attempt,
+    /// within the client's call time-out, and tries no other node.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] with the reason why it did not answer.
+    /// [`Error::Unavailable`] with the reason why the node did not answer.
     pub async fn status(&self, endpoint: &str) -> Result<NodeStatus, Error> {
         let response = self.client.ask(endpoint, proto::StatusRequest {}).await?;
         Ok(NodeStatus::from(response))
     }
 
-    /// Asks the node at this address for the health of the whole cluster, which it computes from the other nodes'
-    /// reports. Needs no quorum. Asks once, like [`Cluster::status`].
+    /// Asks the node at this address for the health of the whole cluster. The node computes the health from the other
+    /// nodes' reports. Needs no quorum. Asks once, like [`Cluster::status`].
     ///
     /// # Errors
-    /// [`Error::Unavailable`] with the reason why it did not answer; refused as `UNIMPLEMENTED` by a release
+    /// [`Error::Unavailable`] with the reason why the node did not answer; refused as `UNIMPLEMENTED` by a release
     /// before 0.3.
     pub async fn health(&self, endpoint: &str) -> Result<proto::ClusterHealth, Error> {
         let response = self.client.ask(endpoint, proto::GetHealthRequest {}).await?;

@@ -49,7 +49,7 @@ pub enum Origin {
     Random,
     /// Given by the program.
     Given,
-    /// From the file: the same as in the previous run.
+    /// Read from the file, and unchanged since the previous run.
     Kept,
     /// New, because the file did not exist.
     Created,
@@ -97,9 +97,8 @@ impl Instance {
         Instance { secret, origin: Origin::Given, _file: None }
     }
 
-    /// The secret in this file. Creates the file, but not its directory, if it does not exist.
-    /// [`Instance::origin`] tells what was found. Blocks briefly on the file system, and never waits for
-    /// the lock of another program.
+    /// Returns the secret in this file. Creates a missing file, but not a missing directory. [`Instance::origin`] tells
+    /// where the secret came from. Blocks briefly on the file system, and never waits for the lock of another program.
     ///
     /// # Errors
     /// If the file cannot be read or replaced.
@@ -222,7 +221,7 @@ fn parse(text: &str) -> Option<Found> {
 }
 
 fn open(path: &Path) -> Result<File, InstanceError> {
-    // The file may get replaced, which must never happen to a device or a pipe.
+    // The file may be replaced later, and a device or a pipe must never be replaced.
     if path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(failed("open", path, std::io::Error::other("it is not a regular file")));
     }

@@ -24,7 +24,7 @@ pub struct Master {
     pub id: i64,
     /// Its name, unique within the namespace.
     pub name: String,
-    /// Whether it is marked active, by its lease or by [`Masters::set_state`].
+    /// Whether the master is active. Its lease or [`Masters::set_state`] makes it active.
     pub active: bool,
     /// Its live lease, if it has one.
     pub lease: Option<u64>,
@@ -42,7 +42,7 @@ pub struct Master {
 pub struct Lease {
     /// The id of the lease. It is a revision, so it rises with every lease and is never reused.
     pub id: u64,
-    /// The master that it makes active.
+    /// The master that the lease makes active.
     pub master: i64,
     /// How long it lasts after each renewal.
     pub ttl: Duration,
@@ -75,7 +75,7 @@ pub struct HeldBy {
     pub name: String,
     /// The live lease.
     pub lease: u64,
-    /// Time until it expires by the cluster's clock, unless it is renewed.
+    /// Time until the lease expires by the cluster clock, unless it is renewed.
     pub remaining: Duration,
 }
 
@@ -88,7 +88,7 @@ impl Client {
 }
 
 impl Masters {
-    /// Returns the id of a master, and creates its record, inactive, if it does not exist.
+    /// Returns the id of a master. A master that does not exist is created as inactive.
     ///
     /// # Errors
     /// As for any write.
@@ -101,8 +101,8 @@ impl Masters {
         Ok(self.client.write(request).await?.master_id)
     }
 
-    /// Marks a master active or inactive. Marking it inactive also ends its lease and all its claims.
-    /// Returns whether the mark changed.
+    /// Makes a master active or inactive. Making it inactive also ends its lease and all its claims. Returns whether
+    /// the master's state changed.
     ///
     /// # Errors
     /// As for any write; refused as `UNKNOWN_MASTER` if the master does not exist.
@@ -207,8 +207,8 @@ impl Masters {
         self.renew(lease, false).await
     }
 
-    /// Renews this lease for its grace period only, even if that shortens it. A holder does this while its lease is not
-    /// attached to a node, because no node would notice the holder's death.
+    /// Renews this lease for its grace period only, even if the lease gets shorter as a result. A holder uses this call
+    /// while its lease is not attached to a node, because no node would notice the holder's death.
     ///
     /// # Errors
     /// As [`Masters::keep_alive`]; refused as `NO_GRACE` if the lease has no grace.

@@ -1,6 +1,6 @@
 //! One facade for each service of the cluster, with the types of its arguments and results.
 //!
-//! A facade makes single calls and keeps nothing alive. `lease` adds the methods that do.
+//! A facade makes single calls and renews nothing. The `lease` module adds the methods that renew a lease.
 
 mod backups;
 mod change_sources;

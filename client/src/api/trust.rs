@@ -44,7 +44,7 @@ impl Trust {
     /// Adds a credential.
     ///
     /// # Errors
-    /// As for any write; refused as `CREDENTIAL_EXISTS` if its name has another token.
+    /// As for any write; refused as `CREDENTIAL_EXISTS` if a credential of that name exists with another token.
     pub async fn add(&self, credential: proto::Credential, token: &Token) -> Result<(), Error> {
         let (credential, token_hash) = (Some(credential), token.hash().to_vec());
         self.client
@@ -64,7 +64,7 @@ impl Trust {
             .map(drop)
     }
 
-    /// Gives a credential an additional token, which shares its sessions and leases.
+    /// Gives a credential an additional token. All tokens of the credential share its sessions and leases.
     ///
     /// # Errors
     /// As for any write; refused as `UNKNOWN_CREDENTIAL`, `MEMBER_AWAY` or `UPGRADE_PENDING`.
@@ -73,10 +73,10 @@ impl Trust {
         self.client.administer(proto::RotateCredentialRequest { name, token_hash }).await.map(drop)
     }
 
-    /// Retires all tokens of a credential but the newest, and closes their connections.
+    /// Retires all tokens of a credential except the newest, and closes the connections that use the retired tokens.
     ///
     /// # Errors
-    /// As [`Trust::rotate`]; refused as `BAD_REQUEST` if this client uses one of those tokens.
+    /// As [`Trust::rotate`]; refused as `BAD_REQUEST` if this client uses one of the tokens to retire.
     pub async fn finish_rotation(&self, name: &str) -> Result<(), Error> {
         self.client
             .administer(proto::FinishRotationRequest { name: name.to_owned() })
@@ -111,7 +111,7 @@ impl Trust {
         self.client.administer(proto::SecureRequest { authority, token_hash }).await.map(drop)
     }
 
-    /// Replaces the CA, and replaces each credential's token with the one in its new file.
+    /// Replaces the CA. Each credential's token is replaced by the token in the new credential file.
     ///
     /// # Errors
     /// As for any write. The nodes close this client's connections, possibly before they answer.

@@ -1,4 +1,4 @@
-//! One node's answer to one attempt: the inverse of the node's map from refusals to gRPC statuses.
+//! One node's answer to one attempt. A node turns refusals into gRPC statuses, and this module turns them back.
 //!
 //! Invariants:
 //! - A status is a definite answer only if it carries Holdfast's `ErrorInfo` with `applied = no`, or is `UNIMPLEMENTED`
@@ -47,8 +47,9 @@ pub(crate) struct Refusal {
 pub(crate) enum Reach {
     /// The refusal depends only on the request, so every attempt is refused.
     Request,
-    /// The refusal was decided on apply. If the attempt went through the log, as every resent attempt does, the refusal
-    /// is stored under its seq and every attempt gets the same answer.
+    /// The refusal was decided when the write was applied. Every resent attempt goes through the log. If the refused
+    /// attempt went through the log, the refusal is stored under the write's seq, and every attempt gets the same
+    /// answer.
     Outcome,
     /// The cluster has forgotten the session or the seq, so no attempt will be answered again.
     Forgotten,
@@ -150,7 +151,7 @@ impl Answer {
     }
 }
 
-/// The reach that is safe to assume for a node of an older release, which does not report one.
+/// The reach that is safe to assume if the node runs an older release and reports no reach.
 fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     match (reason, code) {
         ("OVERLOADED" | "OTHER_CLUSTER", _) | (_, Code::Unavailable) => "node",
@@ -160,7 +161,7 @@ fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     }
 }
 
-/// Whether a call needs a new connection, because this one failed or its credential file may have been replaced.
+/// Whether a new connection is needed, because the current one failed or the credential file may have been replaced.
 pub(crate) fn spoils_connection(status: &Status) -> bool {
     status.code() == Code::Unauthenticated
         || (has_source::<tonic::transport::Error>(status)

@@ -1,21 +1,21 @@
 //! Sends one call until some node answers it, or its deadline passes.
 //!
-//! A call is sent as one or more *attempts*. An attempt goes to one endpoint. It ends with an answer, or is lost: the
-//! connection broke, or the node does not know the outcome. If an attempt is slow, another one goes to another endpoint
-//! in parallel, so that a hung node does not use up the deadline (`hedge`). Slow attempts are normal, because a node
-//! without a leader holds a call until there is one.
+//! A call is sent as one or more *attempts*. An attempt goes to one endpoint, and is either answered or lost. An
+//! attempt is lost if the connection broke, or if the node does not know the outcome. If an attempt is slow, another
+//! one goes to another endpoint in parallel, so that a hung node does not use up the deadline (`hedge`). Slow attempts
+//! are normal, because a node without a leader holds a call until a leader is elected.
 //!
 //! Invariants:
-//! - All attempts of a write carry the same seq. All but the first are marked as resent.
-//! - The leader may answer an unmarked attempt without a log entry, and would then still apply a marked attempt that
-//!   arrives later. So that answer is the result only if no other attempt can be in flight. Otherwise the call waits
-//!   for the answer to a marked attempt.
+//! - All attempts of a write carry the same seq. All but the first are flagged as resent.
+//! - The leader may answer the first attempt without a log entry, and would then still apply a resent attempt that
+//!   arrives later. So the answer to the first attempt is the result only if no other attempt can be in flight.
+//!   Otherwise the call waits for the answer to a resent attempt.
 //! - *Definitely not applied* is reported only if every attempt got a definite answer, or if one refusal holds for all
 //!   attempts (`answer::Reach`). An attempt counts as sent once it is handed to a connection, even if no byte has left.
-//! - Nothing is sent after the deadline, or after a refusal while attempts are in flight. Shortly before the deadline,
-//!   a write is sent again only if an attempt was lost.
-//! - A call that is bound to one cluster ends when the client switches to another one. It is refused as `OTHER_CLUSTER`
-//!   if it certainly changed nothing; otherwise its outcome is unknown.
+//! - Nothing is sent after the deadline. After a refusal, nothing is sent while attempts are still in flight. Shortly
+//!   before the deadline, a write is sent again only if an attempt was lost.
+//! - A call that is bound to one cluster ends when the client switches to another cluster. The call is refused as
+//!   `OTHER_CLUSTER` if it certainly changed nothing; otherwise its outcome is unknown.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,27 +39,27 @@ use crate::ground::{Deadline, Error};
 /// Largest request that may be hedged early, in bytes. Larger ones take long to send on a slow link.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 /// Fraction of a first run's time in which nodes may execute an attempt. A node without a leader holds the attempt for
-/// almost that long. The remaining time lets its "not applied" answer arrive, without which the outcome would be
-/// unknown.
+/// almost that long. The remaining time lets the node's "not applied" answer arrive. Without that answer, the outcome
+/// would be unknown.
 const FIRST_SHARE: f64 = 0.8;
-/// Fraction at the end of a run, capped at `CLOSING_MAX`, in which a node's rejection might arrive too late. An attempt
-/// sent then could turn *definitely not applied* into *unknown*.
+/// The final fraction of a run, capped at `CLOSING_MAX`. A node's rejection of an attempt sent in this period might
+/// arrive too late, and turn *definitely not applied* into *unknown*.
 const CLOSING_SHARE: f64 = 0.1;
 const CLOSING_MAX: Duration = Duration::from_millis(100);
 
-/// A call may take several runs of the retry loop. This says which run is being made.
+/// Which run of the retry loop is being made. A call may take several runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Run {
     /// The only run. It keeps trying until its deadline.
     Only,
-    /// A short first run. It leaves hedging to later runs, and waits longer than nodes hold an attempt.
+    /// A short first run, without hedging. It waits for an answer longer than a node holds an attempt.
     First,
     /// A later run. Attempts of an earlier run may be in flight or may have been executed.
     Further,
 }
 
-/// Sends `request` until it is answered or the deadline passes. The request goes only to `cluster`, or to the client's
-/// current cluster if that is `None`.
+/// Sends `request` until it is answered or the deadline passes. The request goes only to `cluster`. If `cluster` is
+/// `None`, the request goes to the client's current cluster.
 pub(crate) async fn run<C: Call>(
     pool: &Pool,
     kind: Kind,
@@ -69,16 +69,16 @@ pub(crate) async fn run<C: Call>(
 ) -> Result<C::Response, Error> {
     let started = Instant::now();
     let result = run_again(pool, kind, Run::Only, cluster, deadline, request, |_, _| {}).await;
-    // Writes and admin calls make this check before they are sent.
+    // Writes and admin calls check for a single cluster before they are sent, so only reads check here.
     if kind == Kind::Read && matches!(result, Ok(_) | Err(Error::Refused { .. })) {
         pool.check_one_cluster(started.elapsed()).await?;
     }
     result
 }
 
-/// Like [`run`], for a call that may take several runs. Earlier runs count as one lost attempt, so all attempts are
-/// marked as resent, and the call is never reported as definitely not applied. `stamp(attempt, resent)` completes each
-/// attempt when it is sent.
+/// Like [`run`], for a call that may take several runs. Earlier runs count as one lost attempt. All attempts are
+/// therefore flagged as resent, and the call is never reported as definitely not applied. `stamp(attempt, resent)`
+/// fills in each attempt when it is sent.
 pub(crate) async fn run_again<C: Call>(
     pool: &Pool,
     kind: Kind,
@@ -155,7 +155,7 @@ pub(crate) async fn run_again<C: Call>(
     }
 }
 
-/// Sends `request` once to this endpoint, regardless of its cluster.
+/// Sends `request` once to this endpoint, whichever cluster the endpoint belongs to.
 pub(crate) async fn run_at<C: Call>(
     pool: &Pool,
     endpoint: Arc<Endpoint>,
@@ -183,7 +183,7 @@ pub(crate) async fn run_at<C: Call>(
     }
 }
 
-/// Returns the call's latency class, or `None` if its latency depends on its size or its work.
+/// Returns the call's latency class, or `None` if the latency depends on the call's size or on the work involved.
 fn class<C: Call>(kind: Kind, request: &C) -> Option<Class> {
     let class = match kind {
         Kind::Read => Class::Read,

@@ -51,7 +51,7 @@ struct Shared {
     spares: Mutex<Vec<Arc<Session>>>,
     /// Each task that frees a lock holds a receiver.
     closing: watch::Sender<()>,
-    /// When the runtime dropped the first of these tasks.
+    /// When the runtime first dropped a task that frees a lock.
     exit_began: OnceLock<BootTime>,
 }
 
@@ -98,8 +98,8 @@ impl Client {
         Client { call_timeout, ..self.clone() }
     }
 
-    /// Returns the same client for another namespace. Empty means the only namespace of its credential, or
-    /// else `default`.
+    /// Returns the same client for another namespace. If the credential is limited to one namespace, an empty name
+    /// means that namespace. Otherwise an empty name means `default`.
     #[must_use]
     pub fn with_namespace(&self, namespace: &str) -> Client {
         let credential = namespace.is_empty().then(|| self.shared.pool.credential()).flatten();
@@ -108,8 +108,8 @@ impl Client {
         Client { namespace: Arc::from(namespace), ..self.clone() }
     }
 
-    /// The same client for reads that need no quorum: one node answers with the state that it has applied,
-    /// which may be out of date. Use it for reading only.
+    /// Returns a client whose reads need no quorum. One node answers from its applied state, which may be out of date.
+    /// Use the returned client for reading only.
     #[must_use]
     pub fn with_local_reads(&self) -> Client {
         Client { reads_locally: true, ..self.clone() }
@@ -123,7 +123,7 @@ impl Client {
         Client { shared: Shared::new(pool, sessions, self.shared.queue.clone()), ..self.clone() }
     }
 
-    /// Keeps the session of a client from [`Client::with_own_session`] as a spare, unless there are enough.
+    /// Keeps the session of a client from [`Client::with_own_session`] as a spare, unless there are enough spares.
     pub(crate) fn keep_session_of(&self, own: &Client) {
         let mut spares = locked(&self.shared.spares);
         if spares.len() < SPARES_MAX {
@@ -131,7 +131,7 @@ impl Client {
         }
     }
 
-    /// [`Client::close`] waits until the result is dropped.
+    /// Returns a guard. [`Client::close`] waits until the guard is dropped.
     pub(crate) fn begin_closing(&self) -> watch::Receiver<()> {
         self.shared.closing.subscribe()
     }
@@ -141,7 +141,7 @@ impl Client {
         *self.shared.exit_began.get_or_init(BootTime::now)
     }
 
-    /// Returns a client for another runtime. It takes over the session and talks only to `cluster`.
+    /// Returns a client for another runtime. The new client takes over the session and talks only to `cluster`.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Client {
         let pool = Arc::new(self.shared.pool.reconnected(cluster));
         let sessions = Sessions::new(pool.config().session_idle, self.shared.sessions.take());
@@ -166,10 +166,10 @@ impl Client {
         self.shared.pool.addresses()
     }
 
-    /// Waits until the locks that were dropped are free, and ends the client's sessions, so that the cluster
-    /// does not keep them until they expire. Call it at the end of a short-lived program, when all writes have
-    /// returned. A later write opens a new session, and a [`HeldLock`](crate::HeldLock) that still exists stays
-    /// held until it is dropped.
+    /// Waits until all dropped locks are free, and ends the client's sessions. Otherwise the cluster would keep the
+    /// sessions until they expire. Call this method at the end of a short-lived program, when all writes have returned.
+    /// A later write opens a new session. A [`HeldLock`](crate::HeldLock) that still exists stays held until it is
+    /// dropped.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no node answered: the sessions then expire by themselves.
@@ -213,7 +213,7 @@ impl Client {
     /// Makes an admin call, which changes the cluster itself and uses no session.
     pub(crate) async fn administer<C: Call>(&self, request: C) -> Result<C::Response, Error> {
         if !self.shared.pool.is_of_one_cluster() {
-            // Any answered read performs that check.
+            // Any answered read checks that the configured endpoints belong to one cluster.
             let read = Some(proto::ReadOptions { local: true });
             match self.read(proto::ListMembersRequest { read }).await {
                 Err(error) if error.reason() == Some("TWO_CLUSTERS") => return Err(error),

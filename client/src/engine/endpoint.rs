@@ -29,8 +29,8 @@ const AVOID_MAX: Duration = Duration::from_secs(10);
 
 /// Flow-control window of a stream, in bytes. It fits a page of values, each up to 1 MiB, without a window update.
 const STREAM_WINDOW_BYTES: u32 = 3 << 19;
-/// The largest possible connection window (RFC 9113, section 6.9.1). Unread bytes count against it. It fits 1,024
-/// unread watches and 256 other unread streams, and still leaves space for other responses.
+/// The largest possible connection window (RFC 9113, section 6.9.1). Unread bytes count against the window. It has room
+/// for 1,024 unread watches, 256 other unread streams, and further responses.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const _: () = assert!((1024 + 256 + 1) * STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);
 
@@ -67,7 +67,7 @@ struct State {
     avoid_until: Option<Instant>,
     /// When the current connection was established.
     connecting: Option<Range<Instant>>,
-    /// Total time that calls have waited without an answer since the endpoint last answered or was marked bad.
+    /// Total time that calls have waited unanswered, since the endpoint last answered or was marked as failed.
     silence: Duration,
     /// When the last unanswered wait ended.
     silent_until: Option<Instant>,
@@ -185,7 +185,7 @@ impl Endpoint {
         locked(&self.state).is_untrusted
     }
 
-    /// Interprets the status of a failed call, and drops its connection if that is broken.
+    /// Interprets the status of a failed call, and drops the connection if it is broken.
     pub(crate) fn failed(&self, connection: &Connection, status: &Status) -> Answer {
         if spoils_connection(status) {
             self.forget(connection);
@@ -211,8 +211,8 @@ impl Endpoint {
         state.silence = Duration::ZERO;
     }
 
-    /// Records an unanswered wait. Marks the endpoint bad once such waits add up to `limit`. Overlapping waits count
-    /// once.
+    /// Records a wait that got no answer. Marks the endpoint as failed once such waits add up to `limit`. Overlapping
+    /// waits count once.
     pub(crate) fn note_silence(&self, waited: Range<Instant>, limit: Duration) {
         let mut state = locked(&self.state);
         let counted = state.silent_until.replace(waited.end).unwrap_or(waited.start);

@@ -1,12 +1,13 @@
 //! Request hedging: decides when a call makes another attempt in parallel.
 //!
 //! With the default `attempt_timeout`, the delay before the second attempt depends on the measured latency. A frozen
-//! leader then costs little more than an election, while distant nodes and slow disks cause few extra attempts.
+//! leader then delays a call little longer than an election takes. Distant nodes and slow disks cause few extra
+//! attempts.
 //!
 //! Invariants:
-//! - No attempt is sent later than `attempt_timeout` requires. A non-default value is used exactly.
+//! - No attempt is sent later than `attempt_timeout` requires. A non-default `attempt_timeout` is used exactly.
 //! - Only the second attempt can be sent early.
-//! - An endpoint is marked bad only after `attempt_timeout` without an answer.
+//! - An endpoint is marked as failed only after `attempt_timeout` without an answer.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,13 +19,13 @@ use crate::ground::{ATTEMPT_TIMEOUT, locked};
 
 /// Maximum attempts of one call in flight at once. Enough to get around two hung nodes.
 const ATTEMPTS_MAX: usize = 4;
-/// Shortest delay before an early attempt. A follower holds the attempt until a new leader is elected, which takes
-/// longer anyway.
+/// Shortest delay before an early attempt. A shorter delay would not help, because a follower holds the attempt until a
+/// new leader is elected.
 const EARLY_MIN: Duration = Duration::from_millis(350);
 /// A call gets an early attempt after this multiple of the peak latency.
 const MARGIN: u32 = 3;
-/// Each answer lowers the peak by 1/`DECAY`, so a given latency causes an extra attempt at most once in 35 calls. The
-/// peak does not decay with time, or an idle client would forget that its nodes are distant.
+/// Each answer lowers the peak latency by 1/`DECAY`, so a given latency causes an extra attempt at most once in 35
+/// calls. The peak does not decay with time, because an idle client would then forget that its nodes are distant.
 const DECAY: u32 = 32;
 
 /// A class of calls with similar latency.
@@ -50,7 +51,7 @@ struct Peaks {
 }
 
 impl Latencies {
-    /// The highest recent latency of this class, falling back to the other class.
+    /// The highest recent latency of this class, or of the other class if this class has no measurement.
     fn peak(&self, class: Class) -> Option<Duration> {
         let peaks = locked(&self.peaks);
         match class {
@@ -84,7 +85,7 @@ pub(crate) struct Hedge<'a> {
     attempts: usize,
     /// The longest wait before the next attempt.
     wait: Duration,
-    /// When that wait began.
+    /// When the wait for the next attempt began.
     since: Instant,
     /// The endpoint and send time of each attempt, oldest first.
     in_flight: Vec<(Arc<Endpoint>, Instant)>,
@@ -136,7 +137,7 @@ impl<'a> Hedge<'a> {
         Some(latest.min(connecting.end.max(*sent) + (latency * MARGIN).max(EARLY_MIN)))
     }
 
-    /// Allows another attempt, unless a new connection or an answer to another call has postponed it.
+    /// Allows another attempt, unless a new connection or an answer to another call has postponed that attempt.
     pub(crate) fn wake(&mut self, now: Instant) {
         if self.due().is_none_or(|due| now < due) {
             return;

@@ -1,11 +1,12 @@
 //! Orders the transactions of one program that touch the same variables.
 //!
 //! Each variable has a local read-write lock. A transaction takes the locks of all variables it touched, in key order
-//! to avoid deadlock. Locks are granted first come, first served. A run's variables are known only when it ends. But if
-//! the first variable that it reads is locked for writing, it queues for that lock before reading.
+//! to avoid deadlock. Locks are granted first come, first served. The variables of a transaction are known only after
+//! it has run. But if the first variable that a transaction reads is locked for writing, the transaction queues for
+//! that lock before reading.
 //!
-//! This is only an optimisation, since the cluster decides whether a transaction is applied. A transaction that has
-//! waited too long therefore continues without its locks.
+//! The locks are only an optimisation, since the cluster decides whether a transaction is applied. A transaction that
+//! has waited too long therefore continues without its locks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

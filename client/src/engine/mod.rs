@@ -1,12 +1,12 @@
-//! [`Client`], and how it gets a call answered by whichever node can.
+//! [`Client`], and the machinery that finds a node to answer each call.
 //!
-//! - Calls: `client` is the way in. `call` sends attempts until `progress` has a result, `hedge` times them, and
-//!   `answer` reads their statuses. `rpc` has the calls as types, and `parts` reads an answer that is a stream.
-//!   `retry` has what calls share with watches and uploads.
-//! - Sessions: `session` numbers the writes, and `pending` sends one again under its number.
-//! - Connections: `pool` chooses an `endpoint`, which connects with a `credential`. A connection is a `channel`
-//!   and a `pipeline` that carries many calls on one stream.
-//! - `cluster_id` keeps the client with one cluster, and `key_queue` orders the transactions of its clones.
+//! - Calls: `client` is the entry point. `call` sends attempts until `progress` has a result. `hedge` times the
+//!   attempts, and `answer` parses their statuses. `rpc` defines the calls as types, and `parts` reads streamed
+//!   answers. `retry` holds the retry state that calls share with watches and uploads.
+//! - Sessions: `session` gives each write a seq, and `pending` resends a write under its seq.
+//! - Connections: `pool` chooses an `endpoint`, which connects with a `credential`. A connection consists of a
+//!   `channel` and a `pipeline`. The pipeline carries many calls on one stream.
+//! - `cluster_id` binds the client to one cluster, and `key_queue` orders the transactions of the client's clones.
 
 mod answer;
 mod call;

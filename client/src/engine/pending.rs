@@ -1,12 +1,12 @@
 //! A write that has a seq, and can be resent under that seq until its outcome is decided.
 //!
 //! Invariants:
-//! - The seq is held until the write is decided or this value is dropped, even if a send future is dropped. The cluster
-//!   keeps the outcome for as long.
-//! - When the write is sent again, every attempt is marked as resent. It is thus executed only once, regardless of
-//!   earlier attempts.
-//! - If the session's cluster is replaced and the write was certainly not applied there, the write restarts in the new
-//!   cluster. This does not apply if it carries numbers from the old cluster.
+//! - The seq is held until the write is decided or the `Pending` is dropped. Dropping a send future does not release
+//!   the seq. The cluster keeps the outcome while the seq is held.
+//! - When the write is sent again, every attempt is flagged as resent. The write is thus executed only once, regardless
+//!   of earlier attempts.
+//! - If the session's cluster is replaced and certainly did not apply the write, the write restarts in the new cluster.
+//!   A write that carries numbers from the old cluster does not restart.
 
 use std::sync::Arc;
 
@@ -34,11 +34,12 @@ pub(crate) struct Pending<W> {
 /// The outcome of sending a write.
 #[derive(Debug)]
 pub(crate) enum Sent<R> {
-    /// It was answered, or was definitely not applied and never will be.
+    /// The write was answered, or was definitely not applied and never will be.
     Decided(Result<R, Error>),
-    /// It may have been applied, or may still be. It can be sent again.
+    /// The write may have been applied, or may be applied later. It can be sent again.
     Open(Error),
-    /// It may have been applied. Its session is gone, so it cannot be applied later, and resending reveals nothing.
+    /// The write may have been applied. Its session is gone, so it cannot be applied later, and resending reveals
+    /// nothing.
     Forgotten(Error),
 }
 
@@ -59,7 +60,7 @@ impl<W: Write> Pending<W> {
         Ok(Pending { client, request, session, has_numbers, seq: Some(seq), may_have_left: false })
     }
 
-    /// Sends the write until it is answered or the deadline passes. May be called again until it is decided.
+    /// Sends the write until it is answered or the deadline passes. May be called again until the write is decided.
     pub(crate) async fn send(&mut self, nth: Run, deadline: Deadline) -> Sent<W::Response> {
         loop {
             match self.send_in_session(nth, deadline).await {
@@ -82,7 +83,7 @@ impl<W: Write> Pending<W> {
             Run::Further => Run::Only,
             Run::First | Run::Only => nth,
         };
-        // Set this first, in case the future is dropped.
+        // Set the flag before sending, in case the future is dropped.
         self.may_have_left = true;
         let stamp = |attempt: &mut W, resent| attempt.set_context(seq.context(resent));
         let deadline = deadline.at_most(self.session.call_timeout_max());
@@ -111,8 +112,9 @@ impl<W: Write> Pending<W> {
         self.client.pool().other_cluster(self.session.cluster.as_ref()).is_some()
     }
 
-    /// Sends the write until `budget` and, if it may have been sent by then, continues until `deadline`. May be called
-    /// again until it is decided. An undecided write does not block others, which move to a new session.
+    /// Tries to send the write until `budget`. If an attempt may have been sent by then, keeps trying until `deadline`.
+    /// May be called again until the write is decided. An undecided write does not block other writes, because they
+    /// move to a new session.
     pub(crate) async fn send_within(
         &mut self,
         budget: Deadline,
@@ -143,7 +145,8 @@ impl<W: Write> Pending<W> {
     }
 }
 
-/// Also covers a dropped future: the seq of an undecided write would block the 256th write after it.
+/// A guard, so that the session is also left when the future is dropped. Otherwise the seq of the undecided write would
+/// block the 256th write after it.
 struct LeaveIfOpen<'a, W> {
     pending: &'a mut Pending<W>,
 }

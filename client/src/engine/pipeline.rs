@@ -172,7 +172,7 @@ async fn run(
         unanswered.ended = Some(end.clone());
         std::mem::take(&mut unanswered.calls)
     };
-    // An unknown call fails only that call. If the stream fails this way, the node does not support streams.
+    // An unknown method fails only its own call. If the whole stream is unimplemented, the node lacks such streams.
     let is_unknown = end.code() == Code::Unimplemented;
     if let Some(shared) = shared.upgrade()
         && is_unknown

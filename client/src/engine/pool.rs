@@ -1,9 +1,9 @@
 //! The endpoints of one cluster, and which of them to ask next.
 //!
 //! Invariants:
-//! - A hint of an older term never replaces one of a newer term.
-//! - Answers from any cluster but the client's (`cluster_id`) are discarded, because sessions, ids and
-//!   revisions are valid in one cluster only.
+//! - A leader hint from an older term never replaces a hint from a newer term.
+//! - Answers from any cluster other than the client's (`cluster_id`) are discarded, because sessions, ids and revisions
+//!   are valid in one cluster only.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,8 +21,8 @@ use super::hedge::Latencies;
 use super::retry::Attempts;
 use crate::ground::{ClientConfig, Error, Header, locked};
 
-/// Maximum number of endpoints to remember. A cluster has only a few nodes, so more means that members have changed.
-/// Learned endpoints that no longer answer are then replaced.
+/// Maximum number of endpoints to remember. A cluster has only a few nodes, so the limit is reached only if members
+/// have changed. Learned endpoints that no longer answer are then replaced.
 const ENDPOINTS_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -156,8 +156,8 @@ impl Pool {
         self.check.is_certain()
     }
 
-    /// Checks that the configured endpoints belong to one cluster. Call it after the first answer, which took
-    /// `first_took`. Sends nothing once the check has passed.
+    /// Checks that the configured endpoints belong to one cluster. Call it after the first answer; `first_took` is how
+    /// long that answer took. Sends nothing once the check has passed.
     ///
     /// # Errors
     /// Refused as `TWO_CLUSTERS`.
@@ -176,8 +176,8 @@ impl Pool {
         Some(other_cluster(meant, present))
     }
 
-    /// The cluster that issued the numbers in a request, and so the only one that it may go to. `None` if the request
-    /// has no such numbers.
+    /// Returns the cluster that issued the numbers in a request. The request may go only to that cluster. Returns
+    /// `None` if the request has no such numbers.
     ///
     /// # Errors
     /// Refused as `OTHER_CLUSTER` if the numbers belong to a cluster that was replaced.
@@ -185,11 +185,11 @@ impl Pool {
         locked(&self.known).tracker.of(request)
     }
 
-    /// The cluster that a watch must go to, given the one that it has watched so far.
+    /// Returns the cluster that a watch must be sent to, given the cluster watched so far.
     ///
     /// # Errors
-    /// Refused as `COMPACTED` if its revision belongs to a cluster that was replaced, and as `OTHER_CLUSTER` if its
-    /// filters do.
+    /// Refused as `COMPACTED` if the watch's revision belongs to a cluster that was replaced. Refused as
+    /// `OTHER_CLUSTER` if the watch's filters belong to such a cluster.
     pub(crate) fn cluster_of_watch(
         &self,
         watched: Option<&ClusterId>,
@@ -268,7 +268,7 @@ impl Known {
         }
         if self.endpoints.len() >= ENDPOINTS_MAX {
             let stale = self.endpoints.iter().position(|old| old.is_learned() && old.is_avoided());
-            // If none is stale, evict the oldest learned endpoint. Configured endpoints are never evicted.
+            // If no endpoint is stale, evict the oldest learned endpoint. Configured endpoints are never evicted.
             let stale = stale.or_else(|| self.endpoints.iter().position(|old| old.is_learned()));
             match stale {
                 Some(stale) => drop(self.endpoints.remove(stale)),

@@ -1,4 +1,4 @@
-//! What the attempts of one call have shown so far, and when that settles its result.
+//! Tracks the outcomes of one call's attempts, and decides when the call has a result.
 //!
 //! `call` lists the invariants.
 
@@ -34,7 +34,7 @@ pub(crate) enum Kind {
 /// A finished attempt.
 pub(super) struct Flight<R> {
     pub(super) endpoint: Arc<Endpoint>,
-    /// Whether it was handed to a connection.
+    /// Whether the attempt was handed to a connection.
     pub(super) was_sent: bool,
     pub(super) was_resent: bool,
     pub(super) result: Result<R, Answer>,
@@ -75,7 +75,7 @@ pub(super) struct Progress<'a, R> {
 }
 
 impl<'a, R: Headed> Progress<'a, R> {
-    /// Attempts that `sent` already counts are those of an earlier run, and count as lost.
+    /// Any attempts already counted in `sent` come from an earlier run, and are treated as lost.
     pub(super) fn new(
         pool: &'a Pool,
         kind: Kind,
@@ -202,7 +202,7 @@ impl<'a, R: Headed> Progress<'a, R> {
     /// Returns the call's result, if it is decided.
     pub(super) fn verdict(&mut self) -> Option<Result<R, Error>> {
         let other_cluster = self.pool.other_cluster(self.cluster);
-        // An attempt can also have no further effect once its session or its cluster is gone.
+        // An attempt also cannot take effect any more once its session or its cluster is gone.
         let is_forgotten = other_cluster.is_some()
             || self.refused.as_ref().is_some_and(|(r, _)| r.reach == Reach::Forgotten);
         if self.answered.is_some() && (self.is_final || self.undecided() == 1 || is_forgotten) {
@@ -241,7 +241,8 @@ impl<'a, R: Headed> Progress<'a, R> {
         }
     }
 
-    /// Records the outcome of the last attempt at an endpoint. If it got no answer, the earlier outcome is kept too.
+    /// Records the outcome of the last attempt at an endpoint. After an unanswered attempt, also keeps the earlier
+    /// outcome.
     fn note(&mut self, address: &str, mut reason: Option<String>, mut message: String) {
         if message == SILENCE
             && let Some(before) = self.attempts.by_address.remove(address)

@@ -12,8 +12,8 @@ const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between rounds: about the duration of an election.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// The pause after a round, counted from 0. It has jitter, so that clients that failed together do not return
-/// together.
+/// The pause after a round; rounds count from 0. The pause has jitter, so that clients that failed together do not
+/// retry together.
 pub(crate) fn backoff(round: u32) -> Duration {
     let longest = (PAUSE_FIRST * (1 << round.min(8))).min(PAUSE_MAX);
     longest.mul_f64(rand::random_range(0.5..1.0))
@@ -26,7 +26,7 @@ pub(crate) struct Attempts {
 }
 
 impl Attempts {
-    /// Notes an answer, and marks its endpoint as bad if the node gave no definite one.
+    /// Records an answer, and marks the endpoint as failed if the answer is not definite.
     pub(crate) fn take_in(&mut self, endpoint: &Endpoint, answer: &Answer) {
         if matches!(answer, Answer::Unknown { .. } | Answer::NotSent { .. }) {
             endpoint.mark_bad();

@@ -4,15 +4,16 @@
 //! `first_incomplete` on, so it can answer a retry of a write that it has already executed.
 //!
 //! Invariants:
-//! - A seq is issued once. `first_incomplete` is the lowest seq whose write is still pending: it has neither returned
-//!   to its caller (even with an unknown outcome) nor been cancelled.
+//! - A seq is issued once. `first_incomplete` is the lowest seq whose write is still pending. A write is pending until
+//!   it is cancelled or returns to its caller, even with an unknown outcome.
 //! - Once a later write has reported `first_incomplete`, the cluster refuses delayed attempts with a lower seq. Only a
-//!   write that goes through the log can report it. So after a write that may have left attempts in flight, later
-//!   writes are marked as resent until one of them is answered.
+//!   write that goes through the log can report `first_incomplete`. So if a write may have left attempts in flight,
+//!   later writes are flagged as resent until one of them is answered.
 //! - At most [`UNDECIDED_MAX`] seqs lie between `first_incomplete` and the next seq.
 //! - A write begins only if its session will outlive the write's maximum duration. The session's age is measured on
-//!   CLOCK_BOOTTIME, from before the last open or keep-alive call was first sent. Writes do not count, because they may
-//!   be answered without a log entry. The cluster's clock never runs faster than the client's by more than the margin.
+//!   CLOCK_BOOTTIME, starting just before the first attempt of the last open or keep-alive call. Writes do not reset
+//!   the age, because they may be answered without a log entry. The cluster clock never runs faster than the client's
+//!   clock by more than the margin for clock drift.
 //! - A write that may have been sent is never moved to another session.
 //! - A session is used only in the cluster that opened it.
 
@@ -46,7 +47,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// Continues `session` while it is usable. No other client may use it.
+    /// Reuses `session` for as long as it is usable. No other client may use that session.
     pub(crate) fn new(idle: Duration, session: Option<Arc<Session>>) -> Sessions {
         Sessions { idle, current: Mutex::new(session), opening: tokio::sync::Mutex::new(()) }
     }
@@ -107,7 +108,7 @@ pub(crate) struct Session {
     /// The cluster that opened the session, or `None` if the node did not report it.
     pub(crate) cluster: Option<ClusterId>,
     idle: Duration,
-    /// The time just before the last open or keep-alive call was first sent.
+    /// The time just before the first attempt of the last open or keep-alive call.
     used: Mutex<BootTime>,
     is_being_kept: AtomicBool,
     /// Set once the cluster reports that it does not know the session.
@@ -124,7 +125,7 @@ struct Window {
     next: u64,
     /// Seqs that are issued but not yet answered.
     open: BTreeSet<u64>,
-    /// Seqs below this may still have attempts in flight that the cluster does not yet know to refuse.
+    /// Writes with a lower seq may still have attempts in flight, which the cluster would not yet refuse.
     strays_below: u64,
 }
 
@@ -154,13 +155,13 @@ impl Session {
         }
     }
 
-    /// Longest time that a write in this session may take: half of its idle time.
+    /// Longest time that a write in this session may take: half of the session's idle time.
     pub(crate) fn call_timeout_max(&self) -> Duration {
         self.idle / 2
     }
 
-    /// The maximum time since the last use at which a write may still begin. It is the idle time, less the longest
-    /// write and a margin of 1 % plus 10 ms for clock drift.
+    /// How long after the session's last use a write may still begin. This limit is the idle time, minus the longest
+    /// write, minus a margin for clock drift of 1 % plus 10 ms.
     fn age_max(&self) -> Duration {
         let margin = self.idle / 100 + Duration::from_millis(10);
         self.idle.saturating_sub(self.call_timeout_max()).saturating_sub(margin)
@@ -338,7 +339,7 @@ mod tests {
         Ok(())
     }
 
-    // G4: after a cancelled write, no later write is answered before the cluster knows to refuse the cancelled write's
+    // G4: after a cancelled write, no later write is answered until the cluster will refuse the cancelled write's
     // attempts.
     #[tokio::test]
     async fn writes_after_one_given_up_go_through_the_log() -> Result<(), Error> {
@@ -347,7 +348,7 @@ mod tests {
         let given_up = allot(&session).await?;
         assert!(!given_up.context(false).resent);
         drop(given_up);
-        // The first write is still pending, so this one cannot report that the second is over.
+        // The first write is still pending, so the third write cannot report that the second has ended.
         let third = allot(&session).await?;
         assert!(third.context(false).resent);
         third.decide(true);
@@ -397,7 +398,7 @@ mod tests {
         assert!(!session.is_being_kept.load(Ordering::Acquire));
         assert!(is_usable(293 * SECOND));
         assert!(session.is_being_kept.load(Ordering::Acquire), "it is kept in good time");
-        // 600 s less 300 s for the call, 1 % and 10 ms.
+        // 600 s, minus 300 s for the call, minus a margin of 1 % plus 10 ms.
         assert!(!is_usable(294 * SECOND));
         session.mark_gone();
         assert!(!is_usable(SECOND));

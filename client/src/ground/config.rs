@@ -14,8 +14,8 @@ pub struct ClientConfig {
     /// Initial nodes, as `host:port`. One reachable node is enough: the client learns the others and the
     /// leader from the answers.
     pub endpoints: Vec<String>,
-    /// Namespace of every call, 1 to 1024 bytes. Empty means `default`. If the credential is limited to one other
-    /// namespace, both empty and `default` mean that namespace.
+    /// Namespace of every call, 1 to 1024 bytes. Empty means `default`. If the credential is limited to a single
+    /// namespace, both an empty name and `default` mean that namespace.
     pub namespace: String,
     /// Time-out of a call, including retries, elections and queueing. For writes it is limited to half of
     /// the session's idle time, so that the session outlives the write.

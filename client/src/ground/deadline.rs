@@ -27,7 +27,7 @@ impl Deadline {
         Deadline { timer, boot, reach_by: None }
     }
 
-    /// Returns this deadline, changed to give up after `timeout` if no node can be reached.
+    /// Returns a copy of this deadline that expires after `timeout` if no node can be reached.
     pub(crate) fn reaching_within(self, timeout: Duration) -> Deadline {
         Deadline { reach_by: Some(Instant::now() + timeout.min(CALL_TIMEOUT_MAX)), ..self }
     }

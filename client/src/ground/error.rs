@@ -1,7 +1,7 @@
-//! Errors of calls, in the outcomes that a caller must tell apart.
+//! Errors of calls, grouped by the outcomes that a caller must tell apart.
 //!
-//! A call was *applied* (it returned `Ok`), *definitely not applied*, or its *outcome is unknown*.
-//! [`Error::applied`] tells the last two apart.
+//! A call was *applied* (it returned `Ok`), *definitely not applied*, or its *outcome is unknown*. [`Error::applied`]
+//! tells the last two apart.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,11 +24,11 @@ pub enum Error {
         message: String,
         /// The details of the message as named fields, such as values, limits or the current holder.
         fields: BTreeMap<String, String>,
-        /// The node that refused it.
+        /// The node that refused the call.
         header: Option<Box<Header>>,
     },
-    /// The write was definitely not applied, although no node refused it. Either it reached no node, or every node that
-    /// received it answered that it had not executed it. Safe to retry.
+    /// The write was definitely not applied, although no node refused it. Either the write reached no node, or every
+    /// node that received it reported not having executed it. Safe to retry.
     #[error("not applied: {cause}")]
     NotApplied {
         /// What happened at each endpoint.
@@ -59,10 +59,10 @@ pub enum Error {
     SessionExpired {
         /// The expired session.
         session: u64,
-        /// The node that refused it.
+        /// The node that refused the call.
         header: Option<Box<Header>>,
     },
-    /// The [`LeaseHolder`](crate::LeaseHolder) no longer holds its lease, so it stopped.
+    /// The [`LeaseHolder`](crate::LeaseHolder) stopped the call because it no longer holds its lease.
     #[error("lease {lease} is lost; open a new one")]
     LeaseLost {
         /// The lost lease.
@@ -75,9 +75,9 @@ pub enum Error {
 /// Whether a call that returned an error may have changed something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applied {
-    /// It definitely did not change anything, and never will.
+    /// The call definitely did not change anything, and never will.
     No,
-    /// It may have changed something, or may still do so.
+    /// The call may have changed something, or may still do so.
     Unknown,
 }
 
@@ -144,7 +144,7 @@ impl Error {
         Error::Refused { reason: reason.to_owned(), code, message, fields, header: None }
     }
 
-    /// Converts the error of a preparatory call into the error of the write that was therefore never sent.
+    /// Converts the error of a preparatory call into an error for the write, which was never sent.
     pub(crate) fn before_sending(self) -> Error {
         if let Error::Unavailable { cause, header } = self {
             return Error::NotApplied { cause, header };
@@ -179,7 +179,7 @@ impl Error {
         attempts.iter().any(|attempt| attempt.reason.as_deref().is_some_and(is_lost_session))
     }
 
-    /// The error for a write response that contains no outcome, which is a fault of the node.
+    /// The error for a write response that contains no outcome. Such a response is a bug in the node.
     pub(crate) fn malformed(name: &str, header: Option<&proto::ResponseHeader>) -> Error {
         let summary = format!("the answer to {name} contains no outcome");
         let header = header.map(|header| Box::new(Header::from(header)));
@@ -239,7 +239,7 @@ pub struct Header {
     pub term: u64,
     /// The leader known to the node; 0 if there is none.
     pub leader_id: u64,
-    /// The client endpoint of that leader; empty if there is none.
+    /// The client endpoint of the leader known to the node; empty if there is none.
     pub leader_endpoint: String,
 }
 

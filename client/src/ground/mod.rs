@@ -1,4 +1,4 @@
-//! What every other room uses: errors, settings, clocks and deadlines.
+//! What every other module uses: errors, settings, clocks and deadlines.
 
 mod boottime;
 mod config;

@@ -1,23 +1,23 @@
-//! Attaches a lease with a grace period to a node, and tracks how long the holder may rely on it.
+//! Attaches a lease to a node if the lease has a grace period, and tracks how long the holder may rely on the lease.
 //!
 //! When the connection breaks, the node shortens an attached lease to its grace period. The holder must stop relying on
-//! the lease before it expires. It therefore sends several messages per grace period, and the node answers each one. An
-//! answer proves that the message was sent before the node saw a break. The holder then counts down the grace period,
-//! less a margin, from just before it sent that message.
+//! the lease before it expires. The holder therefore sends several messages per grace period, and the node answers each
+//! one. An answer proves that the message was sent before the node saw a break. The holder then counts down the grace
+//! period, minus a margin, starting just before it sent that message.
 //!
-//! A node can shorten the lease only if it was told of the latest renewal. So after a broken connection, the holder
-//! first renews the lease. No node knows of that renewal, so the countdown stops. It restarts when the holder reports
-//! the renewal to another node.
+//! A node can shorten the lease only if the node was told of the latest renewal. So after a broken connection, the
+//! holder first renews the lease. No node knows of that renewal, so the countdown stops. The countdown restarts when
+//! the holder reports the renewal to another node.
 //!
 //! While the lease is detached, no node would notice the holder's death. The holder therefore renews only for the grace
-//! period, as often as needed. Once another node has answered, it renews for the full TTL again.
+//! period, as often as needed. Once another node has answered, the holder renews for the full TTL again.
 //!
 //! Invariants:
 //! - A lease has its full TTL only before it is first attached, or while a node that can shorten it is answering. The
 //!   exception is a renewal that was in flight when the connection broke.
-//! - A renewal is reported to only one node, and is not reported again after that stream ends.
+//! - A renewal is reported to only one node, and is not reported again after the stream to that node ends.
 //! - The countdown starts before a renewal is reported. Only an answer on the same stream, or an unreported renewal,
-//!   extends it.
+//!   extends the countdown.
 //! - A node that shuts down tells the holder and does not shorten the lease. The countdown then stops too.
 
 use std::collections::VecDeque;
@@ -34,8 +34,8 @@ use super::renewal::{Held, Span, pause};
 use crate::engine::{Answer, Endpoint, meant_for, stub};
 use crate::ground::BootTime;
 
-/// Messages sent per grace period. The holder tolerates a stall of one and a half intervals before it switches nodes,
-/// which leaves more than half of the grace period for the switch.
+/// Messages sent per grace period. The holder tolerates a stall of one and a half message intervals before it switches
+/// nodes. More than half of the grace period is then left for the switch.
 const MESSAGES_PER_GRACE: u32 = 8;
 /// The holder leaves a node that has not answered for the grace period divided by this number.
 const SILENCE_SHARE: u32 = 4;
@@ -143,7 +143,7 @@ impl Attachment {
         let is_foreign =
             matches!(&answer, Answer::Elsewhere { reason, .. } if reason == "OTHER_CLUSTER");
         match self.held.client.pool().hear(endpoint, answer) {
-            // A node of another cluster cannot say what the lease's own cluster will do with it.
+            // A node of another cluster cannot say whether the lease's own cluster will shorten the lease.
             Answer::Elsewhere { .. } if is_foreign => Ended::Broken,
             Answer::Elsewhere { .. } => Ended::Stopping,
             Answer::Refused(_) | Answer::Unknown { .. } | Answer::NotSent { .. } => Ended::Broken,

@@ -1,8 +1,8 @@
 //! Closes a lease in the background, even if the program exits first.
 //!
 //! A task closes the lease, and [`Client::close`](crate::Client::close) waits for that task. A runtime that shuts down
-//! drops its tasks and connections. In that case the task closes the lease while it is dropped, using a new thread and
-//! a new connection.
+//! drops its tasks and connections. The task's destructor then closes the lease, using a new thread and a new
+//! connection.
 
 use std::io;
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Closing {
             runtime.shutdown_background();
             closed.map(drop).map_err(io::Error::other)
         };
-        // This thread may be inside a runtime, where it cannot run another one.
+        // This thread may be inside a runtime, and runtimes cannot be nested.
         let thread = std::thread::Builder::new().spawn(close)?;
         thread.join().map_err(|_| io::Error::other("the thread has panicked"))?
     }

@@ -1,16 +1,17 @@
 //! Exclusive create: creates a value with a callback that only one caller in the cluster runs at a time.
 //!
-//! A caller asks for the right to create a value. It gets the existing value, the right, or a place in the queue. A
-//! queued caller watches the key until the value appears or its turn comes. The caller with the right runs the
-//! callback, renews the right meanwhile, and writes the result under the right's token. If it dies, the cluster passes
-//! the right to the next caller in the queue.
+//! A caller asks for the right to create a value. The caller gets the existing value, the right, or a place in the
+//! queue. A queued caller watches the key until the value appears or the caller's turn comes. The caller with the right
+//! runs the callback, renews the right meanwhile, and writes the result under the right's token. If that caller dies,
+//! the cluster passes the right to the next caller in the queue.
 //!
 //! Invariants:
-//! - The callback runs only with the right. The right is timed like a lease (`lease`): from before the granting call
-//!   was first sent, less a margin. The callback is notified when the right is lost.
+//! - The callback is started only by a caller that has the right. The right is timed like a lease (`lease`): its
+//!   countdown starts before the granting call is first sent, and is shortened by a margin. The callback is notified
+//!   when the right is lost.
 //! - The callback's result is written only if this caller still has the right when the write is applied. The cluster
-//!   decides this, not a clock.
-//! - A caller that cancels gives up its place in the queue. If it dies, its place expires.
+//!   makes this check; no clock is involved.
+//! - A caller that cancels gives up its place in the queue. If a caller dies, its place expires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,11 +30,11 @@ const WAIT_MIN: Duration = Duration::from_millis(10);
 /// Options of an exclusive create. Start from [`ExclusiveOptions::default`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExclusiveOptions {
-    /// How long the right to create lasts without a renewal, and so how long others wait for a creator that
-    /// has died. The client renews it after every third of this time. 500 ms to 60 s; 2 s by default.
+    /// How long the right to create lasts without a renewal. Other callers wait this long for a creator that has died.
+    /// The client renews the right after every third of this time. 500 ms to 60 s; 2 s by default.
     pub ttl: Duration,
-    /// How long to wait for the value or the right to create it, at most 1 h; 60 s by default. The run time
-    /// of the callback is not limited. Zero asks once, within the client's call time-out.
+    /// How long to wait for the value or the right to create it, at most 1 h; 60 s by default. The run time of the
+    /// callback is not limited. With zero, the client asks only once, within its call time-out.
     pub wait: Duration,
 }
 
@@ -64,7 +65,7 @@ pub struct Creator {
 }
 
 impl Creator {
-    /// The token of the right. It increases with each new creator of a value, so that late effects of an earlier
+    /// The token of the right. The token increases with each new creator of a value, so that late effects of an earlier
     /// callback can be recognised.
     #[must_use]
     pub fn token(&self) -> u64 {
@@ -78,12 +79,12 @@ impl Creator {
     }
 
     /// Waits until the right is lost, and returns why:
-    /// - [`Loss::Expired`]: it was not renewed in time, so another caller may get it.
-    /// - [`Loss::Ended`]: the cluster ended it, for example because the value now exists.
+    /// - [`Loss::Expired`]: the right was not renewed in time, so another caller may get it.
+    /// - [`Loss::Ended`]: the cluster ended the right, for example because the value now exists.
     /// - [`Loss::Closed`]: the callback has returned.
     ///
-    /// Like [`LeaseHolder::lost`](crate::LeaseHolder::lost), this returns before the cluster can give the right to
-    /// another caller.
+    /// Like [`LeaseHolder::lost`](crate::LeaseHolder::lost), this method returns before the cluster can give the right
+    /// to another caller.
     pub async fn lost(&self) -> Loss {
         self.right.expiry.lost().await
     }
@@ -107,11 +108,11 @@ struct Key {
 }
 
 impl State {
-    /// Returns the value of a key, or writes the one that `create` returns. Only one caller in the whole cluster runs
-    /// `create` at a time.
+    /// Returns the value of a key. If the key has no value, runs `create` and writes its result. Only one caller in the
+    /// whole cluster runs `create` at a time.
     ///
-    /// Callers get the right to create in the order in which they asked, and a background task renews it. If `create`
-    /// fails, or its caller dies or is cut off, the next caller gets the right and runs its own `create`.
+    /// Callers get the right to create in the order in which they asked. A background task renews the right. If
+    /// `create` fails, or its caller dies or is cut off, the next caller gets the right and runs its own `create`.
     /// [`Creator::lost`] tells a running `create` that it has lost the right. All waiting callers get the value once it
     /// is written. Ordinary writes do not wait for the right, and take precedence.
     ///
@@ -170,7 +171,7 @@ struct Tenure {
 }
 
 impl Tenure {
-    /// Passes the right to the next caller in the queue. Otherwise it would have to expire.
+    /// Passes the right to the next caller in the queue, who would otherwise have to wait for the right to expire.
     async fn give_up(&mut self) {
         self.right.expiry.end(Loss::Closed);
         let Right { key, token, ttl, .. } = &*self.right;
@@ -186,7 +187,7 @@ impl Drop for Tenure {
     }
 }
 
-/// A place in the queue, or the right itself. Dropping it gives it up, unless it is already gone.
+/// A guard for a place in the queue, or for the right itself. Dropping the guard gives up whichever is still held.
 struct Place {
     key: Key,
     token: u64,
@@ -279,7 +280,7 @@ impl Caller {
                     let own = place.take().unwrap_or_else(|| self.place(token));
                     let ttl = ttl.min(self.options.ttl);
                     let expiry = Expiry::new(began + counted(ttl));
-                    // If the grant arrived after it had expired, ask again.
+                    // If the right had already expired when the grant arrived, ask again.
                     if expiry.loss().is_none() {
                         return Ok(Some(Outcome::Right(self.tenure(own, ttl, expiry, began))));
                     }
@@ -314,7 +315,7 @@ impl Caller {
         Ok(None)
     }
 
-    /// Returns a client for one call, with its timeout limited to the remaining wait, if any.
+    /// Returns a client for one call. If there is a waiting time, the call's timeout is limited to what is left of it.
     fn client(&self) -> Key {
         if self.options.wait.is_zero() {
             return self.key.clone();

@@ -1,12 +1,12 @@
 //! The holder's own view of when a lease expires.
 //!
 //! Two deadlines are kept on CLOCK_BOOTTIME, and the lease is lost when the earlier one passes:
-//! - The renewal deadline is one TTL after the last renewal was first sent. A renewal for only the grace period brings
-//!   this deadline forward, before the renewal is sent.
-//! - The connection deadline is one grace period after the last answered message was sent. It applies only while the
-//!   lease is attached to a node, which can shorten it.
+//! - The renewal deadline is one TTL after the last renewal was first sent. If a renewal covers only the grace period,
+//!   this deadline is moved earlier before that renewal is sent.
+//! - The connection deadline is one grace period after the last answered message was sent. This deadline applies only
+//!   while the lease is attached to a node, because that node can shorten the lease.
 //!
-//! Each deadline is earlier than the cluster's by a margin of 1 % plus 10 ms.
+//! Each deadline is earlier than the cluster's deadline by a margin of 1 % plus 10 ms.
 //!
 //! Invariant: every operation checks the clock first, and a loss is permanent.
 
@@ -25,12 +25,12 @@ const MARGIN: Duration = Duration::from_millis(10);
 /// Why a lease ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// As far as the holder can tell, it was not renewed in time.
+    /// As far as the holder can tell, the lease was not renewed in time.
     Expired,
-    /// The cluster ended it, because the master was set inactive or its installation opened another lease. Also used
-    /// when the cluster that granted it was replaced.
+    /// The cluster ended the lease, because the master was set inactive or its installation opened another lease. Also
+    /// used when the cluster that granted the lease was replaced.
     Ended,
-    /// Its holder closed or dropped it.
+    /// The holder closed or dropped the lease.
     Closed,
 }
 
@@ -79,13 +79,13 @@ impl Expiry {
         self.settle(&mut locked(&self.status), now)
     }
 
-    /// Extends the renewal deadline, unless the lease is lost by `now`. Returns whether it is still live.
+    /// Extends the renewal deadline, unless the lease is lost by `now`. Returns whether the lease is still live.
     pub(super) fn extend(&self, now: BootTime, until: BootTime) -> bool {
         self.if_live(now, |status| status.until = status.until.max(until))
     }
 
-    /// Brings the renewal deadline forward to at most `until`, unless the lease is lost by `now`. Returns whether it is
-    /// still live.
+    /// Caps the renewal deadline at `until`, unless the lease is lost by `now`. Returns whether the lease is still
+    /// live.
     pub(super) fn shorten(&self, now: BootTime, until: BootTime) -> bool {
         self.if_live(now, |status| status.until = status.until.min(until))
     }
@@ -149,7 +149,7 @@ impl Expiry {
         }
     }
 
-    /// Changes the status unless the lease is lost by `now`; returns whether it did.
+    /// Changes the status unless the lease is lost by `now`. Returns whether the change was made.
     fn if_live(&self, now: BootTime, change: impl FnOnce(&mut Status)) -> bool {
         let mut status = locked(&self.status);
         let is_live = self.settle(&mut status, now).is_none();

@@ -9,11 +9,11 @@ use super::holder::LeaseHolder;
 use crate::api::{Grant, LockFence};
 use crate::ground::{Applied, Error};
 
-/// A lock that this program holds. A background task renews it, and logs a warning if it is lost.
+/// A lock that this program holds. A background task renews the lock, and logs a warning if the lock is lost.
 ///
-/// [`HeldLock::release`] frees it, and reports whether it was held to the end. Dropping it frees it in the background.
-/// [`Client::close`](crate::Client::close) waits for that, and runtime shutdown waits for at most 2 s. After
-/// [`std::process::exit`] the lock stays taken until its ttl has passed.
+/// [`HeldLock::release`] frees the lock, and reports whether it was held to the end. Dropping a `HeldLock` frees the
+/// lock in the background. [`Client::close`](crate::Client::close) waits until the lock is free, and runtime shutdown
+/// waits for at most 2 s. After [`std::process::exit`] the lock stays taken until its ttl has passed.
 #[derive(Debug)]
 pub struct HeldLock {
     name: String,
@@ -21,10 +21,10 @@ pub struct HeldLock {
     lease: LockLease,
 }
 
-/// A lease for one lock. Dropping it closes it, so that waiters are not blocked by a caller that is gone.
+/// A lease for one lock. The lease is closed on drop, so that a caller that is gone does not block waiters.
 #[derive(Debug)]
 pub(super) struct LockLease {
-    /// `None` only while it is being consumed.
+    /// `None` only while the `LockLease` is being consumed.
     holder: Option<LeaseHolder>,
     /// Kept because the lease may be dropped on a thread without a runtime.
     runtime: Handle,
@@ -54,7 +54,7 @@ impl HeldLock {
         LockFence { lock: self.name.clone(), token: self.grant.token }
     }
 
-    /// The lease that holds the lock. It gives timely notice when the lock is lost.
+    /// The lease that holds the lock. The lease gives timely notice when the lock is lost.
     #[must_use]
     pub fn lease(&self) -> &LeaseHolder {
         self.lease.holder()
@@ -71,10 +71,10 @@ impl HeldLock {
         self.lease().lost().await
     }
 
-    /// Frees the lock at once. Stop everything that depends on it first.
+    /// Frees the lock at once. First stop everything that depends on the lock.
     ///
     /// # Errors
-    /// As for any write: the lock is then free when its ttl has passed. [`Error::LeaseLost`] if it was already
+    /// As for any write: the lock is then free when its ttl has passed. [`Error::LeaseLost`] if the lock was already
     /// lost.
     pub async fn release(self) -> Result<(), Error> {
         self.lease.close().await

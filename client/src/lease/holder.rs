@@ -1,20 +1,20 @@
 //! A lease that renews itself and gives timely notice when it is lost.
 //!
-//! When a master's lease expires by the cluster's clock, the cluster gives its change sources to another master. The
-//! holder must have stopped by then, even if it was partitioned, suspended or stopped by a signal. So the holder
+//! When a master's lease expires by the cluster clock, the cluster gives the master's change sources to another master.
+//! The holder must have stopped by then, even if it was partitioned, suspended or stopped by a signal. So the holder
 //! computes its own, earlier expiry:
 //!
-//! - It counts on CLOCK_BOOTTIME, from *before the first transmission* of the last successful renewal.
-//! - It subtracts a margin of 1 % plus 10 ms for clock drift.
-//! - For a lease with a grace period, it also counts from the last answer on its connection (`attach`).
+//! - The holder measures time on CLOCK_BOOTTIME, from *before the first transmission* of the last successful renewal.
+//! - The holder subtracts a margin of 1 % plus 10 ms for clock drift.
+//! - If the lease has a grace period, each answer on the lease's connection restarts a second countdown (`attach`).
 //!
 //! Invariants:
 //! - Once the local expiry has passed, the lease is lost permanently. Callers, the renewal task and reply handling all
 //!   check the clock first, so a late reply cannot revive the lease.
 //! - No renewal is sent for a lease that was reported lost.
 //! - [`LeaseHolder::is_live`] is exact. [`LeaseHolder::lost`] relies on tokio's timers, which stop during suspend and
-//!   may fire late on a busy runtime, so it checks the clock at least every 100 ms. Check the lease before any action
-//!   that requires it.
+//!   may fire late on a busy runtime. That method therefore checks the clock at least every 100 ms. Check the lease
+//!   before any action that requires it.
 
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
@@ -33,12 +33,12 @@ use crate::api::{AnyFence, Claimed, Grant, HeldBy, Instance, Lease, OpenedLease,
 use crate::engine::Client;
 use crate::ground::{Applied, BootTime, Deadline, Error};
 
-/// Shortest TTL that the cluster grants. A request for less must still reach the cluster, which refuses it.
+/// Shortest TTL that the cluster grants. A request for a shorter TTL must still reach the cluster, to be refused there.
 const TTL_MIN: Duration = Duration::from_millis(500);
 
-/// A master's live lease. A background task renews it every third of its ttl.
+/// A master's live lease. A background task renews the lease every third of its ttl.
 ///
-/// Dropping it stops the renewals, and the lease expires. [`LeaseHolder::close`] ends it at once.
+/// Dropping the holder stops the renewals, and the lease expires. [`LeaseHolder::close`] ends the lease at once.
 #[derive(Debug)]
 pub struct LeaseHolder {
     pub(super) held: Arc<Held>,
@@ -52,7 +52,7 @@ pub struct LeaseHolder {
 pub enum Opened {
     /// The lease was granted.
     Granted(LeaseHolder),
-    /// Another instance holds a live lease for that name. Try again when it has expired.
+    /// Another instance holds a live lease for that name. Try again when that lease has expired.
     HeldBy(HeldBy),
 }
 
@@ -71,12 +71,12 @@ impl LeaseHolder {
         LeaseHolder::open_with_grace(client, name, instance, ttl, Duration::ZERO).await
     }
 
-    /// As [`LeaseHolder::open`], but the lease ends early if this process dies or loses its connection. It then ends
-    /// within `grace` after a node notices, instead of after the ttl. See
+    /// As [`LeaseHolder::open`], but the lease ends early if this process dies or loses its connection. The lease then
+    /// ends within `grace` after a node notices, instead of after the ttl. See
     /// [`Masters::open_lease_with_grace`](crate::Masters::open_lease_with_grace).
     ///
-    /// The cost is that the holder treats its lease as lost if it reaches no node or no leader for almost `grace`. So
-    /// choose a `grace` well above the length of an election and of short network failures.
+    /// The cost is that the holder treats its lease as lost after almost `grace` without reaching a node or a leader.
+    /// So choose a `grace` well above the length of an election and of short network failures.
     ///
     /// # Errors
     /// As for any write; refused as `OUT_OF_BOUNDS` if `grace` is neither zero nor 500 ms to `ttl`.
@@ -205,8 +205,8 @@ impl LeaseHolder {
         self.held.expiry.lost().await
     }
 
-    /// The time at which the lease will be lost unless it is renewed or, with a grace period, its connection is
-    /// confirmed. For a lost lease, the time of the loss.
+    /// When the lease will be lost unless another answer arrives. The answer needed is a renewal or, for a lease with a
+    /// grace period, a confirmation of its connection. For a lost lease, returns the time of the loss.
     #[must_use]
     pub fn lost_at(&self) -> BootTime {
         self.held.expiry.until()
@@ -225,12 +225,12 @@ impl LeaseHolder {
     /// Queues for a change source, first come, first served, and claims it. Waits as long as the lease is live, even
     /// while no node can be reached or the cluster has no leader.
     ///
-    /// Dropping the future leaves the queue, and releases the change source if it was granted at the same moment. So do
-    /// not claim the same change source, or another in its group, by other means in the meantime.
+    /// Dropping the future leaves the queue, and releases the change source if it was granted at the same moment. So
+    /// while this call waits, do not use another call to claim the same change source or a member of its group.
     ///
     /// # Errors
-    /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as
-    /// `UNKNOWN_CHANGE_SOURCE`, `TOO_MANY_CLAIMS`, `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
+    /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as `UNKNOWN_CHANGE_SOURCE`,
+    /// `TOO_MANY_CLAIMS`, `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
     pub async fn await_claim(&self, change_source: i64) -> Result<u64, Error> {
         queue::wait(&self.held, Source(change_source)).await
     }
@@ -244,7 +244,7 @@ impl LeaseHolder {
         queue::wait(&self.held, LockRequest::new(name, slots)).await
     }
 
-    /// Holds a lock under this lease if it is free; returns `None` if it is not.
+    /// Takes a lock under this lease if the lock is free; otherwise returns `None`.
     ///
     /// # Errors
     /// As [`LeaseHolder::acquire`].
@@ -275,7 +275,7 @@ impl LeaseHolder {
         self.held.lock.get_or_init(|| name.to_owned());
     }
 
-    /// Releases a claim if it is still held under this token; returns whether it was.
+    /// Releases a claim if it is still held under this token. Returns whether the claim was released.
     ///
     /// # Errors
     /// As [`LeaseHolder::claim`].
@@ -299,11 +299,11 @@ impl LeaseHolder {
         self.held.guard(client.state().set_fenced(object, name, bytes, fence)).await
     }
 
-    /// Ends the lease and releases all its claims at once; returns the number of claims. Stop everything
-    /// that depends on them first: the lease counts as lost as soon as this is called.
+    /// Ends the lease and releases all its claims at once; returns the number of claims. First stop everything that
+    /// depends on the claims, because the lease counts as lost as soon as this method is called.
     ///
     /// # Errors
-    /// As for any write: the lease then expires by itself. [`Error::LeaseLost`] if it was already lost.
+    /// As for any write: the lease then expires by itself. [`Error::LeaseLost`] if the lease was already lost.
     pub async fn close(self) -> Result<u32, Error> {
         self.check()?;
         self.held.expiry.end(Loss::Closed);

@@ -13,7 +13,7 @@ use crate::api::{Grant, Lease, Slots};
 use crate::engine::Client;
 use crate::ground::Error;
 
-/// The capacity of a shared lock without a limit, and the largest that a lock can have.
+/// The largest capacity that a lock can have. A shared lock without a limit has this capacity.
 pub const UNLIMITED: u64 = 1 << 63;
 /// Maximum bytes in a host name or default label. The cluster accepts both at this length.
 const DEFAULT_BYTES_MAX: usize = 255;
@@ -27,7 +27,7 @@ pub(super) struct LockRequest {
     pub(super) share: Option<Share>,
     /// `None` means the name of the program.
     pub(super) label: Option<String>,
-    /// The lost lease under which the wait began, or 0.
+    /// The lease under which the wait began, if that lease has since been lost; otherwise 0.
     pub(super) first_lease: u64,
 }
 
@@ -54,7 +54,8 @@ impl LockRequest {
         use proto::acquire_response::Outcome;
         let units = self.units();
         let (slots, slot_names) = match &self.slots {
-            // Older nodes ignore the capacity. Zero slots makes them refuse instead of granting an exclusive lock.
+            // Older nodes ignore the capacity. Asking for zero slots makes them refuse rather than grant an exclusive
+            // lock.
             _ if units.is_some() => (0, Vec::new()),
             Slots::Count(count) => (*count, Vec::new()),
             Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
@@ -98,7 +99,7 @@ impl LockRequest {
         }
     }
 
-    /// Refuses to combine slots with a share of the lock, because a request cannot express that.
+    /// Rejects a combination of slots and a share of the lock, because a request cannot express both.
     pub(super) fn check(&self) -> Result<(), Error> {
         if self.slots == Slots::Count(1) || (self.capacity.is_none() && self.share.is_none()) {
             return Ok(());
@@ -158,7 +159,7 @@ impl Grantable for LockRequest {
     }
 }
 
-/// Turns an older node's refusal of a capacity into the one that a newer node gives during an upgrade.
+/// Converts an older node's refusal of a capacity into the refusal that a newer node gives during an upgrade.
 fn explain_old_node(error: Error) -> Error {
     let is_about_slots = matches!(&error, Error::Refused { reason, fields, .. }
         if reason == "OUT_OF_BOUNDS" && fields.get("field").is_some_and(|field| field == "slots"));

@@ -1,9 +1,9 @@
 //! Rights that end unless they are renewed: leases, the claims and locks under them, and the right to create.
 //!
-//! - A lease: `holder` is its handle, `renewal` renews it, and `expiry` counts its time. `attach` keeps a lease
-//!   with a grace on a connection, and `closing` ends one in the background. `queue` waits under a lease for a
-//!   `claim` or a `lock_request`.
-//! - A lock with its own lease: `named_lock` asks for it, and `held_lock` holds it.
+//! - A lease: `holder` is the handle, `renewal` renews the lease, and `expiry` tracks when it expires. `attach` ties a
+//!   lease to a connection if the lease has a grace period. `closing` ends a lease in the background. `queue` waits
+//!   under a lease for a `claim` or a `lock_request`.
+//! - A lock with its own lease: `named_lock` asks for the lock, and `held_lock` holds it.
 //! - `exclusive` creates a value with a callback that runs in one place at a time.
 
 mod attach;

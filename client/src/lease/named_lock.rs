@@ -1,7 +1,8 @@
 //! Holding a lock by name.
 //!
-//! The model: each hold has its own lease. It asks once, and if the lock is taken, waits for the event of its
-//! grant (`queue`). A waiter that loses its lease opens another one and returns to its place in the queue.
+//! The model: each acquisition of a lock has its own lease. The client asks for the lock once. If the lock is taken,
+//! the client waits for the event that reports the grant (`queue`). A waiter that loses its lease opens another lease
+//! and returns to its place in the queue.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::api::{LockOptions, Locks};
 use crate::engine::Client;
 use crate::ground::Error;
 
-/// A lock, and how to hold it; see [`Locks::lock`]. It can be held again and again, and by
-/// several tasks, which then wait for each other as programs do. It is not reentrant.
+/// A lock, and how to hold it; see [`Locks::lock`]. The lock can be held any number of times, and by several tasks. The
+/// tasks wait for each other just as separate programs do. The lock is not reentrant.
 ///
 /// ```no_run
 /// # async fn example(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -30,8 +31,8 @@ use crate::ground::Error;
 /// # }
 /// ```
 ///
-/// The order of the calls that set it up does not matter, except that the last of [`NamedLock::shared`],
-/// [`NamedLock::weight`] and [`NamedLock::exclusive`] counts.
+/// The builder methods can be called in any order. Among [`NamedLock::shared`], [`NamedLock::weight`] and
+/// [`NamedLock::exclusive`], the last call takes effect.
 #[derive(Debug, Clone)]
 #[must_use = "it does nothing until it is held"]
 pub struct NamedLock {
@@ -42,8 +43,8 @@ pub struct NamedLock {
 }
 
 impl Locks {
-    /// Returns a handle for holding a lock any number of times. By default it is held exclusively, with a ttl of 10 s.
-    /// Does no IO.
+    /// Returns a handle for holding a lock any number of times. By default the lock is held exclusively, with a ttl of
+    /// 10 s. Does no IO.
     pub fn lock(&self, name: &str) -> NamedLock {
         let LockOptions { slots, ttl, grace } = LockOptions::default();
         NamedLock {
@@ -96,13 +97,13 @@ impl NamedLock {
         NamedLock { ttl: options.ttl, grace: options.grace, ..self }
     }
 
-    /// Shares the lock with other shared holders, as a reader does: the same as a weight of 1.
+    /// Shares the lock with other shared holders, like a read lock. Equivalent to a weight of 1.
     pub fn shared(self) -> NamedLock {
         self.weight(1)
     }
 
-    /// Takes all units of the lock. This is the default for a lock without a capacity. It waits for shared holders
-    /// regardless of the capacity they specified.
+    /// Takes all units of the lock, which is the default for a lock without a capacity. An exclusive request waits for
+    /// shared holders, regardless of the capacity that they specified.
     pub fn exclusive(mut self) -> NamedLock {
         self.request.share = Some(Share::All);
         self
@@ -116,7 +117,7 @@ impl NamedLock {
     }
 
     /// Sets the number of units of the lock, from 1 to [`UNLIMITED`](crate::UNLIMITED). A holder takes one unit by
-    /// default. All concurrent callers that name a capacity must name the same one.
+    /// default. All concurrent callers that specify a capacity must specify the same number.
     pub fn capacity(mut self, capacity: u64) -> NamedLock {
         self.request.capacity = Some(capacity);
         self
@@ -158,8 +159,8 @@ impl NamedLock {
         }
     }
 
-    /// As [`NamedLock::hold`], but stops waiting when `give_up` completes. It then leaves the queue and returns `None`.
-    /// A lock that is already free is always granted.
+    /// As [`NamedLock::hold`], but leaves the queue and returns `None` when `give_up` completes. A lock that is already
+    /// free is always granted.
     ///
     /// # Errors
     /// As [`NamedLock::hold`].
@@ -171,8 +172,8 @@ impl NamedLock {
         let (mut give_up, mut first_lease) = (pin!(give_up.fuse()), None);
         loop {
             let error = match self.attempt(&mut give_up, &mut first_lease).await {
-                // Partitioned or suspended for longer than the TTL. Rejoin the queue at the old place once a node
-                // answers.
+                // The waiter was partitioned or suspended for longer than the TTL. Rejoin the queue at the old place
+                // once a node answers.
                 Err(error) if first_lease.is_some() && !matches!(error, Error::Refused { .. }) => {
                     error
                 }
@@ -212,7 +213,7 @@ impl NamedLock {
         }
         // After other errors the cluster may be unreachable, so the lease is closed in the background.
         if matches!(grant, Ok(None) | Err(Error::Refused { .. })) {
-            // If that fails, the lease ends when its ttl has passed.
+            // If closing fails, the lease ends when its ttl has passed.
             let _ = lease.close().await;
         }
         grant.map(|_| None)

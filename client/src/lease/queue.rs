@@ -1,8 +1,8 @@
 //! Queueing under a lease for a lock or change source that is taken.
 //!
 //! A lease asks for a resource, and gets either the resource or a place in the queue. Grants are pushed through a watch
-//! that starts at the revision of the answer. If the event lacks details of the grant, the client asks again. Asking
-//! again, for example after a cluster outage, keeps the place in the queue.
+//! that starts at the revision of the answer. If the event lacks details of the grant, the client asks again. The lease
+//! keeps its place in the queue when the client asks again, for example after a cluster outage.
 
 use std::sync::Arc;
 
@@ -127,7 +127,7 @@ async fn event_of_grant<T: Grantable>(held: &Held, wanted: &T, after: u64) -> Re
             {
                 return Ok(event);
             }
-            // The watch resumes once a node is reachable. The lease bounds these retries.
+            // The watch resumes once a node is reachable. These retries stop when the lease is lost.
             Ok(_) | Err(Error::Unavailable { .. }) => {}
             Err(error) => return Err(error),
         }

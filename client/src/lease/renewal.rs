@@ -1,4 +1,4 @@
-//! What a lease's holder and its tasks share, and the task that renews the lease.
+//! The task that renews a lease, and the state that the lease's holder shares with its tasks.
 //!
 //! `holder` lists the invariants.
 
@@ -40,7 +40,7 @@ pub(super) struct Held {
     pub(super) expiry: Expiry,
     /// The number of the last renewal that succeeded.
     pub(super) renewed: watch::Sender<u64>,
-    /// How long renewals extend the lease. Setting it triggers a renewal at once.
+    /// How long renewals extend the lease. Setting the span triggers a renewal at once.
     pub(super) span: watch::Sender<Span>,
     /// The lock that the lease was opened for, once it is granted.
     pub(super) lock: OnceLock<String>,
@@ -86,7 +86,8 @@ impl Held {
         });
     }
 
-    /// Ends the lease in the cluster. Also closes its session, unless the next lock lease can reuse it.
+    /// Ends the lease in the cluster. Also closes the lease's session, unless the next lock lease can reuse the
+    /// session.
     pub(super) async fn close(&self) -> Result<u32, Error> {
         let renewer = self.renewer.with_timeout(self.renewer.call_timeout().min(self.lease.ttl));
         let freed = renewer.masters().close_lease(self.lease.id).await?;
@@ -106,7 +107,8 @@ impl Held {
         }
     }
 
-    /// Renews the lease, counting from before the request was sent. Returns `None` if the lease was lost first.
+    /// Renews the lease; the new expiry counts from before the request was sent. Returns `None` if the lease was lost
+    /// first.
     async fn renew(&self, span: Span) -> Option<Result<Duration, Error>> {
         let began = BootTime::now();
         let lasts = self.lasts(span);
@@ -195,7 +197,8 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
         let span = *wanted.borrow_and_update();
         wait = tokio::select! {
             biased;
-            // The renewal in flight is for the wrong span. Drop it: the next answer makes it stale.
+            // The renewal in flight has the wrong span. Drop it; once the next renewal is answered, the dropped one is
+            // stale.
             _ = wanted.changed() => {
                 wanted.mark_changed();
                 continue;
@@ -212,7 +215,7 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
     }
 }
 
-/// The pause after a failed lease call. It allows several retries in the remaining two thirds of the TTL.
+/// The pause after a failed lease call. Short enough for several retries in the remaining two thirds of the TTL.
 pub(super) fn pause(ttl: Duration) -> Duration {
     (ttl / 20).min(PAUSE_MAX)
 }

@@ -15,7 +15,7 @@ pub enum Error {
     Load {
         /// The id of the missing object.
         id: Id,
-        /// The object that refers to it; `None` if the caller asked for this id.
+        /// The object that refers to the missing object; `None` if the caller asked for this id.
         parent: Option<Id>,
         /// The store.
         store: String,
@@ -35,8 +35,8 @@ pub enum Error {
         /// The failed call, for a store on a cluster.
         source: Option<Box<crate::Error>>,
     },
-    /// A stream of ids or records broke off half-way and could not continue, because the store has changed
-    /// since. The items returned so far are correct for their revision; list again.
+    /// A stream of ids or records broke off half-way, and could not resume because the store had changed. The items
+    /// returned so far are correct for their revision; list again.
     #[error(
         "the listing of {store} broke off after {handed_out} {}, and the store has changed since; list \
          again: {source}",
@@ -79,7 +79,7 @@ pub enum Error {
     /// Something exceeds its limit; nothing was sent or written.
     #[error("{what} {}; the limit is {}", grouped(.actual), grouped(.allowed))]
     TooLarge {
-        /// What is too large: the beginning of a sentence that ends with the size.
+        /// What is too large. The text begins a sentence, and the error message completes it with the size.
         what: String,
         /// Its size.
         actual: u64,
@@ -105,7 +105,7 @@ pub enum Error {
     /// Objects refer to each other in a cycle, which is not supported here.
     #[error("object {id} refers to itself through its children")]
     Cycle {
-        /// One of them.
+        /// One of the objects in the cycle.
         id: Id,
     },
     /// Other callers kept changing the objects of a tree while it was being loaded.
@@ -113,7 +113,7 @@ pub enum Error {
         "the objects below {id} changed during each of {tries} attempts to load them; load it again"
     )]
     Unsteady {
-        /// Its root.
+        /// The root of the tree.
         id: Id,
         /// The number of attempts.
         tries: u32,

@@ -1,8 +1,8 @@
 //! Prepares an object, and all objects it refers to, for saving.
 //!
-//! Objects are walked breadth first from the root, without recursion. Each is visited once, even with shared references
-//! or cycles. All are encoded and checked before any gets an id, and all have ids before any record is returned. So if
-//! one object cannot be stored, nothing has been sent.
+//! Objects are walked breadth first from the root, without recursion. Each object is visited once, even with shared
+//! references or cycles. All objects are encoded and checked before any object gets an id. All objects have ids before
+//! any record is returned. So if one object cannot be stored, the save fails before anything is sent.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Family<'a> {
 struct Member<'a> {
     object: Relative<'a>,
     encoded: Encoded,
-    /// The indexes of its children among the members.
+    /// The indexes of this member's children in the list of members.
     children: Vec<usize>,
 }
 
@@ -84,7 +84,8 @@ impl<'a> Family<'a> {
     }
 
     /// Returns all records, with the root last. Objects without an id take one from `fresh`, which must hold
-    /// [`Family::unnamed`] ids. If `root` is given, the root is stored under that id but does not adopt it.
+    /// [`Family::unnamed`] ids. If `root` is given, the root object is stored under that id, but its own id does not
+    /// change.
     pub(super) fn name(self, root: Option<Id>, fresh: Vec<Id>) -> Result<Vec<(Id, Record)>, Error> {
         let mut fresh = fresh.into_iter();
         let mut ids = Vec::with_capacity(self.members.len());
@@ -117,7 +118,7 @@ impl<'a> Family<'a> {
     }
 }
 
-/// Identifies an object by its address, which is unique while it is borrowed.
+/// Identifies an object by its address, which is unique while the object is borrowed.
 fn address(object: &dyn Persistable) -> *const () {
     std::ptr::from_ref(object).cast()
 }
@@ -156,7 +157,7 @@ mod tests {
         assert_eq!(classes, ["shared", "right", "left", "root"]);
         let (children, _) = records[1].1.clone().split().unwrap();
         assert_eq!(children, [shared.id().unwrap(); 2]);
-        // All have ids now, and keep them.
+        // All objects have ids now, and keep them.
         let family = Family::of(&*root).unwrap();
         assert_eq!(family.unnamed(None), 0);
         assert_eq!(family.name(None, Vec::new()).unwrap(), records);

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::id::Id;
 use crate::engine::ClusterId;
 
-/// Maximum number of blocks to keep. More accumulate only when many callers run out at once, and the excess is
+/// Maximum number of blocks to keep. More blocks accumulate only when many callers need new ids at once. The excess is
 /// discarded.
 const BLOCKS_MAX: usize = 64;
 

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 /// A value for each process. A forked child gets its own value on first use.
 ///
 /// A fork copies only one thread, so a lock held by another thread would stay locked forever in the child. This type
-/// therefore uses no lock. The values of ancestor processes are left in place, and a new one is appended.
+/// therefore uses no lock. The values of ancestor processes are left in place, and the child's value is appended.
 #[derive(Debug)]
 pub(super) struct PerProcess<T> {
     first: OnceLock<Box<Link<T>>>,

@@ -11,13 +11,13 @@ pub type EncodeError = Box<dyn std::error::Error + Send + Sync>;
 
 /// An object that can be stored.
 ///
-/// It has a class, searchable metadata, a body of bytes, and references to other such objects, its
-/// *children*. Each child is stored separately and only once, under its own id, however many objects refer
-/// to it; children may refer back to their parents. A body contains no ids. It can refer to a child by its
-/// index among the children, whose order is preserved.
+/// An object has a class, searchable metadata, a body of bytes, and references to other such objects, its *children*.
+/// Each child is stored separately and only once, under its own id, however many objects refer to it. Children may
+/// refer back to their parents. A body contains no ids. Instead, a body can refer to a child by the child's index,
+/// because the order of the children is preserved.
 ///
-/// A store reads an object only during a save: first its children, then its body, each once. The object
-/// must not change in between.
+/// A store reads an object only during a save: first its children, then its body, each once. The object must not change
+/// in between.
 pub trait Persistable: Send + Sync {
     /// The class of the object: 1 to 1,024 bytes.
     fn class_name(&self) -> &str;
@@ -43,11 +43,10 @@ pub trait Persistable: Send + Sync {
     fn identity(&self) -> &Identity;
 }
 
-/// Holds the id of an object, which is assigned by its first save.
+/// Holds the id of an object. The object's first save assigns the id.
 ///
-/// The object keeps its id even if the save fails or has an unknown outcome, so that saving it again writes
-/// to the same place. The next save assigns a new id only if another cluster has replaced the one that
-/// issued the id.
+/// The object keeps its id even if the save fails or has an unknown outcome, so that saving it again writes to the same
+/// place. The next save assigns a new id only if the cluster that issued the old id has been replaced.
 #[derive(Debug, Default)]
 pub struct Identity(
     // Held to read or replace an id.

@@ -1,8 +1,8 @@
 //! The stored form of an object, common to all stores: a class, metadata and a body of bytes.
 //!
-//! References to children precede the body, as 8 big-endian bytes each. The metadata entry `_children` holds their
-//! count in decimal. An object without children has neither, so its body is stored unchanged. Clients in other
-//! languages use the same form (docs/formats.md).
+//! References to children precede the body, as 8 big-endian bytes each. The metadata entry `_children` holds the number
+//! of references in decimal. An object without children has no references and no such entry, so its body is stored
+//! unchanged. Clients in other languages use the same form (docs/formats.md).
 
 use std::collections::BTreeMap;
 
@@ -84,7 +84,7 @@ impl Encoded {
         )
     }
 
-    /// Completes the record with the ids of its children. Their number must match the number it was encoded for.
+    /// Completes the record with the ids of its children. There must be as many ids as the object was encoded for.
     pub(super) fn with_children(self, children: impl IntoIterator<Item = Id>) -> Record {
         let Encoded { mut record, children: expected } = self;
         let mut references = Vec::with_capacity(expected * REFERENCE_BYTES + record.body.len());

@@ -47,11 +47,11 @@ pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
     constructor(&uri)
 }
 
-/// Registers the constructor that [`make_store`] uses for a scheme, and replaces an earlier one.
+/// Registers the constructor that [`make_store`] uses for a scheme. Replaces any earlier constructor for that scheme.
 ///
 /// # Errors
-/// [`Error::BadUri`] if the scheme is invalid: it consists of letters, digits, `+`, `-` and `.`, and begins
-/// with a letter.
+/// [`Error::BadUri`] if the scheme is invalid. A valid scheme begins with a letter, and consists of letters, digits,
+/// `+`, `-` and `.`.
 pub fn register(
     scheme: &str,
     constructor: impl Fn(&Uri) -> Result<Arc<dyn Store>, Error> + Send + Sync + 'static,

@@ -57,8 +57,7 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// [`Error::UnissuedId`] for an id of another store; [`Error::Unavailable`].
     fn save<'a>(&'a self, object: &'a dyn Persistable) -> BoxFuture<'a, Result<Id, Error>>;
 
-    /// As [`Store::save`], but stores the object itself under this id instead of its own, which does not
-    /// change.
+    /// As [`Store::save`], but stores the top-level object under the given id. The object's own id does not change.
     ///
     /// # Errors
     /// As [`Store::save`].
@@ -89,11 +88,11 @@ pub trait Store: fmt::Debug + Send + Sync {
         Box::pin(self.ids(filter.clone()).try_collect())
     }
 
-    /// As [`Store::list`], as a stream, for stores with more objects than fit in memory.
+    /// As [`Store::list`], but returns a stream, for stores with more objects than fit in memory.
     ///
     /// # Errors
-    /// As the last item: those of [`Store::list`], and [`Error::BrokenOff`] if the stream cannot continue
-    /// with objects as they were at that moment.
+    /// An error is the last item of the stream. The errors are those of [`Store::list`], and [`Error::BrokenOff`] if
+    /// the stream cannot continue with the objects as they were when the listing began.
     fn ids(&self, filter: Filter) -> BoxStream<'_, Result<Id, Error>> {
         let _unused = filter;
         cannot(self.name(), "list")
@@ -108,11 +107,11 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Clears the store's cache of earlier loads.
     fn invalidate_cache(&self) {}
 
-    /// Releases resources that a child process must not share. Call it before the program forks. Forking without it is
-    /// also safe: ids, connections and sessions are never used in two processes.
+    /// Releases resources that a child process must not share. Call this method before the program forks. Forking
+    /// without the call is also safe: ids, connections and sessions are never used in two processes.
     fn pre_fork(&self) {}
 
-    /// Call it after a fork, in parent and child.
+    /// Call this method after a fork, in both the parent and the child.
     fn post_fork(&self) {}
 }
 

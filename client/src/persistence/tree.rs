@@ -31,8 +31,8 @@ impl Stored {
     }
 }
 
-/// An object and all objects that it refers to, directly or indirectly, each once, as they were at one
-/// moment.
+/// An object and all objects that it refers to, directly or indirectly. Each object appears once, and all are from the
+/// same moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree {
     root: Id,

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - A commit is fully assembled and checked before anything is sent.
-//! - A commit keeps its seq as long as it may be applied, so resending never applies it twice. It gets a new seq only
-//!   if it was definitely not applied.
+//! - A commit keeps its seq as long as it may be applied, so resending never applies it twice. A commit gets a new seq
+//!   only if it was definitely not applied.
 //! - [`CommitError::BusyRetry`] is never returned for a commit that was applied.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,14 +28,14 @@ pub(super) const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of keys listed in an error message. The rest are only counted.
 const NAMED_MAX: usize = 4;
 
-/// The comparisons and writes of a commit. Each key occurs at most once in each of the two.
+/// The comparisons and writes of a commit. Each key is compared at most once and written at most once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     comparisons: BTreeMap<Key, Expected>,
     writes: BTreeMap<Key, Option<Content>>,
 }
 
-/// Which copies a commit writes. It always compares all of them.
+/// Which copies a commit writes. A commit always compares all copies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Writes {
     /// All copies, so that every version rises, as in Axon's store.
@@ -150,7 +150,7 @@ fn check(reason: &str, what: &str, unit: &str, actual: usize, allowed: usize) ->
     Err(Error::refused(reason, Code::InvalidArgument, message, &fields))
 }
 
-/// A prepared commit. It is applied at most once, so it can be sent again to settle an unknown outcome.
+/// A prepared commit. It is applied at most once, so it can be sent again to resolve an unknown outcome.
 #[derive(Debug)]
 pub struct Commit {
     client: Client,
@@ -159,7 +159,7 @@ pub struct Commit {
     fence: Option<LockFence>,
     /// Set while the commit may be applied.
     pending: Option<Pending<proto::CommitRequest>>,
-    /// The revision, once it has been applied.
+    /// The revision of the commit, once the commit has been applied.
     applied: Option<u64>,
 }
 
@@ -178,7 +178,7 @@ pub enum CommitError {
     ConcurrentUpdate(Conflict),
     /// The commit may have been applied, or may still be applied. While the session lasts
     /// ([`ClientConfig::session_idle`](crate::ClientConfig)), committing again resolves the outcome and applies the
-    /// commit at most once. After that, read the variables again.
+    /// commit at most once. Once the session has ended, read the variables again.
     #[error("the outcome of the commit is unknown; {}: {cause}", advice(.cause))]
     CommitUncertain {
         /// The error of the last attempt.
@@ -239,9 +239,9 @@ impl Commit {
         &self.plan
     }
 
-    /// Sends the commit and returns its revision (for a plan without writes, a revision at which all
-    /// comparisons hold). Sends nothing if the commit was already applied. The future can be dropped and
-    /// the call repeated, also after [`CommitError::CommitUncertain`].
+    /// Sends the commit and returns its revision. For a plan without writes, returns a revision at which all
+    /// comparisons hold. Sends nothing if the commit was already applied. The call can be repeated after its future was
+    /// dropped, or after [`CommitError::CommitUncertain`].
     ///
     /// # Errors
     /// See [`CommitError`].
@@ -280,7 +280,8 @@ impl Commit {
         result
     }
 
-    /// Whether the variables prove that the commit was not applied. Valid only once it can no longer be applied.
+    /// Whether the variables prove that the commit was not applied. Valid only once the commit can no longer be
+    /// applied.
     async fn is_unapplied(&self, deadline: Deadline) -> bool {
         let telling = self.plan.telling();
         let keys: Vec<Key> = telling.iter().map(|(key, _)| key.clone()).collect();

@@ -1,10 +1,10 @@
 //! Variable keys and their binary encoding.
 //!
 //! A key is a Python-style `None`, bool, int, float, str, bytes, or a tuple of these. The *encoding* is canonical, so
-//! equal keys have equal bytes: `1`, `1.0` and `True` are one key, while `'x'` and `b'x'` are two. It also preserves
-//! order: `None`, then numbers, strings, byte strings and tuples. Numbers sort by value, strings by code point, byte
-//! strings by byte, and tuples by element, with a prefix first. docs/formats.md specifies the bytes, and
-//! `proto/vectors/stm_keys.json` has test vectors for every language.
+//! equal keys have equal bytes: `1`, `1.0` and `True` are one key, while `'x'` and `b'x'` are two. The encoding also
+//! preserves order: first `None`, then numbers, strings, byte strings and tuples. Numbers sort by value, strings by
+//! code point, byte strings by byte, and tuples by element. A prefix sorts before the longer values that start with it.
+//! docs/formats.md specifies the bytes, and `proto/vectors/stm_keys.json` has test vectors for every language.
 //!
 //! Each part is a tag followed by its content. Strings, byte strings and tuples end with a zero byte. Inside a string
 //! or byte string, a zero byte is escaped by a following 0xff. No tag is 0xff or zero, so a terminator sorts before any
@@ -55,7 +55,7 @@ pub enum Part {
     Tuple(Vec<Part>),
 }
 
-/// A key in its encoded form, which also determines equality, order and hash.
+/// A key in its encoded form. Equality, order and hash are based on the encoding.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     pub(super) bytes: Arc<[u8]>,
@@ -115,8 +115,8 @@ impl Key {
         }
     }
 
-    /// Creates a key from bytes of the cluster. Another program may have stored bytes that are not an
-    /// encoded key. They are accepted, but [`Key::part`] fails for them.
+    /// Creates a key from bytes read from the cluster. Another program may have stored bytes that are not an encoded
+    /// key. Such bytes are accepted, but [`Key::part`] fails for them.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Key {
         Key { bytes: bytes.into() }
@@ -155,9 +155,9 @@ impl Prefix {
         Prefix::default()
     }
 
-    /// Matches keys that start with `part`, and `part` itself: texts that start with a text, byte strings
-    /// that start with a byte string, tuples that start with the elements of a tuple. For `None` and
-    /// numbers, matches only the key itself.
+    /// Matches `part` itself and all keys that start with it. A text matches longer texts, and a byte string matches
+    /// longer byte strings. A tuple matches the tuples that start with its elements. `None` and numbers match only
+    /// themselves.
     ///
     /// # Errors
     /// As [`Key::new`].

@@ -1,7 +1,7 @@
 //! Local copies of variables, which a caller changes and then commits.
 //!
 //! Invariant: a copy keeps the version and modification revision from its read or its last commit. The next commit
-//! compares against them, regardless of what the caller does to the copy.
+//! compares against these two numbers, regardless of what the caller does to the copy.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -164,8 +164,8 @@ impl Collection {
         self.members.by_key.values_mut()
     }
 
-    /// Compares and writes all copies, all or none. Updates them and returns the revision.
-    /// [`Store::with_writes`] decides whether unchanged copies are written.
+    /// Compares and writes all copies atomically. Updates the copies and returns the revision. [`Store::with_writes`]
+    /// decides whether unchanged copies are written.
     ///
     /// # Errors
     /// As [`Value::commit`].
@@ -234,7 +234,7 @@ impl Members {
         plan
     }
 
-    /// Sends the pending commit, and updates the copies if it was applied.
+    /// Sends the pending commit, and updates the copies if the commit was applied.
     async fn settle(&mut self, deadline: Deadline) -> Result<u64, CommitError> {
         let Some(commit) = &mut self.open else { unreachable!("only called with an open commit") };
         let result = commit.commit_by(deadline).await;

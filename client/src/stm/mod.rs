@@ -1,4 +1,4 @@
-//! Variables with versions, read and written by optimistic transactions (after Axon.STM.Store).
+//! Variables with versions, read and written by optimistic transactions (modelled on Axon.STM.Store).
 //!
 //! ```no_run
 //! # async fn example(client: holdfast_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -29,22 +29,26 @@
 //! ```
 //!
 //! # The model
-//! A variable has a version, which is 1 when it is created and rises by one with each write, and the
-//! revision that last wrote it. A variable that does not exist has version 0. A commit checks that
-//! variables have not changed since they were read, and writes variables, all or none. A program either
-//! works on local copies and commits them, or passes a function that reads and writes variables and is run
-//! again until its commit succeeds.
+//! A variable has a version, which starts at 1 and rises by one with each write. A variable also records the revision
+//! that last wrote it. A variable that does not exist has version 0. A commit atomically checks that variables have not
+//! changed since they were read, and writes variables. A program can work on local copies and commit them.
+//! Alternatively, a program can pass a function that reads and writes variables. The function is run again until its
+//! commit succeeds.
 //!
 //! # Invariants
-//! - A commit is applied at most once, however often it is sent, and the caller learns whether it was
-//!   applied, was not applied, or has an unknown outcome.
+//! - A commit is applied at most once, however often it is sent. The caller learns whether the commit was applied, was
+//!   not applied, or has an unknown outcome.
 //! - All values are serialised before anything is sent.
 //! - Pickles are treated as bytes and never decoded.
 //!
 //! # Where things are
-//! `key` the canonical encoding of keys, with `number` and `text` · `literal` keys as Python literals ·
-//! `value` variables and their values · `local_copy` local copies · `commit` one commit, sent until its outcome
-//! is known · `transact` transactions, with `transaction` for one run · `listing` all variables at one revision.
+//! - `key`, with `number` and `text`: the canonical encoding of keys.
+//! - `literal`: keys as Python literals.
+//! - `value`: variables and their values.
+//! - `local_copy`: local copies.
+//! - `commit`: one commit, sent until its outcome is known.
+//! - `transact`: transactions. `transaction` is one run of a transaction.
+//! - `listing`: all variables at one revision.
 
 mod commit;
 mod key;
@@ -95,9 +99,10 @@ impl Client {
 }
 
 impl Store {
-    /// Returns the same store with a different retry budget. The default is 250 ms. After this time, a commit that was
-    /// definitely not applied fails with [`CommitError::BusyRetry`], and [`Store::usevar`] fails if no node can be
-    /// reached. A commit that may have been applied is retried until the client's call time-out.
+    /// Returns the same store with a different retry budget. The default is 250 ms. Once the budget is used up, a
+    /// commit that was definitely not applied fails with [`CommitError::BusyRetry`]. [`Store::usevar`] also fails after
+    /// the budget if no node can be reached. A commit that may have been applied is retried until the client's call
+    /// time-out.
     #[must_use]
     pub fn with_budget(&self, budget: Duration) -> Store {
         Store { budget, ..self.clone() }
@@ -200,12 +205,11 @@ impl Store {
         .await
     }
 
-    /// Runs `function` as a transaction with the isolation level [`Isolation::SerializableSnapshot`].
-    /// `function` reads and writes variables through its [`Transaction`], and runs again if other
-    /// transactions have changed them. The writes of exactly one run are applied, atomically, and the
-    /// result of that run is returned. `function` may run many times and should have no side effects. It
-    /// must return errors of the [`Transaction`] at once. If it returns an error of its own, nothing is
-    /// written.
+    /// Runs `function` as a transaction with the isolation level [`Isolation::SerializableSnapshot`]. `function` reads
+    /// and writes variables through its [`Transaction`], and runs again if other transactions have changed those
+    /// variables. The writes of exactly one run are applied, atomically, and the result of that run is returned.
+    /// `function` may run many times and should have no side effects. `function` must return errors of the
+    /// [`Transaction`] at once. If `function` returns an error of its own, nothing is written.
     ///
     /// If the future is dropped, the commit of the last run may or may not be applied.
     ///

@@ -3,8 +3,9 @@
 //! A non-zero number is encoded as:
 //! - a tag for its sign;
 //! - the exponent of its highest set bit, biased by 0x8000, in two big-endian bytes;
-//! - the bits below the highest, most significant first and without trailing zeros. They take at least one byte. Each
-//!   byte holds seven bits in its upper part, and its lowest bit says whether more bytes follow.
+//! - the bits below the highest set bit, most significant first and without trailing zeros. These bits take at least
+//!   one byte. Each byte holds seven of them in its upper part, and the byte's lowest bit says whether more bytes
+//!   follow.
 //!
 //! For a negative number, all bytes after the tag are complemented. Zero and the infinities are just a tag.
 //!
@@ -15,7 +16,7 @@ use num_bigint::{BigInt, BigUint, Sign};
 
 use super::key::{KeyError, Part, Reader};
 
-/// Maximum number of bits in an int. Without trailing zeros, only about 7,100 bits fit into a key.
+/// Maximum number of bits in an int. Not counting trailing zeros, only about 7,100 bits fit into a key.
 pub(super) const INT_BITS_MAX: u64 = 8192;
 
 pub(super) const NEGATIVE_INFINITY: u8 = 0x10;
@@ -126,7 +127,7 @@ pub(super) fn decode(is_negative: bool, reader: &mut Reader<'_>) -> Result<Part,
     Ok(Part::Int(BigInt::from_biguint(sign, mantissa << lowest.cast_unsigned())))
 }
 
-/// Builds the float `mantissa · 2^lowest`. It is not a whole number, so it must be a float.
+/// Builds the float `mantissa · 2^lowest`. The value is not a whole number, so it cannot be an int.
 fn float(mantissa: &BigUint, lowest: i64) -> Result<f64, KeyError> {
     let digits = u64::try_from(mantissa).ok().filter(|digits| *digits < 1 << FLOAT_BITS);
     let (Some(digits), true) = (digits, lowest >= FLOAT_LOWEST) else {

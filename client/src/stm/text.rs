@@ -6,8 +6,7 @@ use std::fmt;
 /// pair counts as two code points, not as the character that it encodes in UTF-16.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text {
-    /// UTF-8, in which a surrogate is encoded as any other code point. The order of the bytes is that of the
-    /// code points.
+    /// UTF-8, with surrogates encoded like any other code point. The bytes sort in the same order as the code points.
     bytes: Vec<u8>,
 }
 

@@ -1,12 +1,12 @@
 //! Transactions: a function that reads and writes variables, run again until its writes can be applied atomically.
 //!
-//! The model: each run (`transaction`) reads from the cluster and buffers its writes. Then one commit compares
-//! the reads and applies the writes. If a variable has changed, the function runs again.
+//! The model: each run (`transaction`) reads from the cluster and buffers its writes. Then one commit compares the
+//! reads and applies the writes. If a variable has changed, the function runs again.
 //!
 //! Invariants:
 //! - The writes of at most one run are applied, completely or not at all.
-//! - Transactions of one client and its clones that touch the same variables commit one after the other
-//!   (`engine::key_queue`). This only makes them faster.
+//! - Transactions of one client and its clones commit one after the other if they touch the same variables
+//!   (`engine::key_queue`). This ordering is only an optimisation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,11 +32,11 @@ const FILTERS_MAX: usize = 64;
 pub struct TransactOptions {
     /// The isolation level.
     pub isolation: Isolation,
-    /// Whether a value is written even if the variable already has it. By default, it is.
+    /// Whether a value is written even if the variable already has that value. By default, such a value is written.
     pub writes: Writes,
     /// How long the transaction may be retried, including waits in [`Transaction::retry`]. By default those waits have
-    /// no limit, and the runs between them are retried until the client's call time-out. Zero means a single run,
-    /// within that time-out.
+    /// no limit, and the runs between the waits are retried until the client's call time-out. Zero means a single run,
+    /// limited by the call time-out.
     pub timeout: Option<Duration>,
 }
 
@@ -59,7 +59,7 @@ pub enum TransactError<E> {
     /// written.
     #[error(transparent)]
     Commit(CommitError),
-    /// The last run may have been applied, or may still be applied. Committing again settles the outcome.
+    /// The last run may have been applied, or may still be applied. Committing again resolves the outcome.
     #[error("the outcome of the transaction is unknown: {cause}")]
     Uncertain {
         /// The commit with the unknown outcome.
@@ -89,7 +89,7 @@ struct Runner<'a> {
 /// How one run ended.
 enum Ended<T, E> {
     Applied(T),
-    /// Run again after this pause, or return this error if time has run out.
+    /// Run again after this pause, or return this error if the deadline has passed.
     Again(Duration, TransactError<E>),
     Failed(TransactError<E>),
 }
@@ -197,8 +197,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Takes the local locks, so that no overlapping transaction of this program commits concurrently. Returns false if
-    /// it had to wait, in which case this run is probably stale.
+    /// Takes the local locks, so that no overlapping transaction of this program commits concurrently. Returns false
+    /// after waiting for a lock, because this run is then probably stale.
     async fn take_turn(&mut self) -> bool {
         if self.turn.as_ref().is_some_and(|turn| turn.covers(&self.footprint)) {
             return true;
@@ -231,7 +231,7 @@ impl Runner<'_> {
         self.turn = None;
         let change = changed(&self.store.client, &run.reads, oldest);
         let changed = if let Some(timeout) = self.options.timeout {
-            // For a single-run transaction, the deadline applies only to its calls, not to this wait.
+            // For a single-run transaction, the deadline applies only to calls to the cluster, not to this wait.
             let deadline = self.deadline.at_most(timeout);
             tokio::select! {
                 changed = change => changed,
@@ -264,7 +264,7 @@ fn busy<E>(summary: &str) -> TransactError<E> {
     TransactError::Commit(CommitError::BusyRetry { cause })
 }
 
-/// Waits until one of these variables changes from how it was read. `oldest` is the revision of the oldest read.
+/// Waits until one of these variables differs from what was read. `oldest` is the revision of the oldest read.
 async fn changed(
     client: &Client,
     reads: &BTreeMap<Key, Variable>,

@@ -1,7 +1,7 @@
 //! One run of a transaction: the reads and writes of its function.
 //!
 //! The cluster keeps no old values. To keep all reads of a run at one revision, each new read checks that the earlier
-//! ones are still current. If they are, the whole run moves to the later revision.
+//! reads are still current. If the earlier reads are current, the whole run moves to the later revision.
 //!
 //! Invariant: at a serializable level, all values that a run sees are from one revision, even if the run is later
 //! discarded.
@@ -21,23 +21,23 @@ use crate::ground::{Error, locked};
 /// The isolation levels of a transaction, as in etcd's software transactional memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Isolation {
-    /// All reads are from one revision. The commit fails if another transaction has changed a variable that
-    /// was read or written since then.
+    /// All reads are from one revision. The commit fails if, since that revision, another transaction has changed a
+    /// variable that this transaction read or wrote.
     #[default]
     SerializableSnapshot,
-    /// All reads are from one revision. The commit fails if another transaction has changed a variable that
-    /// was read since then.
+    /// All reads are from one revision. The commit fails if, since that revision, another transaction has changed a
+    /// variable that this transaction read.
     Serializable,
-    /// Repeated reads of a variable return the same value, and the commit fails if it has changed since.
-    /// But the values of two variables may come from different revisions.
+    /// Repeated reads of a variable return the same value. The commit fails if the variable has changed since it was
+    /// read. The values of two variables may come from different revisions.
     RepeatableReads,
     /// Each read returns the latest committed value, and the commit compares nothing: it applies all writes
     /// at once, whatever has changed.
     ReadCommitted,
 }
 
-/// Why a run of a transaction cannot continue. The function must return it at once. The result of the run
-/// is then ignored, except for [`Interrupt::Codec`], which counts as an error of the function.
+/// Why a run of a transaction cannot continue. The function must return the interrupt at once. The result of the run is
+/// then ignored. The exception is [`Interrupt::Codec`], which counts as an error of the function.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Interrupt {
     /// A variable that was read has changed: the function runs again.
@@ -46,7 +46,7 @@ pub enum Interrupt {
     /// The function runs again when a variable that it read changes.
     #[error("the transaction waits for a change")]
     Blocked,
-    /// A read failed, and the transaction with it.
+    /// A read failed, so the transaction fails.
     #[error(transparent)]
     Read(Error),
     /// A value cannot be decoded or encoded as the requested type.
@@ -74,7 +74,7 @@ pub(super) struct Run {
     /// Variables prefetched because the previous run used them. They count as reads only once this run asks for them.
     beforehand: BTreeMap<Key, Variable>,
     writes: BTreeMap<Key, Option<Content>>,
-    /// Whether this is the transaction's first run, which holds no locks, and it has not read anything yet.
+    /// Whether this run is the transaction's first and has not read anything yet. Such a run holds no locks.
     has_done_nothing: bool,
     /// The local lock on the first variable read, if the run queued for it.
     pub(super) turn: Option<Turn>,
@@ -105,7 +105,7 @@ impl Transaction {
         Ok(Transaction { client, isolation, run: Arc::new(Mutex::new(run)) })
     }
 
-    /// Reads a variable: `None` if it does not exist. Returns the run's own writes.
+    /// Reads a variable: `None` if it does not exist. The read sees the run's own writes.
     ///
     /// # Errors
     /// [`Interrupt`], which the function must return.
@@ -161,8 +161,8 @@ impl Transaction {
         Interrupt::Blocked
     }
 
-    /// Queues for a variable's lock before the first run's first read. Waiting later would only make earlier reads
-    /// stale.
+    /// Queues for a variable's lock before the first read of the first run. Waiting after a read would only make that
+    /// read stale.
     async fn wait_in_queue(&self, key: &Key) {
         let is_first = std::mem::take(&mut self.run().has_done_nothing);
         if is_first && self.keeps_reads() {
@@ -208,7 +208,7 @@ impl Transaction {
         self.extend_snapshot(revision, found).await
     }
 
-    /// Adds variables that were read at a later revision, if there is a revision at which all reads are still valid.
+    /// Adds variables that were read at a later revision, provided that all reads are still valid at one revision.
     async fn extend_snapshot(&self, read_at: u64, found: Vec<Variable>) -> Result<(), Interrupt> {
         loop {
             let mut all: BTreeSet<Key> = self.run().reads.keys().cloned().collect();

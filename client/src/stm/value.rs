@@ -100,7 +100,7 @@ pub struct Variable {
     pub version: u64,
     /// The revision that last wrote it; 0 if it does not exist.
     pub mod_revision: u64,
-    /// Its value; `None` if the variable does not exist, or the value was not requested or left out.
+    /// The variable's value; `None` if the variable does not exist, or if the value was not requested or was left out.
     pub content: Option<Content>,
 }
 

@@ -82,7 +82,7 @@ async fn comes_back(open: Open<'_>) {
     let empty = with_metadata("Émpty", "", &[("state", "NEW"), ("ö", "")]);
     let empty_id = store.save(&empty).await.unwrap();
     assert!(empty_id != id);
-    // Another handle sees the same.
+    // Another handle sees the same object.
     for store in [&store, &open("comes back")] {
         let found = store.load(id).await.unwrap().into_root();
         assert_eq!((found.id, found.class_name.as_str(), found.body), (id, "Bytes", bytes.clone()));
@@ -348,7 +348,7 @@ async fn sizes(open: Open<'_>) {
         assert!(store.load(id).await.unwrap().root().body == big.body, "{size}");
         all.push(big);
     }
-    // Together they far exceed one message.
+    // Together the objects far exceed one message.
     let root = parent("root", &all.iter().collect::<Vec<_>>());
     let id = store.save(&*root).await.unwrap();
     let tree = open("sizes").load(id).await.unwrap();
@@ -369,7 +369,7 @@ async fn too_large(open: Open<'_>) {
         said.contains("67,108,865") && said.contains("67,108,864") && said.contains("Huge"),
         "{said}"
     );
-    // The same inside a tree: nothing is stored, and no object gets an id.
+    // With the oversized object inside a tree, nothing is stored either, and no object gets an id.
     let leaf = parent("leaf", &[]);
     let root = parent("root", &[&leaf, &huge]);
     assert!(matches!(store.save(&*root).await, Err(Error::TooLarge { .. })));

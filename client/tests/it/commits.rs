@@ -72,8 +72,8 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let took = began.elapsed();
     assert!(took >= BUDGET && took < bound(BUDGET + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
-    // A node may hold the commit for almost its whole timeout, and the rejection must arrive within the budget. A
-    // rejection that came 10 ms late once left the commit uncertain.
+    // A node may hold the commit for almost the whole timeout, and the rejection must arrive within the budget. In a
+    // past bug, a rejection came 10 ms late and left the commit uncertain.
     let told = node.seen("commit")[0].timeout;
     assert!(
         told <= BUDGET - Duration::from_millis(20) && (told > BUDGET / 2 || !is_timed()),

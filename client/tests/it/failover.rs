@@ -163,7 +163,7 @@ async fn status_asks_one_node_only() -> Result<(), Error> {
     Ok(())
 }
 
-// A refusal after a lost attempt of a membership change proves nothing.
+// After a lost attempt of a membership change, a refusal does not prove that the change was not made.
 #[tokio::test]
 async fn membership_change_lost_and_then_refused_is_unknown() {
     let node = Node::start(1).await;

@@ -34,7 +34,7 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     let opened = node.seen("open_lease");
     assert_eq!(opened.len(), 1);
     assert_eq!(in_time(holder.lost()).await, Loss::Expired);
-    // The cluster's countdown began after the holder's, at the grant, which preceded the return of `open`.
+    // The cluster's countdown began at the grant: after the holder's countdown began, and before `open` returned.
     let told = begun.elapsed();
     assert!(told >= TTL - TTL / 100 - Duration::from_millis(10), "too early: {told:?}");
     assert!(!holder.is_live() && holder.check().is_err());
@@ -88,7 +88,7 @@ async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error
     node.await_seen("keep_alive", 1).await;
     assert_eq!(in_time(holder.lost()).await, Loss::Expired);
     let sent = node.seen("keep_alive").len();
-    // Now the cluster renews it, for an hour.
+    // Now the cluster renews the lease, for an hour.
     gate.open();
     let error = holder.claim(3).await.expect_err("lost");
     assert!(matches!(error, Error::LeaseLost { lease: 5, applied: Applied::No }), "{error:?}");

@@ -25,7 +25,7 @@ async fn fill(store: &ClusterStore) -> Vec<u64> {
     ids.into_iter().map(Id::get).collect()
 }
 
-/// The id after which each listing began, but for that of [`fill`].
+/// The id after which each listing began, excluding the listing made by [`fill`].
 fn listed_after(node: &Node) -> Vec<u64> {
     let after_id = |seen: &Seen| seen.request::<v1::ListStoredObjectsRequest>().after_id;
     node.seen(LIST)[1..].iter().map(after_id).collect()

@@ -160,7 +160,7 @@ async fn cluster_that_may_be_out_of_reach_is_not_left() -> Result<(), Error> {
     one.replace(OTHER);
     let error = client.state().get_object_id("name", "class").await.expect_err("two may come back");
     assert!(error.to_string().contains(&format!("belongs to cluster {OTHER}")), "{error}");
-    // Two of three are enough.
+    // Two of the three nodes are enough.
     two.always(Action::Grant);
     two.replace(OTHER);
     let client = client.with_timeout(HANG);
@@ -196,7 +196,7 @@ async fn endpoints_of_two_clusters_are_an_error_that_names_both() -> Result<(), 
     fails_with_both(&client, &[&one, &two]).await;
     let changes = |node: &Node| node.seen("set_state").len() + node.seen("remove_member").len();
     assert_eq!((changes(&one), changes(&two)), (0, 0));
-    // Once that is fixed, the same client works.
+    // Once the nodes belong to one cluster, the same client works.
     two.state().header.cluster_id = CLUSTER.to_owned();
     let works = async {
         while client.state().set(OBJECT, "key", "value").await.is_err() {

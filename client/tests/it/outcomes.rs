@@ -67,7 +67,7 @@ async fn late_no_is_not_followed_by_another_attempt() {
     assert_eq!(node.seen("set_state").len(), 1);
 }
 
-// G5: a status that is not Holdfast's own says nothing, whatever its code.
+// G5: a status that does not come from Holdfast is never a definite answer, whatever its code.
 #[tokio::test]
 async fn foreign_status_is_not_a_definite_answer() {
     for code in [Code::Unavailable, Code::InvalidArgument, Code::NotFound, Code::Internal] {
@@ -125,7 +125,8 @@ async fn refusal_waits_for_the_attempts_in_flight() -> Result<(), Error> {
     Ok(())
 }
 
-/// Holds the first attempt at `one` behind a gate, and does `later` with further ones. The first at `two` hangs.
+/// Holds the first attempt at `one` behind a gate, and takes the action `later` for further attempts. The first attempt
+/// at `two` hangs.
 fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     let gate = Gate::default();
     one.on("set_state", [gate.then(Action::Grant), later]);
@@ -133,7 +134,7 @@ fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     gate
 }
 
-// G4, S3: the answer to the first attempt may have left no stored outcome, so the second could still be executed.
+// G4, S3: the first attempt may have been answered without storing an outcome, so the second could still be executed.
 #[tokio::test]
 async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);

@@ -70,7 +70,7 @@ async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
 #[tokio::test]
 async fn session_that_may_have_expired_is_replaced() -> Result<(), Error> {
     let node = Node::start(1).await;
-    // After half of this time, the session is too old for a new write.
+    // After half of the idle time, the session is too old for a new write.
     node.state().session_idle_ms = 2000;
     let client = client(&[&node]);
     in_time(client.state().set(1, "key", "first")).await?;

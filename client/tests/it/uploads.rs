@@ -36,7 +36,7 @@ fn large(chunks: usize) -> Object {
     Object::new("Large", (0..chunks * CHUNK).map(byte).collect::<Vec<u8>>())
 }
 
-/// Ends each stream of an upload after this many answers, with one more message staged and not answered.
+/// Ends each upload stream after this many answers. One more message is staged but not answered.
 fn end_uploads_after(node: &Node, answers: usize) {
     node.script(move |seen| match seen.call {
         "upload" if seen.position == answers => Action::applied_then(Action::Fail(Status::ok(""))),
@@ -91,7 +91,7 @@ async fn broken_upload_goes_on_behind_what_was_answered() {
 async fn lapsed_upload_is_begun_anew() {
     let (node, store) = cluster().await;
     let lapsed = node.refusal(Code::NotFound, "UNKNOWN_UPLOAD");
-    // All but the third and the seventh lapse after two messages.
+    // All uploads except the third and the seventh expire after two messages.
     node.script(move |seen| match (seen.call, seen.position) {
         ("upload", 2) if ![3, 7].contains(&seen.request::<v1::UploadRequest>().upload_id) => {
             lapsed.clone()

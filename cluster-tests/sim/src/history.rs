@@ -1,4 +1,4 @@
-//! What clients and watchers saw, by the clock of the simulation.
+//! What clients and watchers saw, timed by the simulation's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,20 +10,20 @@ use holdfast_machine::{Command, Event, Refusal, Reply, State};
 /// One write, with all its transmissions.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// Who made it.
+    /// The calling client.
     pub client: usize,
-    /// When it was first sent.
+    /// When the write was first sent.
     pub began: Duration,
-    /// When it was answered, or given up.
+    /// When the write was answered or abandoned.
     pub ended: Duration,
-    /// What it was to do.
+    /// The command.
     pub command: Command,
-    /// What came of it.
+    /// The outcome.
     pub answer: Answer,
 }
 
 impl Call {
-    /// If it asks for a lock: the lock's name, the lease, and what it wants.
+    /// For a lock request, returns the lock's name, the lease, and the requested share.
     #[must_use]
     pub fn asks_for_lock(&self) -> Option<(&str, u64, Want)> {
         match &self.command {
@@ -38,69 +38,69 @@ impl Call {
     }
 }
 
-/// What came of a write.
+/// The outcome of a write.
 #[derive(Clone, Debug)]
 pub enum Answer {
-    /// It was carried out.
+    /// The write was applied.
     Reply {
-        /// At which revision.
+        /// The revision at which the write was applied.
         revision: u64,
-        /// What it did.
+        /// What the write did.
         reply: Reply,
     },
-    /// A deterministic no.
+    /// A deterministic refusal.
     Refused(Refusal),
-    /// It was not carried out and never will be.
+    /// The write was not applied and never will be.
     NotApplied,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
 /// A linearizable read of the registers.
 #[derive(Clone, Debug)]
 pub struct Read {
-    /// Who made it.
+    /// The calling client.
     pub client: usize,
-    /// When it was sent.
+    /// When the read was sent.
     pub began: Duration,
-    /// When it was answered.
+    /// When the read was answered.
     pub ended: Duration,
     /// The revision of the state that answered.
     pub revision: u64,
-    /// What was in it: by name, the value's revision and the value.
+    /// The revision and value of each register, by name.
     pub items: BTreeMap<String, (u64, Vec<u8>)>,
 }
 
-/// What the variables of transactions were in one state.
+/// The transactions' variables, as read from one state.
 #[derive(Clone, Debug)]
 pub struct Together {
-    /// Who read it.
+    /// The reading client.
     pub client: usize,
     /// The state's revision.
     pub revision: u64,
-    /// What was in it, by key.
+    /// The values by key.
     pub values: BTreeMap<String, u64>,
 }
 
-/// What a client of stored objects did to two that belong together.
+/// One change to a pair of stored objects.
 #[derive(Clone, Debug)]
 pub struct StoredCall {
-    /// The id of the first; the other follows it.
+    /// The id of the first object. The second has the next id.
     pub pair: u64,
-    /// What both were to bear; none if they were to be removed.
+    /// The stamp to write to both objects, or `None` for a removal.
     pub stamp: Option<String>,
-    /// What came of it.
+    /// The outcome.
     pub done: Done,
 }
 
-/// What came of a change of stored objects.
+/// The outcome of a change to stored objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Done {
-    /// They were saved at this revision.
+    /// The objects were saved at this revision.
     At(u64),
-    /// They were removed.
+    /// The objects were removed.
     Removed,
-    /// Nobody knows, or it was not carried out.
+    /// The outcome is unknown, or the change was not applied.
     Perhaps,
 }
 
@@ -109,29 +109,29 @@ pub enum Done {
 pub struct Pairs {
     /// The state's revision.
     pub revision: u64,
-    /// Of each pair that is seen, the ids, stamps and revisions.
+    /// The ids, stamps and revisions of each visible pair.
     pub pairs: BTreeMap<u64, Vec<(u64, String, u64)>>,
 }
 
-/// What one watch handed out.
+/// The events that one watch delivered.
 #[derive(Clone, Debug)]
 pub struct Segment {
-    /// Whose watch it was.
+    /// The watching client.
     pub watcher: usize,
-    /// On which node.
+    /// The node that served the watch.
     pub node: u64,
-    /// It began behind this revision.
+    /// The watch started after this revision.
     pub after: u64,
-    /// All revisions with their events, as they came.
+    /// All revisions with their events, in order of arrival.
     pub revisions: Vec<(u64, Vec<Event>)>,
-    /// It was told that there is nothing more up to here.
+    /// The node reported that there are no further events up to this revision.
     pub through: u64,
 }
 
 /// A node that was seen to lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeadSeen {
-    /// The term that it led.
+    /// The term that the node led.
     pub term: u64,
     /// The node.
     pub node: u64,
@@ -140,26 +140,26 @@ pub struct LeadSeen {
 /// When a node was seen to lead a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Led {
-    /// The first time.
+    /// When the node was first seen to lead.
     pub first: Duration,
-    /// The last time.
+    /// When the node was last seen to lead.
     pub last: Duration,
-    /// The first time at which it was ready: from then on the cluster clock runs.
+    /// When the leader was first seen to be ready. From then on, the cluster clock runs.
     pub ready: Option<Duration>,
 }
 
-/// How a run ended, once all faults were over.
+/// The final state of a run, after all faults had ended.
 #[derive(Clone, Debug, Default)]
 pub struct Ended {
     /// When the last fault was over.
     pub healed: Duration,
-    /// When the first write that began after that was acknowledged.
+    /// When the first write that began after healing was acknowledged.
     pub wrote: Option<Duration>,
-    /// What each node had applied, once they had time to catch up.
+    /// Each node's applied state, after the nodes had time to catch up.
     pub states: BTreeMap<u64, State>,
-    /// Which bodies that these states name could not be read.
+    /// Bodies that the final states refer to but that could not be read.
     pub bodies_missing: Vec<String>,
-    /// What has gone wrong inside of nodes.
+    /// Internal faults of nodes.
     pub faults: Vec<String>,
 }
 
@@ -170,45 +170,45 @@ pub struct History {
     pub object: i64,
     /// The change sources; all but the first share a group.
     pub sources: Vec<i64>,
-    /// Whether every clock is right to within half a percent.
+    /// Whether every clock is accurate to within half a percent.
     pub clocks_are_good: bool,
-    /// The longest round trip that there can have been between two nodes.
+    /// The longest possible round trip between two nodes.
     pub round_trip_max: Duration,
     /// All writes, in the order in which they ended.
     pub calls: Vec<Call>,
     /// All linearizable reads that were answered.
     pub reads: Vec<Read>,
-    /// All that transactions read, linearizably or not.
+    /// All reads of transactions, linearizable or not.
     pub together: Vec<Together>,
-    /// What was done to stored objects, in the order in which it ended.
+    /// All changes to stored objects, in the order in which they ended.
     pub stored: Vec<StoredCall>,
-    /// What stored objects were seen, linearizably or not.
+    /// All reads of stored objects, linearizable or not.
     pub pairs: Vec<Pairs>,
     /// All watches.
     pub segments: Vec<Segment>,
-    /// Each node and term of which the node was seen to lead.
+    /// Each node that was seen to lead, with its term.
     pub leads: BTreeMap<LeadSeen, Led>,
-    /// What was applied although too few voters had it on disk.
+    /// Entries that were applied although too few voters had them on disk.
     pub too_few_copies: BTreeSet<String>,
-    /// How it ended.
+    /// How the run ended.
     pub ended: Ended,
 }
 
 impl History {
-    /// Every event that any watch handed out, by revision.
+    /// Every event that any watch delivered, by revision.
     #[must_use]
     pub fn events(&self) -> BTreeMap<u64, &[Event]> {
         let revisions = self.segments.iter().flat_map(|segment| &segment.revisions);
         revisions.map(|(number, events)| (*number, events.as_slice())).collect()
     }
 
-    /// Whether some watch was told everything up to this revision and from there on.
+    /// Whether some watch covered this revision.
     #[must_use]
     pub fn is_watched(&self, revision: u64) -> bool {
         self.segments.iter().any(|segment| segment.after < revision && revision <= segment.through)
     }
 
-    /// The change source that stands for all of its group.
+    /// The change source that represents its whole group.
     #[must_use]
     pub fn head(&self, changesource: i64) -> i64 {
         match self.sources.as_slice() {
@@ -217,7 +217,7 @@ impl History {
         }
     }
 
-    /// The writes that were answered, with what they did and at which revision.
+    /// The writes that were answered, each with its reply and revision.
     pub fn replies(&self) -> impl Iterator<Item = (&Call, &Reply, u64)> {
         self.calls.iter().filter_map(|call| match &call.answer {
             Answer::Reply { revision, reply } => Some((call, reply, *revision)),
@@ -226,7 +226,7 @@ impl History {
     }
 }
 
-/// A history in the making; clones share it.
+/// A history being recorded. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Recorder(Arc<Mutex<History>>);
 

@@ -1,16 +1,16 @@
-//! Whole clusters simulated from a seed: the real node code on a simulated runtime, network and disk
-//! (`holdfast_node::sim`), clients and faults around it, and what must hold in each run.
+//! Deterministic simulation of whole clusters. The real node code runs on a simulated runtime, network and disk
+//! (`holdfast_node::sim`), with clients, faults and invariant checks.
 //!
 //! # The model
-//! `Plan` says what a run is like; the seed decides it, and everything else. `run` forms a
-//! cluster, lets clients loose on it (`clients`) while the nemesis breaks things (`nemesis`),
-//! heals everything, and waits for quiet. What clients and watchers saw is the `History`, by the
-//! clock of the simulation, which no node knows. Then each of the `invariants` looks at it.
+//! A `Plan` describes a run, and the seed determines the plan and everything else. `run` forms a cluster, and runs
+//! `clients` against it while the `nemesis` injects faults. `run` then heals everything and waits for the nodes to
+//! catch up. The `History` records what clients and watchers saw. Its times come from the simulation's clock, which no
+//! node can read. Each of the `invariants` then checks the history.
 //!
 //! # Invariants
 //! - The same seed gives the same run, event by event.
-//! - A client says what it knows and no more: an answer that did not come is no answer.
-//! - What a plan plants (`Plant`) is compiled only here, and in nothing that is shipped.
+//! - A client records only what it knows: a call without an answer is recorded as unanswered.
+//! - Planted defects (`Plant`) are compiled only here, never into shipped code.
 #![cfg(feature = "sim")]
 
 pub mod clients;
@@ -21,7 +21,7 @@ mod moves;
 pub mod nemesis;
 mod plan;
 mod run;
-/// As of the tests of real processes.
+/// Shared with the tests of real processes.
 #[path = "../../src/scale.rs"]
 pub mod scale;
 mod story;

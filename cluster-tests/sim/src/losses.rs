@@ -1,8 +1,7 @@
-//! Disks that are wiped, not mounted, or replaced by older copies of themselves, and the operator who
-//! makes the cluster whole again.
+//! Disk faults (wiped, not mounted, or restored from an older copy), and the operator who repairs the cluster.
 //!
-//! Invariant: one machine at a time has a disk that may lack something, from when it gets it until the
-//! node takes part again, or another one does in its place.
+//! Invariant: only one machine at a time has a disk that may lack data. No other disk is lost until that machine's node
+//! takes part again or has been replaced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +17,11 @@ use crate::Plan;
 use crate::clients::Shared;
 use crate::nemesis::Nemesis;
 
-/// How often the operator looks.
+/// How often the operator polls.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How long a node that knows nothing may look for the cluster.
+/// How long a node with an empty disk may search for the cluster.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How long a node that takes part again is watched before the next disk is lost.
+/// How long to wait after a repair before the next disk is lost.
 const WATCHED: Duration = Duration::from_secs(1);
 
 pub(crate) struct Losses<'a> {
@@ -39,7 +38,7 @@ impl<'a> Losses<'a> {
         Losses { plan, nemesis, busy: Arc::clone(&shared.busy), copies: BTreeMap::new(), is_whole }
     }
 
-    /// Copies a disk, or exchanges one if no other is missing.
+    /// Either copies a disk or swaps a disk. A swap happens only if no repair is in progress.
     pub(crate) async fn strike(&mut self, random: &mut SmallRng) {
         let mut nodes = self.nemesis.world.ids();
         nodes.shuffle(random);
@@ -53,7 +52,7 @@ impl<'a> Losses<'a> {
             4..8 if is_whole => {
                 let older = self.copies.remove(&victim).filter(|_| random.random_bool(0.8));
                 self.exchange(victim, older, random);
-                // Those who remember what it has forgotten may be away as well.
+                // The nodes that still have the lost data may be down too.
                 for id in &nodes[1..] {
                     if random.random_bool(0.3) {
                         self.nemesis.crash(*id, random);
@@ -65,8 +64,8 @@ impl<'a> Losses<'a> {
         }
     }
 
-    /// Some nodes are away while the others go on. Of these one comes back with the disk that it had
-    /// before, together with those who were away, and nobody else.
+    /// Takes some nodes down while the rest make progress. Then the nodes that were down return, and the rest crash.
+    /// One of the crashed nodes restarts with an older copy of its disk, so no running node has the recent data.
     async fn take_witnesses(&mut self, nodes: &[u64], random: &mut SmallRng) {
         let (world, nemesis) = (self.nemesis.world, self.nemesis);
         let (away, witnesses) = nodes[1..].split_at(nodes.len() / 2);
@@ -84,7 +83,7 @@ impl<'a> Losses<'a> {
         self.exchange(nodes[0], Some(older), random);
     }
 
-    /// Gives a machine an older copy of its disk, or an empty one, and lets the operator see to it.
+    /// Gives a machine an older copy of its disk, or an empty one, and starts the operator's repair.
     fn exchange(&self, victim: u64, older: Option<Disk>, random: &mut SmallRng) {
         let world = self.nemesis.world;
         let is_wiped = older.is_none();
@@ -97,7 +96,7 @@ impl<'a> Losses<'a> {
             world: Arc::clone(world),
             random: SmallRng::seed_from_u64(random.random()),
         };
-        // An empty disk may mean that the right one was not mounted.
+        // An empty disk may mean that the right disk was not mounted.
         let found_again = (is_wiped && random.random_bool(0.5)).then_some(before);
         self.is_whole.store(false, Ordering::Relaxed);
         self.busy.fetch_add(1, Ordering::Relaxed);
@@ -110,7 +109,7 @@ impl<'a> Losses<'a> {
     }
 }
 
-/// What an operator does about a disk that was exchanged.
+/// The operator's repair after a disk was swapped.
 struct Repair {
     plan: Plan,
     world: Arc<World>,
@@ -136,13 +135,13 @@ impl Repair {
         sim::sleep(WATCHED).await;
     }
 
-    /// Waits until a node takes part, or stays away for good: whether it does.
+    /// Waits until a node either takes part in the cluster or is permanently excluded. Returns whether it takes part.
     async fn takes_part(&self, id: u64) -> bool {
         let world = &self.world;
         let applied = |id| world.applied(id).and_then(|state| state.header().applied);
         let (mut goal, mut told) = (None, sim::now());
         while world.away(id).is_none() {
-            // It knows those whom it was told, and they may have moved.
+            // The node knows only the peers that it was given, and they may have moved.
             if applied(id).is_none() && sim::now() > told + PATIENCE {
                 self.start_anew(id).await;
                 told = sim::now();
@@ -150,7 +149,7 @@ impl Repair {
             if let Some(leader) = world.leader() {
                 goal = goal.or_else(|| applied(leader));
                 let has_caught_up = !world.is_in_doubt(id) && goal.is_some() && applied(id) >= goal;
-                // A new node can lead while the cluster still needs all of the voters before it.
+                // A new node can lead while the membership change still needs the previous voters.
                 if has_caught_up && world.settled_voters(leader).contains(&id) {
                     return true;
                 }
@@ -168,8 +167,8 @@ impl Repair {
         self.world.start(id, false).await;
     }
 
-    /// Starts a node again for as long as the cluster does not take it in, such as at a wrong address. False if its
-    /// disk lacks something, which may have been found out only after the disk was taken out.
+    /// Restarts a node until the cluster admits it. Admission can fail, for example at a wrong address. Returns false
+    /// if the node's disk lacks data. That lack may have been detected only after the disk was taken out.
     async fn comes_back(&self, id: u64) -> bool {
         while !self.takes_part(id).await {
             if matches!(self.world.away(id), Some(Away::Forgot(_))) {
@@ -181,7 +180,7 @@ impl Repair {
         true
     }
 
-    /// Removes a node and has a new one join.
+    /// Removes a node and makes a new node join.
     async fn replace(&mut self, id: u64) {
         let world = &self.world;
         loop {
@@ -192,7 +191,7 @@ impl Repair {
             }
             sim::sleep(LOOK_EVERY).await;
         }
-        // It learns that by itself, whether or not it was there.
+        // The node discovers its removal by itself, even if it was down at the time.
         world.start(id, false).await;
         while world.away(id).is_none() {
             sim::sleep(LOOK_EVERY).await;

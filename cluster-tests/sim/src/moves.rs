@@ -1,8 +1,8 @@
-//! Nodes that come back elsewhere: at new addresses, at those of others, or at one together.
+//! Address faults: nodes restart at new addresses, at each other's addresses, or at a shared address.
 //!
-//! The model: a node is restarted to say that it is at some address, and somebody is found there,
-//! perhaps it. The next move waits until a leader knows where all are, and an operator corrects what is
-//! wrong before. Whoever cannot know where any of the others is gets told the address of one.
+//! A node is restarted to advertise some address, which may or may not route to that node. Before the next move, an
+//! operator corrects wrong addresses, and a leader must know where all nodes are. A node that cannot know the address
+//! of any peer is given one peer's address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::nemesis::Nemesis;
 
 pub(crate) struct Moves<'a> {
     nemesis: &'a Nemesis<'a>,
-    /// How many addresses there were beside the first one of each machine.
+    /// The number of new addresses created so far.
     made: u64,
-    /// Nodes that are not where they say, or not alone there.
+    /// Nodes whose advertised address is wrong or shared.
     misplaced: BTreeSet<u64>,
 }
 
@@ -47,8 +47,8 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// Puts everybody in its place. Those who may have lost each other, because the only one that knew
-    /// where the others are is gone, are told.
+    /// Corrects all addresses. The only node that knew all addresses may be gone, so the nodes may be unable to find
+    /// each other. In that case, also tells them the addresses.
     pub(crate) fn finish(&mut self, random: &mut SmallRng) {
         let are_in_touch = self.are_in_touch();
         self.correct(random);
@@ -60,7 +60,7 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// Gives each node an address of its own that is not where it says.
+    /// Gives each misplaced node its own new address.
     fn correct(&mut self, random: &mut SmallRng) {
         let present = self.nemesis.world.ids();
         let misplaced = std::mem::take(&mut self.misplaced);
@@ -68,14 +68,14 @@ impl<'a> Moves<'a> {
         self.renew(&misplaced, random);
     }
 
-    /// Whether a leader knows where everybody is.
+    /// Whether a leader knows the address of every node.
     fn are_in_touch(&self) -> bool {
         let world = self.nemesis.world;
         let is_known = |leader| world.ids().into_iter().all(|id| world.knows_place(leader, id));
         world.leader().is_some_and(is_known)
     }
 
-    /// Each comes back at the address of the next one.
+    /// Restarts each node at the address of the next node.
     fn trade(&self, nodes: &[u64], random: &mut SmallRng) {
         let world = self.nemesis.world;
         let mut addresses: Vec<String> = nodes.iter().map(|id| world.address(*id)).collect();
@@ -86,7 +86,7 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// Each comes back at a new address. The old ones may still lead to them.
+    /// Restarts each node at a new address. The old address may still route to the node.
     fn renew(&mut self, nodes: &[u64], random: &mut SmallRng) {
         let world = self.nemesis.world;
         let others = world.ids().into_iter().filter(|id| !nodes.contains(id));
@@ -104,7 +104,7 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// The address of a dead node leads to a living one, which may come back there itself.
+    /// Routes a dead node's address to a live node, which may also restart at that address.
     fn take_over(&mut self, dead: u64, living: u64, random: &mut SmallRng) {
         let world = self.nemesis.world;
         let address = world.address(dead);
@@ -115,7 +115,7 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// All say that they are at one address, where each call finds one of them.
+    /// Makes all nodes advertise one address. That address routes each call to one of the nodes.
     fn share(&mut self, nodes: &[u64], random: &mut SmallRng) {
         let address = self.new_address();
         self.nemesis.world.route(&address, nodes);
@@ -126,7 +126,7 @@ impl<'a> Moves<'a> {
         self.misplaced.extend(nodes);
     }
 
-    /// A node says that it is where another one is, or nobody.
+    /// Makes a node advertise another node's address, or an unused one.
     fn mislead(&mut self, id: u64, other: u64, random: &mut SmallRng) {
         let is_there = random.random_bool(0.7);
         let address = if is_there { self.nemesis.world.address(other) } else { self.new_address() };
@@ -134,7 +134,7 @@ impl<'a> Moves<'a> {
         self.misplaced.insert(id);
     }
 
-    /// The address of a node may lead nowhere once it has moved.
+    /// Sometimes makes a node's old address unreachable when it moves.
     fn leave(&self, id: u64, random: &mut SmallRng) {
         let world = self.nemesis.world;
         if world.is_in_place(id) && random.random_bool(0.5) {
@@ -147,11 +147,11 @@ impl<'a> Moves<'a> {
         format!("b{}", self.made)
     }
 
-    /// Ends a process, if there is one, and starts the next one at another address.
+    /// Kills a node if it is running, and restarts it at another address.
     fn restart(&self, id: u64, address: &str, random: &mut SmallRng) {
         self.nemesis.crash(id, random);
         self.nemesis.world.set_address(id, address);
-        // Nothing happens if it is started before.
+        // This does nothing if the node has been started by then.
         self.nemesis.start_after(id, Duration::from_secs(1));
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong in a run: processes that die, links that are cut or slow, nodes that move away, slow and stalled disks.
+//! Injects faults into a run: crashed processes, cut or slow links, moved nodes, and slow or stalled disks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,10 +13,10 @@ use crate::clients::Shared;
 use crate::losses::Losses;
 use crate::moves::Moves;
 
-/// How long it is waited for a leader to be elected, to take its voters from it.
+/// How long to wait for an election before killing the nodes that voted for the winner.
 const ELECTION_MAX: Duration = Duration::from_secs(2);
 
-/// Breaks things for as long as the plan says. Processes may be down, and links cut, when it ends.
+/// Injects faults for the planned duration. On return, processes may still be down and links may still be cut.
 pub(crate) async fn run(plan: &Plan, shared: &Shared, faults: &AtomicU64, random: &mut SmallRng) {
     let nemesis = Nemesis { world: &shared.world, ends: sim::now() + plan.lasts };
     let (mut moves, mut losses) = (Moves::new(&nemesis), Losses::new(plan, shared, &nemesis));
@@ -38,7 +38,7 @@ pub(crate) async fn run(plan: &Plan, shared: &Shared, faults: &AtomicU64, random
     }
 }
 
-/// Breaks things one by one.
+/// Injects faults one at a time.
 pub(crate) struct Nemesis<'a> {
     pub(crate) world: &'a Arc<World>,
     ends: Duration,
@@ -63,12 +63,12 @@ impl Nemesis<'_> {
         match random.random_range(0..112) {
             0..18 => self.crash(victim, random),
             18..25 => self.crash(leader, random),
-            // The leader's machine fails: no connection is closed, so the election timeout decides.
+            // The leader's machine fails. No connection is closed, so only the election timeout can start an election.
             25..32 => {
                 self.isolate(leader, lasts);
                 self.crash(leader, random);
             }
-            // The power goes.
+            // A power cut.
             32..40 => nodes.iter().for_each(|id| self.crash(*id, random)),
             40..48 => self.isolate(victim, lasts),
             48..58 => self.isolate(leader, lasts),
@@ -96,13 +96,13 @@ impl Nemesis<'_> {
         }
     }
 
-    /// Kills a process, to be started again after a while.
+    /// Kills a process, and restarts it after a while.
     pub(crate) fn crash(&self, id: u64, random: &mut SmallRng) {
         if !self.world.is_running(id) {
             return;
         }
         self.world.crash(id);
-        // Mostly soon: what a node has forgotten matters while others remember.
+        // Usually restart soon, because a node's lost state matters most while other nodes still remember that state.
         let down_ms = match random.random_range(0..3) {
             0 => random.random_range(1..50),
             1 => random.random_range(50..800),
@@ -113,7 +113,7 @@ impl Nemesis<'_> {
 
     pub(crate) fn start_after(&self, id: u64, down: Duration) {
         let world = Arc::clone(self.world);
-        // Whoever is still down in the end is started there.
+        // Nodes that are still down at the end are started during healing.
         if down >= self.left() {
             return;
         }
@@ -139,15 +139,15 @@ impl Nemesis<'_> {
 
     fn later(&self, lasts: Duration, undo: impl FnOnce(&World) + Send + 'static) {
         let world = Arc::clone(self.world);
-        // In the end everything is healed anyway.
+        // Everything is healed at the end anyway.
         sim::spawn(async move {
             sim::sleep(lasts).await;
             undo(&world);
         });
     }
 
-    /// Makes way for an election, and when it has been won, kills those who voted for the winner and
-    /// cuts it off: whoever forgets a vote elects a second leader of that term.
+    /// Forces an election, then kills the nodes that voted for the winner, and partitions the winner. A node that
+    /// forgets its vote could then elect a second leader in that term.
     async fn take_voters(&self, leader: u64, random: &mut SmallRng) {
         self.isolate(leader, ELECTION_MAX / 2);
         let before = self.world.led_term(leader).unwrap_or_default();
@@ -171,7 +171,7 @@ impl Nemesis<'_> {
     }
 }
 
-/// For how long something is broken: from a moment to longer than connections live.
+/// The duration of a fault. It ranges from very short to long enough to break connections.
 fn lasts(random: &mut SmallRng) -> Duration {
     Duration::from_millis(match random.random_range(0..3) {
         0 => random.random_range(10..200),

@@ -1,4 +1,4 @@
-//! What a run is like. The seed decides everything; tests change what they are after.
+//! The parameters of a run. The seed determines all of them, and tests override those that they need.
 
 use std::time::Duration;
 
@@ -6,40 +6,40 @@ use holdfast_node::sim::{Plant, World};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// The seeds from this one on are of clusters whose nodes also move, and lose what is on their disks.
+/// In runs with this seed or a higher one, nodes also move and lose their disks.
 pub const MOVING: u64 = 1_000_000;
 
-/// What a run is like.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Decides everything that is not said here.
+    /// Determines everything that is not specified here.
     pub seed: u64,
     /// How many voters there are.
     pub nodes: u64,
-    /// For how long things are broken, by the clock of the simulation.
+    /// How long faults are injected, in simulated time.
     pub lasts: Duration,
-    /// Whether every clock is right to within half a percent; else some run a third too fast or slow.
+    /// Whether every clock is accurate to within half a percent. Otherwise some run a third too fast or slow.
     pub clocks_are_good: bool,
     /// After how many entries a node takes a snapshot.
     pub snapshot_every: u64,
-    /// How many entries behind it are kept.
+    /// How many entries covered by a snapshot are kept.
     pub log_keep: u64,
-    /// The mean time between two doings of the nemesis.
+    /// The mean time between two faults.
     pub fault_every: Duration,
-    /// Whether nodes also come back elsewhere, with empty disks, or with older copies of them.
+    /// Whether nodes also restart at other addresses, with empty disks, or with older copies of their disks.
     pub moves: bool,
-    /// How often a client has less patience than an election takes, of 1.
+    /// The probability that a client gives up sooner than an election takes.
     pub gives_up: f64,
     /// The longest round trip between two nodes; zero if all are near.
     pub round_trip_max: Duration,
-    /// A defect to be found.
+    /// A planted defect that the run should find.
     pub plant: Option<Plant>,
     /// Whether every event is printed.
     pub prints: bool,
 }
 
 impl Plan {
-    /// The plan of a seed: three nodes or five, good clocks or bad ones.
+    /// The plan for a seed: three or five nodes, with good or bad clocks.
     #[must_use]
     pub fn of(seed: u64, lasts: Duration) -> Plan {
         let mut random = SmallRng::seed_from_u64(seed);
@@ -59,7 +59,7 @@ impl Plan {
         }
     }
 
-    /// Adds a machine as this plan has them.
+    /// Adds a machine configured by this plan.
     pub(crate) fn add_machine(&self, world: &World, id: u64, random: &mut SmallRng) {
         world.add_machine(id, self.clock_rate(random), |config| {
             config.snapshot_every_entries = self.snapshot_every;
@@ -68,7 +68,8 @@ impl Plan {
         self.place(world, id, random);
     }
 
-    /// Draws the round trips between one machine and each other: some near, some as far as can be.
+    /// Picks a random round-trip time between one machine and each other machine. Some times are short, and some are
+    /// the maximum.
     pub(crate) fn place(&self, world: &World, id: u64, random: &mut SmallRng) {
         let others = world.ids().into_iter().filter(|other| *other != id);
         for other in others.filter(|_| !self.round_trip_max.is_zero()) {
@@ -77,7 +78,7 @@ impl Plan {
         }
     }
 
-    /// The rate of a node's clock, in microseconds a second.
+    /// The rate of a node's clock, in microseconds per second.
     fn clock_rate(&self, random: &mut SmallRng) -> u64 {
         match self.clocks_are_good {
             true => random.random_range(995_000..=1_005_000),

@@ -17,42 +17,42 @@ use crate::{Plan, Violation, invariants, nemesis};
 
 /// How many change sources there are; all but the first share a group.
 const SOURCES: usize = 4;
-/// How long a cluster may take to form with nothing in its way.
+/// How long a cluster may take to form without faults.
 const FORM_MAX: Duration = Duration::from_secs(30);
-/// How long clients may take to finish what they are at, and nodes to catch up, once all is healed.
+/// How long clients may take to finish, and nodes to catch up, after everything is healed.
 const QUIET_MAX: Duration = Duration::from_secs(30);
-/// How often it is looked who leads.
+/// How often the leader is sampled.
 pub const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// All that happened, as one number.
+    /// A hash of everything that happened.
     pub trace: u64,
-    /// What did not hold.
+    /// The violations found.
     pub violations: Vec<Violation>,
-    /// How much there was.
+    /// Statistics of the run.
     pub counts: Counts,
 }
 
-/// How much there was in a run, or in many.
+/// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
-    /// How long it took, by the clock of the simulation.
+    /// The simulated time.
     pub simulated: Duration,
-    /// What happened on the network and to the nodes.
+    /// Network and node events.
     pub events: u64,
     /// Writes that were answered.
     pub answered: u64,
-    /// Writes nobody knows the outcome of.
+    /// Writes with an unknown outcome.
     pub unknown: u64,
     /// Linearizable reads.
     pub reads: u64,
-    /// Revisions that watchers were told of.
+    /// Revisions delivered to watchers.
     pub watched: u64,
     /// Terms that had a leader.
     pub terms: u64,
-    /// Doings of the nemesis.
+    /// Injected faults.
     pub faults: u64,
 }
 
@@ -69,7 +69,7 @@ impl std::ops::AddAssign for Counts {
     }
 }
 
-/// Carries out a plan on this thread and says what did not hold.
+/// Runs a plan on this thread, and returns the result with any violations.
 #[must_use]
 pub fn run(plan: &Plan) -> Outcome {
     plant::set(plan.plant);
@@ -77,7 +77,7 @@ pub fn run(plan: &Plan) -> Outcome {
     let world = World::new(plan.seed, plan.prints);
     let faults = Arc::new(AtomicU64::new(0));
     let main = simulate(plan.clone(), Arc::clone(&world), recorder.clone(), Arc::clone(&faults));
-    // The executor panics if nothing can happen any more, or if time stands still.
+    // The executor panics on deadlock, or if time stops advancing.
     let done = std::panic::catch_unwind(AssertUnwindSafe(|| sim::run(plan.seed, main)));
     let (trace, events) = world.trace();
     let mut history = recorder.take();
@@ -132,7 +132,7 @@ async fn simulate(
     let mut random = SmallRng::seed_from_u64(plan.seed ^ 0x52_75_6e);
     let simulated = form_and_run(&plan, &world, &recorder, &faults, &mut random).await;
     world.end();
-    // Whoever waits for a node learns that it is gone.
+    // Let tasks that wait for a node notice that it is gone.
     sim::sleep(Duration::from_millis(1)).await;
     simulated
 }
@@ -162,7 +162,7 @@ async fn form_and_run(
     Ok(sim::now())
 }
 
-/// Forms the cluster as an operator would: one node forms it, the others join.
+/// Forms the cluster as an operator would: one node forms it, and the others join.
 pub(crate) async fn form(
     plan: &Plan,
     world: &Arc<World>,
@@ -183,7 +183,7 @@ pub(crate) async fn form(
     Ok(())
 }
 
-/// Makes what clients work on.
+/// Creates the data that clients work on.
 async fn set_up(
     mut shared: Shared,
     gives_up: f64,
@@ -229,7 +229,8 @@ async fn set_up(
     Ok(shared)
 }
 
-/// Notes who leads which term, whoever else knows of it, and what too few have.
+/// Records the leader of each term, even if no other node knows that leader. Also records entries that too few voters
+/// have.
 async fn look_who_leads(shared: Shared) {
     while !shared.stop.load(Ordering::Relaxed) {
         for node in shared.world.ids() {
@@ -250,7 +251,7 @@ async fn look_who_leads(shared: Shared) {
     }
 }
 
-/// Heals everything, and waits until clients and nodes have come to rest.
+/// Heals everything, and waits until the clients have finished and the nodes have caught up.
 async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(), String> {
     let world = &shared.world;
     world.heal();
@@ -281,12 +282,12 @@ async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(
         }
     }
     shared.recorder.lock().ended.wrote = Some(sim::now());
-    // A while longer, so that everybody meets a cluster in order once more.
+    // Run a little longer, so that every client sees a healthy cluster again.
     sim::sleep(Duration::from_secs(2).min(plan.lasts)).await;
     shared.stop.store(true, Ordering::Relaxed);
     let given_up = sim::now() + QUIET_MAX;
     loop {
-        // Who may not take part any more stays away.
+        // Skip nodes that are permanently excluded.
         let nodes: Vec<u64> =
             world.ids().into_iter().filter(|id| world.away(*id).is_none()).collect();
         let states: BTreeMap<_, _> =

@@ -1,4 +1,4 @@
-//! Single cases, told step by step on a cluster in order: what a seed has found once.
+//! Scripted scenarios on a healthy cluster. Each reproduces a bug that a seed once found.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +9,15 @@ use rand::rngs::SmallRng;
 
 use crate::{Plan, run};
 
-/// How long something may take that comes by itself.
+/// Time limit for something that should happen by itself.
 const SOON: Duration = Duration::from_secs(10);
-/// Less than one step of a node takes.
+/// The polling interval, which is shorter than one step of a node.
 const LOOK_EVERY: Duration = Duration::from_micros(100);
 
-/// Forms a cluster of so many nodes and does something with it.
+/// Forms a cluster of `nodes` nodes and runs a scenario on it.
 ///
 /// # Panics
-/// If anything has gone wrong inside of a node.
+/// If a node had an internal fault.
 pub fn story(nodes: u64, tell: impl AsyncFnOnce(&Arc<World>)) {
     let near = Duration::ZERO;
     let plan = Plan {
@@ -31,13 +31,13 @@ pub fn story(nodes: u64, tell: impl AsyncFnOnce(&Arc<World>)) {
         run::form(&plan, &world, &mut SmallRng::seed_from_u64(plan.seed)).await.unwrap();
         tell(&world).await;
         world.end();
-        // Whoever waits for a node learns that it is gone.
+        // Let tasks that wait for a node notice that it is gone.
         sim::sleep(Duration::from_millis(1)).await;
     });
     assert_eq!(world.take_faults(), Vec::<String>::new());
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 ///
 /// # Panics
 /// If that takes longer than ten seconds.

@@ -1,5 +1,4 @@
-//! Clusters simulated from seeds. A seed that fails says how to run it again by itself:
-//! `scripts/simulate SEED`.
+//! Clusters simulated from seeds. A failing seed prints how to rerun it alone: `scripts/simulate SEED`.
 
 mod distance;
 mod stories;
@@ -13,21 +12,21 @@ use std::time::{Duration, Instant};
 use holdfast_sim::scale::{report, scale};
 use holdfast_sim::{Counts, MOVING, Outcome, Plan, Plant, run};
 
-/// For how long each seed breaks things, by the clock of the simulation.
+/// How long each seed injects faults, in simulated time.
 const LASTS: Duration = Duration::from_secs(60);
-/// The same where nodes move, which takes longer to compute.
+/// How long faults are injected in seeds where nodes move. These seeds take longer to compute.
 const MOVES_LAST: Duration = Duration::from_secs(40);
-/// How many violations of one invariant are spelt out.
+/// How many violations of one invariant are printed.
 const NAMED_MAX: usize = 3;
 /// One simulation uses one thread.
 const THREADS: usize = 2;
 
-/// A seed to be run by itself, from the environment.
+/// A single seed to run, from the environment.
 fn wanted_seed() -> Option<u64> {
     std::env::var("HOLDFAST_SIM_SEED").ok().map(|seed| seed.parse().unwrap())
 }
 
-/// How many seeds of each kind run: those where nodes stay, and those where they move.
+/// How many seeds to run with moving nodes, and equally how many without.
 fn seed_count() -> u64 {
     scale(1000, 5)
 }
@@ -38,7 +37,7 @@ fn complain(seed: u64, outcome: &Outcome) -> String {
     for violation in &outcome.violations {
         let count = counts.entry(violation.invariant).or_default();
         *count += 1;
-        // The others are seldom news.
+        // Further violations rarely add information.
         if *count <= NAMED_MAX {
             text.push_str(&format!("  {violation}\n"));
         }
@@ -49,7 +48,7 @@ fn complain(seed: u64, outcome: &Outcome) -> String {
     text
 }
 
-/// Does a job for each of these numbers, several at a time.
+/// Runs a job for each of these numbers, several at a time.
 fn in_parallel(numbers: Range<u64>, job: impl Fn(u64) + Sync) {
     let next = AtomicU64::new(numbers.start);
     let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|next| *next < numbers.end);
@@ -60,12 +59,12 @@ fn in_parallel(numbers: Range<u64>, job: impl Fn(u64) + Sync) {
     });
 }
 
-/// For how long a seed breaks things.
+/// How long a seed injects faults.
 fn lasts(seed: u64) -> Duration {
     if seed < MOVING { LASTS } else { MOVES_LAST }
 }
 
-/// Runs all these seeds, and reports what there was if nothing was violated.
+/// Runs all these seeds, and reports statistics if nothing was violated.
 fn nothing_is_violated(name: &str, seeds: Range<u64>) {
     let (count, lasts_s) = (seeds.end - seeds.start, lasts(seeds.start).as_secs());
     let (failed, total) = (Mutex::new(Vec::new()), Mutex::new(Counts::default()));
@@ -106,7 +105,7 @@ fn nothing_is_violated_in_any_seed() {
     nothing_is_violated("simulation", seeds);
 }
 
-// G1 G8 N5, where nodes come back at other addresses, with empty disks, and with older ones.
+// G1 G8 N5, with nodes that restart at other addresses, or with empty or older disks.
 #[test]
 fn nothing_is_violated_where_nodes_move() {
     nothing_is_violated("simulation: nodes that move", MOVING..MOVING + seed_count());
@@ -133,10 +132,10 @@ fn same_seed_gives_the_same_run() {
     assert_ne!(traces[0], traces[1], "seeds do not matter");
 }
 
-/// Each defect, the invariant that must find it, and the seed where the search starts. That is the seed which found
-/// it last, to save time; some defects show only in seeds where nodes move.
+/// Each defect, the invariant that must find it, and the seed at which the search starts. To save time, the search
+/// starts at the seed that last found the defect. Some defects show only in seeds where nodes move.
 const PLANTED: [(Plant, &str, u64); 18] = [
-    // The others know what a node has forgotten, and it stops.
+    // The other nodes detect the lost data, and the node stops.
     (Plant::AcknowledgeBeforeSync, "nodes_stay_up", 1),
     (Plant::ReadWithoutQuorum, "reads_are_fresh", 12),
     (Plant::SkipEvent, "watches_complete", 1),
@@ -154,12 +153,12 @@ const PLANTED: [(Plant, &str, u64); 18] = [
     (Plant::LightOvertakes, "locks_are_fair", 1),
     (Plant::LockNotChecked, "locks_have_their_slots", 1),
     (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 6),
-    // What is lost is missed long before the end, which few runs come to.
+    // Reads miss the lost data long before the end of the run. Few runs reach their end.
     (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 6),
 ];
-/// In how many seeds each must be found.
+/// Each defect must be found within this many seeds.
 const SEEDS_MAX: u64 = 400;
-/// For how long each of them breaks things. Most defects show within seconds.
+/// How long each seed injects faults when a defect is planted. Most defects show within seconds.
 const PLANTED_LAST: Duration = Duration::from_secs(10);
 
 #[test]
@@ -182,11 +181,12 @@ fn each_planted_defect_is_found() {
     assert!(missed.is_empty(), "{}", missed.join(", "));
 }
 
-/// The first seed in which the invariant finds the defect, or else the other invariants that found it.
+/// Returns the first seed in which the invariant finds the defect. If there is no such seed, the error lists the other
+/// invariants that found the defect.
 fn search(plant: Plant, invariant: &str, first: u64) -> Result<u64, BTreeSet<&'static str>> {
     let mut broken = BTreeSet::new();
     for seed in first..first + SEEDS_MAX {
-        // What a client that has given up leaves behind could explain what is found.
+        // Disable giving up, because an abandoned write could explain away the defect's effects.
         let plan = Plan { plant: Some(plant), gives_up: 0.0, ..Plan::of(seed, PLANTED_LAST) };
         broken.extend(run(&plan).violations.iter().map(|violation| violation.invariant));
         if broken.contains(invariant) {

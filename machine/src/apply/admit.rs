@@ -1,38 +1,40 @@
-//! What the leader can decide about a request before it proposes it.
+//! Admission: the leader's checks on a request before the request is proposed.
 //!
-//! Admission saves log entries, never correctness: whatever it proposes, apply decides again. It holds only
-//! on a leader that has applied the entry which opened its term, and it reads that leader's applied state.
+//! Admission only avoids needless log entries. Correctness does not depend on admission, because apply checks every
+//! proposed request again. Admission reads the leader's applied state, and is only valid once the leader has applied
+//! the first entry of its term.
 //!
 //! # Invariants
 //!
-//! - Only a first transmission is answered from the state. Anything resent goes through the log, because its
-//!   first copy may be on its way there. A stored outcome is the exception: it is the answer for good.
-//! - A session that is past half of its idle time goes through the log, so that using it keeps it alive.
-//! - A refusal is given here only if no later state would give another answer.
-//! - What a session has sent before counts: nothing is answered while a write of that session is pending which
-//!   it relies on. Writes of other sessions that are pending have no place in the order yet.
+//! - Only a first transmission is answered from the state. A resent request goes through the log, because its first
+//!   copy may be in flight. The exception is a request whose outcome is already stored, because a stored outcome is
+//!   final.
+//! - If more than half of a session's idle time has passed, its request goes through the log to keep the session alive.
+//! - A request is refused here only if every later state would refuse it too.
+//! - A request is not answered here while it depends on a pending write of its own session. Pending writes of other
+//!   sessions do not matter, because those writes are not ordered yet.
 //!
 //! # Commits of variables
 //!
-//! A commit is answered without an entry if a comparison fails in the applied state, or if all hold and it
-//! writes nothing. It then takes place at the state that the answer was read from, behind the barrier: later
-//! than every write that was acknowledged before it came, and before all that are pending. That is an order
-//! which other sessions cannot tell from any other, for their pending writes overlap with it. A loser in
-//! a race for a variable is so answered while the winners that come after are on their way, and the log and
-//! the disk carry winners only.
+//! A commit is answered without a log entry in two cases: a comparison fails in the applied state, or all comparisons
+//! hold and the commit writes nothing. After the read barrier, such a commit is linearized at the state that gave the
+//! answer. That state includes every write acknowledged before the commit arrived, and no pending write. Other sessions
+//! cannot distinguish this order from any other, because their pending writes are concurrent with the commit. So the
+//! loser of a race for a variable is answered while later winners are in flight, and only winners reach the log and the
+//! disk.
 //!
-//! Its own session could tell. A client may send a commit behind another one without waiting for its answer,
-//! and it takes effect behind it: a delete that is pending makes "is not there" hold, and any write makes a
-//! comparison of an earlier version fail. So while a write of the same session to *any* of the compared
-//! variables is pending, a commit goes through the log, whichever of its comparisons failed: that is one rule,
-//! and costs an entry only where a client races with itself.
+//! The commit's own session could notice the order. A client may send a second commit before the first is answered, and
+//! the second must take effect after the first. For example, a pending delete makes a "does not exist" comparison hold,
+//! and any pending write makes a comparison with an earlier version fail. So a commit goes through the log while its
+//! session has a pending write to *any* compared variable, whichever comparison failed. This rule is simple, and costs
+//! an entry only when a client races with itself.
 //!
-//! That a comparison names a version from the future is for apply to say: this state may only be behind.
+//! Only apply refuses a comparison with a future version, because the state that admission reads may just be behind.
 
 use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Request, Response};
 use crate::apply::sessions;
-use crate::apply::sessions::Standing;
+use crate::apply::sessions::Lookup;
 use crate::connectors::{fenced, keyed, trust};
 use crate::ground::fault::Stop;
 use crate::ground::operation::Operation as _;
@@ -42,22 +44,21 @@ use crate::ground::rows::State;
 /// What to do with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Propose it; its notes are filled in.
+    /// Propose the request. Admission has already noted the current revision in it, where needed.
     Propose,
-    /// It changes nothing: answer, once a read barrier that began after admission has passed, and if no
-    /// write is pending that [touches](Request::touches) what it [relies on](Request::relies_on); else
-    /// propose it.
+    /// The request changes nothing. Answer it after a read barrier that began after admission. But propose it instead
+    /// if a pending write [touches](Request::touches) a key that the request [relies on](Request::relies_on).
     Answer(Response),
-    /// Answer: nothing later can change this, and it is already durable on a quorum.
+    /// Answer the request now. The answer is final, and already durable on a quorum.
     AnswerNow(Response),
-    /// Refuse it; it was not and will not be carried out.
+    /// Refuse the request. It was not applied and never will be.
     Refuse(Refusal),
 }
 
 impl State {
-    /// Looks at a request before it is proposed, and notes in it the revision at which that was.
+    /// Checks a request before it is proposed, and notes the current revision in it.
     ///
-    /// A row that cannot be read is left for apply to find: the request is then to be proposed.
+    /// If a row cannot be read, the request is proposed, so that apply reports the fault.
     pub fn admit(&self, request: &mut Request) -> Admission {
         if let Err(refusal) = request.validate() {
             return Admission::Refuse(refusal);
@@ -97,7 +98,7 @@ impl State {
         let view = self.view();
         let session = match sessions::live(view, origin.session) {
             Ok(session) => session,
-            // A session that this state has not come to yet may be one that another leader has opened.
+            // A session that is unknown in this state may have been opened by another leader.
             Err(Stop::Refused(_))
                 if origin.session > sessions::id_at(view, self.header().revision)? =>
             {
@@ -105,23 +106,23 @@ impl State {
             }
             Err(stop) => return Err(stop),
         };
-        // The node that checked the caller may not have applied its removal yet.
+        // The node that checked the caller may not know yet that the caller's credential was removed.
         if trust::is_orphan(view, origin.session)? {
             return Err(Refusal::SessionExpired { session: origin.session }.into());
         }
         match sessions::look_up(view, &origin, &session)? {
-            Standing::New => {}
-            Standing::Known(response) => return Ok(Admission::AnswerNow(response)),
-            Standing::Refused(refusal @ Refusal::StaleSeq { .. }) => return Err(refusal.into()),
-            // A request that is on its way can change that.
-            Standing::Refused(_) => return Ok(Admission::Propose),
+            Lookup::New => {}
+            Lookup::Known(response) => return Ok(Admission::AnswerNow(response)),
+            Lookup::Refused(refusal @ Refusal::StaleSeq { .. }) => return Err(refusal.into()),
+            // The refusal is not final, because a request in flight can change the session.
+            Lookup::Refused(_) => return Ok(Admission::Propose),
         }
         if origin.resent || session.is_aging(view.clock_ms) {
             return Ok(Admission::Propose);
         }
         let reply = match request.command.known(view, self.context(origin.session)) {
             Ok(reply) => reply,
-            // True now, but not for good: what the request names may be on its way.
+            // The refusal is not final, because a request in flight may create whatever is missing.
             Err(Stop::Refused(_)) => return Ok(Admission::Propose),
             Err(stop) => return Err(stop),
         };

@@ -1,15 +1,15 @@
-//! The list of connectors, and everything that the machine does alike for each of them.
+//! The list of connectors, and the code that is generated for all of them.
 //!
-//! A connector is a module with a `Command`, which implements [`Operation`], and a `Reply`. Its line in the
-//! list says what else the module has:
+//! A connector is a module with two types: a `Command` that implements [`Operation`], and a `Reply`. The words on a
+//! connector's line in the list say what else the module has:
 //!
 //! | words | items of the module |
 //! |---|---|
 //! | `keeps rows` | `describe` and `audit`, for [`inspect`](crate::inspect) |
-//! | `serves queues` | `has_freed` and `serve_freed`, which grant free things to waiting leases |
+//! | `serves queues` | `has_freed` and `serve_freed`, which grant freed resources to waiting leases |
 //! | `reports Name` | `Event`, `is_event` and `event`, for watches |
 //!
-//! Invariant: logs and sessions store the number of a connector, so it never changes.
+//! Invariant: a connector's number never changes, because logs and sessions store it.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ use crate::ground::rows::Change;
 use crate::ground::table::{Described, Txn, View};
 
 connectors! {
-    /// Sessions themselves.
+    /// Sessions.
     0 Session(sessions), keeps rows;
     /// Object state.
     1 State(values), keeps rows, reports State;
@@ -35,7 +35,7 @@ connectors! {
     3 ChangeSources(changesources), keeps rows, serves queues, reports ChangeSource;
     /// The right to create a value.
     4 Creators(creators), keeps rows;
-    /// Rows from elsewhere.
+    /// Imported rows.
     5 Import(import);
     /// Stored objects.
     6 Objects(objects), keeps rows, reports StoredObject;
@@ -57,17 +57,17 @@ connectors! {
 
 /// How the rows of a connector are inspected.
 pub(crate) struct Rows {
-    /// Spells a row; `None` if it belongs to another connector.
+    /// Describes a row; `None` if it belongs to another connector.
     pub(crate) describe: fn(&[u8], Option<&[u8]>) -> Described,
-    /// Appends the invariants that the rows break, at this revision.
+    /// Appends the invariants that the rows violate at this revision.
     pub(crate) audit: fn(View<'_>, u64, &mut Vec<String>) -> Result<(), Fault>,
 }
 
 /// How the queues of a connector are served.
 pub(crate) struct Queues {
-    /// Whether something is free that a lease waits for.
+    /// Whether any free resource has a lease waiting for it.
     pub(crate) has_freed: fn(View<'_>) -> Result<bool, Fault>,
-    /// Grants the first such thing, and returns the number of grants that this counts as.
+    /// Grants the first free resource that has a waiter. Returns how many grants to count against the limit.
     pub(crate) serve_freed: fn(&mut Txn<'_>) -> Result<usize, Fault>,
 }
 
@@ -81,7 +81,7 @@ macro_rules! connectors {
         $(#[$doc:meta])* $number:literal $name:ident($module:ident)
         $(, keeps $rows:ident)? $(, serves $queues:ident)? $(, reports $event:ident)?;
     )*) => {
-        // bincode stores a variant as its position.
+        // bincode encodes an enum variant as its position in the enum.
         const _: () = {
             enum Position { $($name,)* }
             $(assert!(Position::$name as u32 == $number, "a new connector comes last");)*
@@ -89,22 +89,22 @@ macro_rules! connectors {
 
         /// The connectors that keep rows.
         pub(crate) const ROWS: &[Rows] = &[$($(connectors!($rows of $module),)?)*];
-        /// The connectors that have queues, in the order in which those are served.
+        /// The connectors that have queues, in the order in which they are served.
         pub(crate) const QUEUES: &[Queues] = &[$($(connectors!($queues of $module),)?)*];
 
-        /// What to do, by connector.
+        /// A command for one of the connectors.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Command {
             $($(#[$doc])* $name($module::Command),)*
         }
 
-        /// What was done, by connector.
+        /// A reply from one of the connectors.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Reply {
             $($(#[$doc])* $name($module::Reply),)*
         }
 
-        /// Hands each question on to the connector.
+        /// Delegates each method to the connector.
         impl Operation for Command {
             type Reply = Reply;
 
@@ -175,30 +175,30 @@ macro_rules! connectors {
             }
         }
 
-        /// What something is from a revision on, for watches.
+        /// The new state of something at a revision, as reported to watches.
         ///
-        /// An event is read from the changed row alone, so every node makes the same events of the same
-        /// entries. Those of one revision are in the order of their keys, and each thing comes at most once.
-        /// That a lease has lapsed is an event of the step that clears it away.
+        /// An event is derived from the changed row alone, so every node produces the same events from the same
+        /// entries. The events of one revision are in key order, with at most one per item. A lapsed lease is reported
+        /// by the step that removes it.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Event {
             $($(#[doc = concat!("Of [`", stringify!($module), "`].")] $event($module::Event),)?)*
         }
 
         impl Event {
-            /// The namespace it is in.
+            /// The event's namespace.
             pub fn namespace(&self) -> &str {
                 match self { $($(Event::$event(event) => event.namespace(),)?)* }
             }
         }
 
         impl Change {
-            /// Whether it is an event, without reading the row.
+            /// Whether this change is an event. Does not decode the row.
             pub fn is_event(&self) -> bool {
                 false $($(|| connectors!($event in $module)(&self.key))?)*
             }
 
-            /// The event that it is; `None` for bookkeeping: sessions, indexes, counters, deadlines.
+            /// The event for this change; `None` for bookkeeping rows (sessions, indexes, counters, deadlines).
             pub fn event(&self) -> Result<Option<Event>, Fault> {
                 $($(if let Some(event) = $module::event(&self.key, self.value.as_deref()) {
                     return Ok(Some(Event::$event(event?)));

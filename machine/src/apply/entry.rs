@@ -1,9 +1,9 @@
-//! What goes into the log, what comes back, and their bytes.
+//! Log entries, requests and responses, and their encoding.
 //!
-//! An [`Entry`] carries requests and the time at which the leader made it; it is the unit of replication.
-//! Its bytes are a format of their own, apart from the API's: a version byte, then bincode.
+//! An [`Entry`] is the unit of replication. It carries requests and the time at which the leader created the entry. An
+//! entry is encoded as a version byte followed by bincode, independently of the API's encoding.
 //!
-//! Enums here are stored in logs and sessions: variants and fields are only ever added at the end.
+//! The enums here are stored in logs and sessions, so variants and fields may only be added at the end.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,34 +20,34 @@ const ENTRY_VERSION: u8 = 1;
 const REQUEST_VERSION: u8 = 1;
 const RESPONSE_VERSION: u8 = 1;
 
-/// One log entry that carries commands. Without requests it is a tick: it moves the clock.
+/// One log entry with commands. An entry without requests is a tick, which only advances the clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The cluster clock as the leader stamped it, in milliseconds. One below the state's is ignored.
+    /// The cluster clock as stamped by the leader, in milliseconds. Ignored if it is below the state's clock.
     pub clock_ms: u64,
-    /// The leader's wall clock, in milliseconds since 1970. For display only; nothing is decided by it.
+    /// The leader's wall clock, in milliseconds since 1970. For display only; nothing depends on it.
     pub wall_ms: u64,
-    /// Applied in this order.
+    /// The requests, which are applied in order.
     pub requests: Vec<Request>,
 }
 
 impl Entry {
-    /// The entry as bytes. An error if they are more than peers decode.
+    /// Encodes the entry. Fails if it is larger than peers can decode.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         encoding::encode(ENTRY_VERSION, self, DECODE_BYTES_MAX)
     }
 
-    /// The entry that [`Entry::encode`] made these bytes from.
+    /// Decodes the output of [`Entry::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Entry, CodecError> {
         encoding::decode(ENTRY_VERSION, bytes, DECODE_BYTES_MAX)
     }
 }
 
-/// One write, and where it comes from.
+/// One write and its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// What makes the write exactly-once. None for session commands, for what nodes make, for staging and for
-    /// keyed writes; anything else is refused without.
+    /// Makes the write exactly-once. `None` for session commands, commands from nodes, staging, and keyed writes. Any
+    /// other write without an origin is refused.
     pub origin: Option<Origin>,
     /// What to do.
     pub command: Command,
@@ -58,11 +58,11 @@ pub struct Request {
 pub struct Origin {
     /// The session's id.
     pub session: u64,
-    /// The write's number in the session; begins at 1, and no two writes share one.
+    /// The write's unique number in the session, starting at 1.
     pub seq: u64,
-    /// Every write below this one has been answered to the caller.
+    /// The caller has received the answers to all writes below this number.
     pub first_incomplete: u64,
-    /// Whether this may not be the first transmission. Apply does not look at it; [`State::admit`] does.
+    /// Whether the request may be a retransmission. Apply ignores this flag, but [`State::admit`] uses it.
     ///
     /// [`State::admit`]: crate::State::admit
     pub resent: bool,
@@ -71,34 +71,34 @@ pub struct Origin {
 /// The answer to one request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
-    /// The revision at which it is true: of the write itself, or of the state that refused it.
+    /// The revision of the write itself, or of the state that refused it.
     pub revision: u64,
-    /// The reply, or why there is none.
+    /// The reply or the refusal.
     pub outcome: Result<Reply, Refusal>,
 }
 
 impl Request {
-    /// The request that raises the state to `level`, to be proposed once every member knows that level.
+    /// The request that raises the state to `level`. Propose it once every member supports that level.
     ///
-    /// `random` decides where session ids begin. It must differ from cluster to cluster, as a hash of the cluster's
-    /// id does: two clusters with the same number would take each other's sessions for their own.
+    /// `random` decides where session ids begin. It must differ between clusters, as a hash of the cluster id does.
+    /// Otherwise two clusters would mistake each other's sessions for their own.
     pub fn raise(level: u32, random: u64) -> Request {
         let sessions_from = sessions_from(random);
         let command = Command::Level(level::Command::Raise { level, sessions_from });
         Request { origin: None, command }
     }
 
-    /// The request as bytes, to be forwarded to the leader.
+    /// Encodes the request for forwarding to the leader.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         encoding::encode(REQUEST_VERSION, self, DECODE_BYTES_MAX)
     }
 
-    /// The request that [`Request::encode`] made these bytes from.
+    /// Decodes the output of [`Request::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Request, CodecError> {
         encoding::decode(REQUEST_VERSION, bytes, DECODE_BYTES_MAX)
     }
 
-    /// Refuses what would be refused in any state: names, values, ids and times out of bounds.
+    /// Runs the checks that do not depend on the state: the bounds of names, values, ids and times.
     pub fn validate(&self) -> Result<(), Refusal> {
         if matches!(self.command, Command::Level(_)) && self.origin.is_some() {
             return Err(Refusal::NodesOnly);
@@ -110,26 +110,26 @@ impl Request {
         }
     }
 
-    /// The feature level that the state must have before this is proposed: older nodes cannot read it.
+    /// The feature level needed to propose this request. Nodes below that level cannot read the request.
     pub fn level(&self) -> u32 {
         self.command.level()
     }
 
-    /// What this write may change, so that a proposer can tell whether such a write is pending. Nothing for
-    /// all but what an answer of [`Admission::Answer`] can rely on.
+    /// The keys that this write may change, so that a proposer can detect pending writes to them. Includes only keys
+    /// that an [`Admission::Answer`] can rely on.
     ///
     /// [`Admission::Answer`]: crate::Admission::Answer
     pub fn touches(&self) -> Vec<Vec<u8>> {
         self.command.touches(self.session())
     }
 
-    /// What an answer without a log entry relies on: no write that touches any of it may be pending. None if
-    /// there is no such answer.
+    /// The keys that must have no pending write if this request is to be answered without a log entry. `None` if the
+    /// request always needs an entry.
     pub fn relies_on(&self) -> Option<Vec<Vec<u8>>> {
         self.command.relies_on(self.session())
     }
 
-    /// The row that the request replaces only if it is as its caller has read it.
+    /// The row that the request replaces conditionally: only if the row is unchanged since the caller read it.
     pub fn contends_for(&self) -> Option<Vec<u8>> {
         self.command.contends_for()
     }
@@ -138,22 +138,22 @@ impl Request {
         self.origin.map_or(0, |origin| origin.session)
     }
 
-    /// About how many bytes the request takes in an entry; never less than its names and value take.
+    /// The approximate size of the request in an entry. Never less than the size of the request's names and value.
     pub fn encoded_len_hint(&self) -> usize {
-        /// More than all numbers, tags and lengths of any command take.
+        /// An upper bound on the size of any command's numbers, tags and lengths.
         const FIXED_BYTES: usize = 112;
         FIXED_BYTES + self.command.text_bytes()
     }
 }
 
-/// The number that session ids begin behind, for any random bits.
+/// Derives the base of the session ids from random bits.
 pub(crate) fn sessions_from(random: u64) -> u64 {
     let (min, max) = (limits::SESSIONS_FROM_MIN, limits::SESSIONS_FROM_MAX);
     min + random % (max - min + 1)
 }
 
 impl Response {
-    /// Whether nothing was written because a value was not as the caller had read it.
+    /// Whether nothing was written because a value had changed since the caller read it.
     pub fn has_lost(&self) -> bool {
         matches!(
             self.outcome,
@@ -166,12 +166,12 @@ impl Response {
         )
     }
 
-    /// The response as bytes, to be stored with a session or sent back to the node that asked.
+    /// Encodes the response, to store it in a session or return it to the forwarding node.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         encoding::encode(RESPONSE_VERSION, self, OUTCOME_BYTES_MAX)
     }
 
-    /// The response that [`Response::encode`] made these bytes from.
+    /// Decodes the output of [`Response::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Response, CodecError> {
         encoding::decode(RESPONSE_VERSION, bytes, OUTCOME_BYTES_MAX)
     }
@@ -205,7 +205,7 @@ mod tests {
         }
     }
 
-    /// The largest of each kind, but for its texts.
+    /// One request of each kind, with every field except the strings at its largest.
     fn all(text: &str) -> Vec<Request> {
         let (namespace, name, fence) = (text.to_owned(), text.to_owned(), None);
         let big = (i64::MIN, u64::MAX);

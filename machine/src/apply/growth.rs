@@ -1,28 +1,29 @@
-//! How much a request adds to the state: what a leader compares with its quota before it proposes.
+//! Estimates how much a request adds to the state. The leader checks this growth against its quota before proposing.
 //!
 //! # Model
 //!
-//! Growth is what clients store: objects, values, bodies, variables, the names of masters and change sources,
-//! and new locks with their leases. Everything else goes on when there is no room left: removing, giving back,
-//! and whatever keeps sessions, leases and claims alive. Those rows have bounds of their own
-//! ([`limits`](crate::limits)), so they fit into a reserve.
+//! Growth counts the data that clients store: objects, values, bodies, variables, the names of masters and change
+//! sources, and new locks with their leases. Everything else still works when the quota is full: removing, releasing,
+//! and keeping sessions, leases and claims alive. The rows that these operations write have their own limits
+//! ([`limits`](crate::limits)), so they fit in a reserve.
 //!
 //! # Invariants
 //!
-//! - The growth of a request that is applied next is never less than what the rows that clients store take
-//!   more after it, but for the few bytes by which numbers beside a replaced value get longer; it is 0 for a
-//!   value that is replaced by one that is not longer. An object that replaces another is counted in full: its
-//!   body is there before the other one goes.
-//! - Apply never asks: a quota is no part of the replicated function.
+//! - For the request that is applied next, growth is at least the increase in stored client data. The exception is a
+//!   few bytes when the numbers stored with a replaced value get longer. Replacing a value has growth 0 unless the new
+//!   value is longer. An object that replaces another counts in full, because the new body is stored before the old
+//!   body is removed.
+//! - Apply never checks growth, because the quota is not part of the replicated state machine.
 
 use crate::apply::entry::Request;
 use crate::ground::operation::Operation as _;
 use crate::ground::rows::State;
 
 impl State {
-    /// At most how many bytes the request adds to the state; 0 if it is one that must go on.
+    /// The maximum number of bytes that the request adds to the state; 0 if the request must work even when the quota
+    /// is full.
     ///
-    /// A row that cannot be read is left for apply to find: then this is 0.
+    /// Returns 0 if a row cannot be read, so that apply reports the fault.
     pub fn growth(&self, request: &Request) -> u64 {
         request.command.growth(self.view()).unwrap_or(0)
     }
@@ -117,7 +118,7 @@ mod tests {
         }
     }
 
-    /// Of any number of them, all were taken in beyond the quota.
+    /// Regression test: any number of these leases was admitted beyond the quota.
     // G9 L1
     #[test]
     fn leases_of_locks_grow() {

@@ -1,21 +1,20 @@
-//! Taking in rows from elsewhere, under the ids that they had there.
+//! Imports rows from elsewhere, keeping their ids.
 //!
 //! # Model
 //!
-//! An import is a list of rows: masters, change sources, objects and the objects' items. A row that is here
-//! already, the same in all that it says, is passed over; one that is not here is written; anything else is a
-//! conflict, and then nothing of the list is. So an import can be repeated, and one in several requests be
-//! taken up again.
+//! An import is a list of rows: masters, change sources, objects and the objects' items. A row that already exists with
+//! identical content is skipped, and a missing row is written. Anything else is a conflict, and then none of the rows
+//! is written. So an import can be repeated, and an import that spans several requests can be resumed.
 //!
 //! # Invariants
 //!
-//! - An import never changes or removes what is here.
-//! - Ids that are given out later are above all imported ones.
-//! - Masters come in inactive, and change sources unowned: leases and claims are rights of those who live.
+//! - An import never changes or removes existing rows.
+//! - Ids that are issued later are above all imported ids.
+//! - Masters are imported as inactive and change sources as unowned, because only live masters hold leases and claims.
 //!
 //! # What it leaves out
 //!
-//! Files, and reading rows out: that is a query for each connector.
+//! This module does not handle files or export rows. Each connector has a query for exporting its rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +29,7 @@ use crate::ground::refusal::{Field, Refusal, check_bounds, check_id, check_name,
 use crate::ground::spell::{Clash, spell_item, spell_named, spell_object, spell_source};
 use crate::ground::table::{self, Txn, View};
 
-/// A row from elsewhere.
+/// A row to import.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Row {
@@ -38,14 +37,14 @@ pub enum Row {
     Master {
         id: i64,
         name: String,
-        /// Wall clock, in milliseconds since 1970. For display only; of a master that is here, ignored.
+        /// Wall-clock time in milliseconds since 1970. For display only, and ignored if the master already exists.
         last_active_ms: u64,
     },
-    /// A change source, and the group that it is in.
+    /// A change source and its group.
     ChangeSource { id: i64, name: String, group: Option<String> },
     /// An object.
     Object { id: i64, name: String, class_name: String },
-    /// An item; its object is here, or comes before it.
+    /// An item. Its object must already exist or come earlier in the list.
     Item {
         object: i64,
         name: String,
@@ -57,16 +56,16 @@ pub enum Row {
 /// A write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Where the rows come to.
+    /// The namespace to import into.
     pub namespace: String,
-    /// Taken in in this order: all, or none.
+    /// The rows, imported in order and atomically.
     pub rows: Vec<Row>,
 }
 
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// How many rows were written; all others were here already.
+    /// How many rows were written. All others already existed.
     pub written: u64,
 }
 
@@ -81,7 +80,7 @@ impl Operation for Command {
     }
 
     fn text_bytes(&self) -> usize {
-        /// More than the numbers and tags of a row take.
+        /// An upper bound on the size of a row's numbers and tags.
         const ROW_BYTES: usize = 40;
         let rows = self.rows.iter().map(|row| ROW_BYTES + row.text_bytes());
         self.namespace.len() + rows.sum::<usize>()
@@ -90,9 +89,9 @@ impl Operation for Command {
     fn growth(&self, _: View<'_>) -> Result<u64, Fault> {
         let namespace = self.namespace.len();
         let of = |row: &Row| match row {
-            // By id and by name.
+            // Stored as two rows: one keyed by id and one by name.
             Row::Master { .. } | Row::Object { .. } => (2, 2 * row.text_bytes()),
-            // And by group.
+            // A change source has a third row, keyed by group.
             Row::ChangeSource { .. } => (3, 2 * row.text_bytes()),
             Row::Item { .. } => (1, row.text_bytes()),
         };
@@ -169,14 +168,14 @@ impl Row {
     }
 }
 
-/// Refuses an id that would leave too few above it.
+/// Refuses an id so high that too few ids would be left to issue.
 fn check_imported_id(field: Field, id: i64) -> Result<(), Refusal> {
     check_id(field, id)?;
     check_bounds(field, id.unsigned_abs(), 1..=IMPORT_ID_MAX)
 }
 
 impl std::fmt::Display for Row {
-    /// For people, and short.
+    /// A short, human-readable form.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&match self {
             Row::Master { id, name, .. } => spell_named("master", *id, name),

@@ -1,6 +1,6 @@
-//! Looking into a state: rows spelt for people, and a check that all rows agree with each other.
+//! Inspects a state: describes rows for humans, and checks that all rows are consistent.
 //!
-//! Nothing here is needed to apply entries. Tests and offline tools use it.
+//! Applying entries does not need this. It is for tests and offline tools.
 
 use crate::apply::connectors::ROWS;
 use crate::ground::digest::Digest;
@@ -9,9 +9,9 @@ use crate::ground::header::{self, Header};
 use crate::ground::rows::State;
 use crate::ground::{chunks, level, table};
 
-/// Spells a row, or without a value its removal, for people. The form is not fixed.
+/// Describes a row, or the row's removal if `value` is `None`. The format is not stable.
 ///
-/// A fault if the row cannot be read.
+/// Faults if the row cannot be read.
 pub fn describe(key: &[u8], value: Option<&[u8]>) -> Result<String, Fault> {
     if *key == header::KEY {
         return value.map_or(Ok("header removed".to_owned()), |value| {
@@ -24,9 +24,9 @@ pub fn describe(key: &[u8], value: Option<&[u8]>) -> Result<String, Fault> {
 }
 
 impl State {
-    /// Reads every row and says what does not hold of the invariants; nothing, if all is well.
+    /// Reads every row and returns the violated invariants, if any.
     ///
-    /// Takes time with the size of the state. A fault if a row cannot be read at all.
+    /// Takes time proportional to the size of the state. Faults if a row cannot be read at all.
     pub fn audit(&self) -> Result<Vec<String>, Fault> {
         let (view, revision) = (self.view(), self.header().revision);
         let mut broken = Vec::new();

@@ -1,17 +1,23 @@
-//! The one function that changes the state.
+//! Apply, the only function that changes the state.
 //!
 //! # Apply
 //!
-//! The entry must be the one that comes next. Blank and membership entries move only the header. An entry
-//! with commands first moves the clock, then ends leases that are due (at most
-//! [`LEASES_ENDED_PER_ENTRY_MAX`], each with all its claims), then rights to create (about
-//! [`CREATORS_EXPIRED_PER_ENTRY_MAX`]), then clears away expired sessions and what uploads have left behind
-//! (about [`LEFT_ROWS_PER_ENTRY_MAX`]), then runs its requests in order. A request that comes upon a lease which
-//! is due, but was beyond the bound, has it ended first, and one that comes upon committed objects has them
-//! settled. After whatever ends a claim, freed change sources go to those who wait for them, again up to a
-//! bound. Each grant, each ended lease, what an entry settles of each upload, and each request is a step of its own: it is kept whole or not at all,
-//! and it raises the revision by one if it changed rows. The bookkeeping of sessions does not, nor does a new
-//! feature level.
+//! The entry must be the next one in the log. Blank and membership entries only update the header. An entry with
+//! commands does the following, in order:
+//!
+//! 1. It advances the clock.
+//! 2. It ends lapsed leases (at most [`LEASES_ENDED_PER_ENTRY_MAX`]), each with all its claims.
+//! 3. It ends expired rights to create a value (about [`CREATORS_EXPIRED_PER_ENTRY_MAX`]).
+//! 4. It removes expired sessions, and the leftover rows of uploads (about [`LEFT_ROWS_PER_ENTRY_MAX`]).
+//! 5. It runs its requests in order.
+//!
+//! The limit on leases can leave a lapsed lease in the state. If a request touches such a lease, the lease is ended
+//! first. If a request touches objects of a committed upload, those objects are settled first. Whenever a claim ends,
+//! freed change sources are granted to their waiters, also up to a limit.
+//!
+//! Each of the following is a separate step: a grant, the end of a lease, a request, and the work that an entry does to
+//! settle one upload. A step is atomic, and raises the revision by one if the step changed rows. Session bookkeeping
+//! and a new feature level do not raise the revision.
 //!
 //! # Invariants
 //!
@@ -20,7 +26,7 @@
 use crate::apply::connectors::{Command, QUEUES, Reply};
 use crate::apply::entry::{Entry, Origin, Request, Response};
 use crate::apply::sessions;
-use crate::apply::sessions::Standing;
+use crate::apply::sessions::Lookup;
 use crate::connectors::keyed::{self, keys};
 use crate::connectors::objects::{self, uploads};
 use crate::connectors::ownership::{leases, masters};
@@ -43,7 +49,7 @@ use crate::ground::rows::{Change, Kind, Made, State};
 /// What an entry carries.
 #[derive(Clone, Copy, Debug)]
 pub enum Payload<'a> {
-    /// Nothing; it opens a term.
+    /// Nothing. A blank entry starts a term.
     Blank,
     /// The members of the cluster, in the caller's encoding.
     Membership(&'a [u8]),
@@ -51,25 +57,25 @@ pub enum Payload<'a> {
     Batch(&'a Entry),
 }
 
-/// What came of an entry.
+/// The result of applying an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// One for each request, in order.
+    /// One response per request, in order.
     pub responses: Vec<Response>,
-    /// All changed rows in the order in which they changed; a row can come more than once.
+    /// All changed rows, in the order of the changes. A row can appear more than once.
     pub changes: Vec<Change>,
-    /// The bodies that came and went with these changes, in the order in which they did. To be kept and
-    /// forgotten together with them.
+    /// The bodies that these changes added and removed, in order. They must be stored atomically with the changes.
     pub bodies: Vec<BodyChange>,
 }
 
 impl State {
-    /// When the next lease, right to create, session, key or upload, or the last invitation, may lapse, by the cluster
-    /// clock; at or before the present clock if one has lapsed and is yet to be cleared away, if a freed change
-    /// source is yet to be granted, or if a committed upload is yet to settle. The leader proposes a tick when
-    /// that time comes.
+    /// The next cluster time at which a lease, right to create, session, key, upload or the last invitation may lapse.
+    /// The leader proposes a tick at that time.
+    ///
+    /// The returned time is already due if work is left over: a lapsed item to remove, a freed change source to grant,
+    /// or a committed upload to settle.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        // A row that cannot be read is due at once: the tick's apply meets it, and faults.
+        // An unreadable row is due immediately, so that applying the tick reports the fault.
         if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false)) {
             return Some(0);
         }
@@ -83,22 +89,21 @@ impl State {
         deadlines.chain(session).chain(key).chain(upload).chain(invitation).min()
     }
 
-    /// Whether there is a lease, a right to create or an invitation, so that a leader has to keep the clock
-    /// going.
+    /// Whether a lease, a right to create or an invitation exists. If so, the leader must keep the clock running.
     pub fn has_lease(&self) -> bool {
         leases::first_deadline(self.view()).is_ok_and(|first| first.is_some())
             || creators::first_deadline(self.view()).is_ok_and(|first| first.is_some())
             || trust::invited_until_ms(self.view()).is_ok_and(|until| until.is_some())
     }
 
-    /// The outcome that a session keeps for a write. None if there is none, or none that can be read.
+    /// The outcome that a session has stored for a write; `None` if it is missing or unreadable.
     pub fn replied(&self, origin: &Origin) -> Option<Response> {
         sessions::outcome(self.view(), origin).ok().flatten()
     }
 
     /// Applies the next entry.
     ///
-    /// After a fault the state is not that of any entry and must not be used.
+    /// After a fault the state is inconsistent and must not be used.
     pub fn apply(&mut self, at: LogPosition, payload: Payload<'_>) -> Result<Applied, Fault> {
         self.header.check_next(at)?;
         let mut applied = Applied::default();
@@ -153,7 +158,7 @@ impl State {
         Ok(())
     }
 
-    /// Grants freed things to the leases that wait for them, at most so many.
+    /// Grants freed resources to the leases that wait for them, up to a limit.
     fn serve_freed(
         &mut self,
         wall_ms: u64,
@@ -192,9 +197,9 @@ impl State {
             Err(Stop::Fault(fault)) => return Err(fault),
         };
         let (response, is_new) = match sessions::look_up(self.view(), origin, &session)? {
-            Standing::New => (self.run(wall_ms, origin.session, request, made)?, true),
-            Standing::Known(response) => (response, false),
-            Standing::Refused(refusal) => (self.respond(Err(refusal)), false),
+            Lookup::New => (self.run(wall_ms, origin.session, request, made)?, true),
+            Lookup::Known(response) => (response, false),
+            Lookup::Refused(refusal) => (self.respond(Err(refusal)), false),
         };
         self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
             sessions::settle(txn, origin, session, is_new.then_some(&response))
@@ -202,7 +207,7 @@ impl State {
         Ok(response)
     }
 
-    /// Runs a write without a session, unless its key has an outcome.
+    /// Runs a write without a session, unless its key already has an outcome.
     fn apply_keyed(
         &mut self,
         wall_ms: u64,
@@ -227,7 +232,7 @@ impl State {
         Ok(response)
     }
 
-    /// Runs a request, whatever its session knows of it.
+    /// Runs a request without consulting its session.
     fn run(
         &mut self,
         wall_ms: u64,
@@ -238,7 +243,7 @@ impl State {
         if let Err(refusal) = request.validate() {
             return Ok(self.respond(Err(refusal)));
         }
-        // In a step of its own, so that nothing passes from one owner to the next in one change.
+        // End the lease in its own step, so that no single change passes a resource from one owner to the next.
         while let Some(lease) = request.command.lapsed_in_the_way(self.view())? {
             self.unrefused_step(wall_ms, Kind::Write, made, |txn| masters::expire(txn, lease))?;
         }
@@ -267,7 +272,7 @@ impl State {
         Ok(self.respond(outcome))
     }
 
-    /// What a command of this session comes to.
+    /// The context for a command of this session.
     pub(crate) fn context(&self, session: u64) -> Context {
         Context { session, revision: self.header.revision, level: self.header.level }
     }
@@ -288,7 +293,7 @@ mod tests {
         LogPosition { term, index }
     }
 
-    /// A state with a session and a lease's worth of rows.
+    /// A state with a session and the rows of one lease.
     fn some_state() -> State {
         let mut state = State::new();
         let open = sessions::Command::Open { idle_ms: 10_000 };

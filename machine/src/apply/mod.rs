@@ -1,4 +1,4 @@
-//! From entries to rows: what goes into the log, and the one function that carries it out.
+//! Log entries, and the function that applies them to the rows.
 
 pub(crate) mod admit;
 pub(crate) mod connectors;

@@ -1,4 +1,4 @@
-//! What is left of a state when some of its bodies are lost.
+//! Salvages a state that has lost some of its bodies.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,11 @@ use crate::ground::fault::Fault;
 use crate::ground::rows::{Kind, Made, State};
 
 impl State {
-    /// Removes the stored objects that need one of these bodies, and returns them with their namespaces.
+    /// Removes the stored objects that need one of the `lost` bodies, and returns those objects with their namespaces.
     ///
-    /// Committed uploads settle first, and the others end. The revision stays. No entry leads to the result, so it
-    /// is only fit for [`State::into_successor`], at once or through a backup.
+    /// Committed uploads are settled first, and all other uploads are ended. The revision does not change. The
+    /// resulting state does not correspond to any log entry. So it may only be used for [`State::into_successor`],
+    /// directly or through a backup.
     pub fn remove_lost(&mut self, lost: &BTreeSet<Hash>) -> Result<Vec<(String, Found)>, Fault> {
         let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
         while let Some(deadline_ms) = uploads::first_deadline(self.view())? {

@@ -1,30 +1,31 @@
-//! Sessions: what makes a write happen exactly once, however often it is sent.
+//! Sessions, which apply a write exactly once, however often it is sent.
 //!
 //! # Model
 //!
-//! A client opens a session and numbers its writes in it. With each write it says which is the first that it
-//! has no answer to. The state keeps the outcome of every write that is not below that one, so a retry, on
-//! any node, after any change of leader, finds the first outcome and is not run again.
+//! A client opens a session and numbers its writes. Each write also carries the number of the client's first unanswered
+//! write. The state keeps the outcomes of all writes from that number on. So a retry finds the original outcome and
+//! does not run again, on any node and after any leader change.
 //!
-//! A session that is not used for its idle time, by the cluster clock, has expired. To find those, each
-//! session has one row in an index by time. A use does not move it: when its time comes, the row is put
-//! where the session would really expire, or the session goes.
+//! A session expires when it has been unused for its idle time, by the cluster clock. Expired sessions are found
+//! through a time index, in which each session has one row. Using a session does not move its index row. When the clock
+//! reaches an index row, the session is removed if it has expired. Otherwise the row moves to the session's real expiry
+//! time.
 //!
 //! # Invariants
 //!
-//! - A session's id is the revision that opened it plus the number that session ids begin behind. That number is 0
-//!   at feature [`level`](crate::level) 1. From level 2 on each cluster has another one, so none takes a session of
-//!   another cluster for its own. Sessions keep their ids when the level rises.
-//! - An id is never given again, and no write opens a session.
-//! - `first_incomplete` only rises; it rises with every request of a live session, also with a refused one.
-//! - Outcomes are kept for exactly the writes that were run and are not below `first_incomplete`; there are
-//!   at most [`UNDECIDED_MAX`] of them, and the session counts them.
-//! - An outcome once stored is returned unchanged, with its revision.
-//! - Whether a session has expired is decided by the clock alone; clearing it away is bounded for each entry.
+//! - A session's id is a base number plus the revision that opened the session. At feature [`level`](crate::level) 1,
+//!   the base is 0. From level 2 on, each cluster has a different base, so no cluster mistakes another's session for
+//!   its own. Sessions keep their ids when the level rises.
+//! - An id is never reused, and a write never opens a session implicitly.
+//! - `first_incomplete` never decreases. Every request of a live session updates it, even a refused request.
+//! - Outcomes are kept for exactly the writes that have run and are not below `first_incomplete`. A session has at most
+//!   [`UNDECIDED_MAX`] outcomes, and keeps a count of them.
+//! - A stored outcome is returned unchanged, with its revision.
+//! - The clock alone decides whether a session has expired. Each entry removes a limited number of expired sessions.
 //!
 //! # What it leaves out
 //!
-//! Who may write in a session: the node checks its [owner](crate::owners).
+//! This module does not decide who may write in a session. The node checks the session's [owner](crate::owners).
 
 use serde::{Deserialize, Serialize};
 
@@ -43,21 +44,21 @@ use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 
 /// Sessions by id.
 const SESSIONS: Table<u64, Session> = Table::new(0x10, "session");
-/// When to look at which session.
+/// Sessions by the time of their next expiry check.
 const CHECKS: Table<(u64, u64), ()> = Table::new(0x11, "session check");
-/// Outcomes by session and number of the write.
+/// Outcomes by session and write number.
 const OUTCOMES: Table<(u64, u64), Response> = Table::new(0x12, "outcome");
 
-/// A session. The session is live as long as `used_ms + idle_ms` is above the clock.
+/// A session. It is live while `used_ms + idle_ms` is greater than the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Session {
     /// Never changes.
     idle_ms: u64,
     /// The cluster clock at the last request.
     used_ms: u64,
-    /// Where its row in the index is; at most when it would expire.
+    /// The time of the session's row in the index. Never later than the session's expiry.
     check_ms: u64,
-    /// Below it nothing is kept, and nothing is run any more. Only rises.
+    /// Writes below this number have no stored outcome and are never run. Never decreases.
     first_incomplete: u64,
     /// How many outcomes are kept.
     undecided: u32,
@@ -68,15 +69,15 @@ impl Value for Session {
     type At<'a> = Session;
 }
 
-/// A write to the sessions themselves.
+/// A command that manages sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Opens a session.
     Open {
-        /// How long it lives without use, in milliseconds.
+        /// How long the session lives without use, in milliseconds.
         idle_ms: u64,
     },
-    /// Uses a session without writing anything.
+    /// Keeps a session alive without writing anything.
     Keep {
         /// The session.
         session: u64,
@@ -88,7 +89,7 @@ pub enum Command {
     },
     /// Opens a session that belongs to a credential.
     OpenFor {
-        /// How long it lives without use, in milliseconds.
+        /// How long the session lives without use, in milliseconds.
         idle_ms: u64,
         /// The id of the credential.
         owner: u64,
@@ -102,10 +103,10 @@ pub enum Reply {
     Opened {
         /// Its id.
         session: u64,
-        /// How long it lives without use, in milliseconds.
+        /// How long the session lives without use, in milliseconds.
         idle_ms: u64,
     },
-    /// The session lives for its idle time from here.
+    /// The session's idle time has restarted.
     Kept,
     /// The session is closed.
     Closed,
@@ -174,7 +175,7 @@ impl Operation for Command {
     }
 }
 
-/// How many sessions there are, those that have just expired among them.
+/// The number of sessions, including those that have just expired.
 pub fn count(state: &State) -> Result<u64, Fault> {
     Counter::Sessions.get(state.view())
 }
@@ -193,7 +194,7 @@ fn open(txn: &mut Txn<'_>, idle_ms: u64) -> Result<Reply, Stop> {
     Ok(Reply::Opened { session, idle_ms })
 }
 
-/// The id of a session that is opened at this revision. A fault if there are no more ids.
+/// The id of a session opened at this revision. Faults if the ids are exhausted.
 pub(crate) fn id_at(view: View<'_>, revision: u64) -> Result<u64, Fault> {
     let id = Counter::SessionsFrom.get(view)?.checked_add(revision);
     id.filter(|id| *id <= SESSION_ID_MAX)
@@ -205,13 +206,13 @@ impl Session {
         self.used_ms.saturating_add(self.idle_ms)
     }
 
-    /// Whether less than half of its idle time is left.
+    /// Whether less than half of the session's idle time is left.
     pub(crate) fn is_aging(&self, clock_ms: u64) -> bool {
         clock_ms.saturating_sub(self.used_ms) > self.idle_ms / 2
     }
 }
 
-/// A session, unless it has expired or never was.
+/// Returns a session, unless it has expired or never existed.
 pub(crate) fn live(view: View<'_>, session: u64) -> Result<Session, Stop> {
     match SESSIONS.get(view, session)? {
         Some(row) if row.expires_ms() > view.clock_ms => Ok(row),
@@ -224,38 +225,38 @@ pub(crate) fn outcome(view: View<'_>, origin: &Origin) -> Result<Option<Response
     OUTCOMES.get(view, (origin.session, origin.seq))
 }
 
-/// What to do with a write, by what its session knows of it.
-pub(crate) enum Standing {
-    /// Run it, and store its outcome.
+/// What to do with a write, according to its session.
+pub(crate) enum Lookup {
+    /// Run the write, and store its outcome.
     New,
-    /// It was run; this came of it.
+    /// The write has already run, with this outcome.
     Known(Response),
-    /// It may not be run.
+    /// The write must not run.
     Refused(Refusal),
 }
 
-/// A write's standing in its live session.
-pub(crate) fn look_up(view: View<'_>, origin: &Origin, row: &Session) -> Result<Standing, Fault> {
+/// Looks up a write in its live session.
+pub(crate) fn look_up(view: View<'_>, origin: &Origin, row: &Session) -> Result<Lookup, Fault> {
     let Origin { session, seq, .. } = *origin;
     let first_incomplete = row.first_incomplete.max(origin.first_incomplete);
     if seq < first_incomplete {
-        return Ok(Standing::Refused(Refusal::StaleSeq { seq, first_incomplete }));
+        return Ok(Lookup::Refused(Refusal::StaleSeq { seq, first_incomplete }));
     }
     if let Some(response) = outcome(view, origin)? {
-        return Ok(Standing::Known(response));
+        return Ok(Lookup::Known(response));
     }
     let (mut actual, allowed) = (u64::from(row.undecided), u64::from(UNDECIDED_MAX));
     if actual >= allowed {
-        // Only then is it worth to count what this request's first_incomplete will drop.
+        // Subtract the outcomes that this request's `first_incomplete` will drop. Counting them only pays at the limit.
         actual -= outcomes_below(view, session, first_incomplete).count() as u64;
     }
     Ok(match actual >= allowed {
-        true => Standing::Refused(Refusal::TooManyUndecided { session, actual, allowed }),
-        false => Standing::New,
+        true => Lookup::Refused(Refusal::TooManyUndecided { session, actual, allowed }),
+        false => Lookup::New,
     })
 }
 
-/// Stores a session's row after a request, with the outcome if the request was run.
+/// Stores a session's row after a request. If the request was run, also stores its outcome.
 pub(crate) fn settle(
     txn: &mut Txn<'_>,
     origin: &Origin,
@@ -265,7 +266,7 @@ pub(crate) fn settle(
     let Origin { session, seq, first_incomplete, .. } = *origin;
     row.used_ms = txn.clock_ms;
     if first_incomplete > row.first_incomplete {
-        // Mostly the one before this write: then there is no need to look for what is kept.
+        // Usually only the previous write's outcome is dropped, which needs no scan.
         let is_next = row.undecided == 1 && first_incomplete == row.first_incomplete + 1;
         row.undecided -= match is_next && OUTCOMES.delete(txn, (session, row.first_incomplete)) {
             true => 1,
@@ -280,7 +281,7 @@ pub(crate) fn settle(
     SESSIONS.put(txn, session, &row)
 }
 
-/// The numbers of a session's kept outcomes below a number.
+/// The write numbers below a given number for which a session has stored outcomes.
 fn outcomes_below(
     view: View<'_>,
     session: u64,
@@ -292,7 +293,7 @@ fn outcomes_below(
         .take_while(move |seq| seq.as_ref().map_or(true, |seq| *seq < below))
 }
 
-/// Removes a session's outcomes below a number, at most so many; says how many they were.
+/// Removes up to `at_most` outcomes of a session whose write number is less than `below`. Returns the count.
 fn drop_outcomes(txn: &mut Txn<'_>, session: u64, below: u64, at_most: u32) -> Result<u32, Fault> {
     let seqs: Vec<u64> = outcomes_below(txn.view(), session, below)
         .take(at_most as usize)
@@ -317,13 +318,13 @@ fn remove(txn: &mut Txn<'_>, session: u64, row: Session) -> Result<(), Fault> {
     }
 }
 
-/// The earliest time at which a session is to be looked at.
+/// The time of the next session expiry check.
 pub(crate) fn first_check_ms(view: View<'_>) -> Result<Option<u64>, Fault> {
     let first = CHECKS.scan_all(view).next().transpose()?;
     Ok(first.map(|((check_ms, _), ())| check_ms))
 }
 
-/// Clears away expired sessions, within bounds; what is left over waits for the next entry.
+/// Removes a limited number of expired sessions. The rest wait for the next entry.
 pub(crate) fn expire(txn: &mut Txn<'_>) -> Result<(), Fault> {
     let mut outcomes_left = OUTCOMES_DROPPED_PER_ENTRY_MAX;
     for _ in 0..SESSIONS_CHECKED_PER_ENTRY_MAX {
@@ -359,13 +360,13 @@ pub(crate) fn expire(txn: &mut Txn<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Spells a row of this file's tables.
+/// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     let of_session = SESSIONS.describe(key, value);
     of_session.or_else(|| CHECKS.describe(key, value)).or_else(|| OUTCOMES.describe(key, value))
 }
 
-/// Appends what does not hold of this file's invariants.
+/// Appends any violations of this file's invariants.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let newest = id_at(view, revision)?;
     let (mut sessions, mut outcomes) = (0, 0);

@@ -1,14 +1,16 @@
-//! The first state of a cluster that continues another one, after a restore, a recovery or a fork.
+//! The initial state of a cluster that continues another cluster, after a restore, a recovery or a fork.
 //!
-//! The old cluster may have gone on beyond this state, and nobody knows how far. So the new one numbers
-//! everything from a *floor* that its founder chooses above all numbers that any cluster has given out.
+//! The old cluster may have advanced beyond this state by an unknown amount. So the new cluster starts all its
+//! numbering from a *floor*. The founder of the new cluster chooses a floor above all numbers that any cluster has
+//! issued.
 //!
 //! # Invariants
 //!
 //! - Values, variables, stored objects, masters and change sources keep their ids and revisions.
-//! - Everything with a deadline has ended: sessions, keys, leases with their claims, locks and queues, rights to
-//!   create, and uploads that were not committed. They end by ordinary ticks, so no connector is special.
-//! - The CA, the credentials and the seed stay. Invitations are revoked.
+//! - Everything with a deadline has ended: sessions, idempotency keys, rights to create, uncommitted uploads, and
+//!   leases (with their claims, locks and queues). Ordinary ticks end all of these, so no connector needs special
+//!   handling.
+//! - The CA, the credentials and the seed are kept. Invitations are revoked.
 //! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
 
 use crate::apply::connectors::{Command, Reply};
@@ -22,16 +24,16 @@ use crate::ground::limits::LEASE_TTL_MS_MAX;
 use crate::ground::rows::{Kind, Made, State};
 use crate::ground::table::Counter;
 
-/// The counters that give out ids.
+/// The counters that issue ids.
 const IDS: [Counter; 4] =
     [Counter::Objects, Counter::Masters, Counter::ChangeSources, Counter::StoredObjects];
 
-/// What the founder of the new cluster decides.
+/// The parameters that the new cluster's founder chooses.
 #[derive(Clone, Copy, Debug)]
 pub struct Succession<'a> {
-    /// A number above all revisions, and all counts of ids, of earlier clusters.
+    /// A number above all revisions and id counters of earlier clusters.
     pub floor: u64,
-    /// As for [`Request::raise`].
+    /// Random bits, as for [`Request::raise`].
     pub random: u64,
     /// The wall clock, in milliseconds since 1970. For display only.
     pub wall_ms: u64,
@@ -40,7 +42,7 @@ pub struct Succession<'a> {
 }
 
 impl State {
-    /// The state with which a new cluster continues this one. It names no body that this one does not name.
+    /// Turns this state into the initial state of a successor cluster. The result refers to no additional bodies.
     pub fn into_successor(mut self, succession: Succession<'_>) -> Result<State, Fault> {
         let Succession { floor, random, wall_ms, members } = succession;
         let above = |number: u64| if number < floor { floor } else { number.saturating_add(floor) };
@@ -56,7 +58,7 @@ impl State {
         let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
         self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
             for counter in IDS {
-                // An import can have raised it beyond the floor.
+                // An import may have raised the counter above the floor.
                 counter.set(txn, above(counter.get(txn.view())?))?;
             }
             trust::revoke(txn, |_| true)?;
@@ -67,14 +69,15 @@ impl State {
         Ok(self)
     }
 
-    /// The revision with which this cluster has continued another one; 0 if it has not, or if an older release
-    /// founded it. Lower revisions are of that other cluster.
+    /// The revision at which this cluster took over from an earlier cluster. Lower revisions belong to the earlier
+    /// cluster. 0 if there was no earlier cluster, or if an older release founded this cluster.
     pub fn first_revision(&self) -> Result<u64, Fault> {
         Counter::FirstRevision.get(self.view())
     }
 
-    /// The first state of a cluster that forms from a seed, after the commands that secure it; `None` if one of
-    /// them is refused. The same nodes may have had a cluster before their disks were lost, so it is a successor too.
+    /// The initial state of a cluster that forms from a seed, after the commands that secure the cluster have run.
+    /// `None` if one of those commands is refused. The state is built as a successor, because the same nodes may have
+    /// had a cluster before their disks were lost.
     pub fn seeded(
         succession: Succession<'_>,
         commands: [trust::Command; 2],
@@ -87,8 +90,8 @@ impl State {
         Ok(responses.iter().all(|it| it.outcome == Ok(Reply::Trust(Ok(())))).then_some(state))
     }
 
-    /// Counts the log as applied at least up to this term and this index. A successor then follows every log of the
-    /// old cluster that ends before.
+    /// Advances the applied position to at least this term and index. A successor cluster then starts after every log
+    /// of the old cluster that ends before this position.
     pub fn skip_to(&mut self, to: LogPosition) {
         let at = self.header.applied.unwrap_or(to);
         self.header.applied =

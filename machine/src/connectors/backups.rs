@@ -1,6 +1,6 @@
-//! The record of the last backup, so that every node can report its age.
+//! Records the time of the last backup, so that every node can report its age.
 //!
-//! Invariant: it is bookkeeping. It raises no revision, and nothing is decided by it.
+//! Invariant: this is only bookkeeping. It does not raise the revision, and nothing depends on it.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,17 +11,17 @@ use crate::ground::refusal::Refusal;
 use crate::ground::rows::State;
 use crate::ground::table::{Counter, Txn, View};
 
-/// A write. It needs no session: repeating it does no harm.
+/// A write. It needs no session, because repeating it is harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Notes that a backup has just been stored.
+    /// Records that a backup has just been stored.
     Note,
 }
 
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The time is noted.
+    /// The time was recorded.
     Noted,
 }
 

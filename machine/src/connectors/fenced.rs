@@ -1,10 +1,10 @@
-//! Writes of values and variables that are carried out only while their writer holds a lock.
+//! Writes of values and variables that are applied only while the writer holds a lock.
 //!
 //! # Model
 //!
-//! A write names a lock and the token of its grant. If that grant holds a slot when the write is applied, the write
-//! is carried out as if it came alone; else it is refused and changes nothing. So a holder that was taken
-//! for dead cannot overwrite the work of the next one.
+//! A write names a lock, and the token under which the writer was granted the lock. If that grant still holds a slot
+//! when the write is applied, the write runs as usual. Otherwise the write is refused and changes nothing. So a holder
+//! that was presumed dead cannot overwrite the next holder's work.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,21 +27,21 @@ pub struct Command {
     pub write: Write,
 }
 
-/// What may be done under a lock.
+/// The writes that are allowed under a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Write {
-    /// To object state.
+    /// A write to object state.
     State(values::Command),
-    /// To variables.
+    /// A write to variables.
     Stm(stm::Command),
 }
 
-/// What a write did: as without a lock.
+/// The reply that the write would also get without a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// To object state.
+    /// The reply to a write to object state.
     State(values::Reply),
-    /// To variables.
+    /// The reply to a write to variables.
     Stm(stm::Reply),
 }
 

@@ -1,5 +1,5 @@
-//! What requests do, each kind in its own room. Connectors know the ground, and each other where one checks what
-//! another keeps.
+//! The connectors, with one module per kind of request. All connectors depend on `ground`. A connector also depends on
+//! any connector whose rows it checks.
 
 pub mod backups;
 pub mod fenced;

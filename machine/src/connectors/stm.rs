@@ -1,26 +1,26 @@
-//! Variables with versions, read and written by optimistic transactions (after Axon.STM.Store).
+//! Versioned variables for optimistic transactions (modelled on Axon.STM.Store).
 //!
 //! # Model
 //!
-//! A variable is a key, an opaque value and a tag that says what the value's bytes are. Its version begins
-//! at 1 when it is created and rises by one with each write; its modification revision is that of the write.
-//! A commit compares some variables and writes some. It is carried out if all comparisons hold, and else
-//! nothing is written and the reply names those that failed. A deleted variable has no row; one that is
-//! created again begins at version 1, under another modification revision.
+//! A variable has a key, an opaque value, and a tag that names the value's encoding. A variable's version starts at 1
+//! and increases by one with each write. Its modification revision is the revision of its last write. A commit has a
+//! list of comparisons and a list of writes. The writes are applied if all comparisons hold. Otherwise nothing is
+//! written, and the reply lists the failed comparisons. A deleted variable has no row. A variable that is created again
+//! restarts at version 1 with a new modification revision.
 //!
 //! # Invariants
 //!
-//! - All of a commit is written, or nothing, and all of it under one modification revision.
-//! - A modification revision names one state of one variable for good: it never comes back.
-//! - A variable's version is the number of its writes since it was created; a write of the value that is there
-//!   already is one of them.
-//! - A comparison that names a modification revision, other than 0 for absent, and fails never holds again.
+//! - A commit is written completely or not at all, under one modification revision.
+//! - A modification revision identifies one state of one variable, and is never reused.
+//! - A variable's version counts the writes since the variable was created, including writes of an unchanged value.
+//! - Once a comparison against a modification revision has failed, it never holds again. The exception is revision 0,
+//!   which means that the variable is absent.
 //! - A commit that writes nothing changes nothing.
 //!
 //! # What it leaves out
 //!
-//! Isolation levels: what a transaction has read, and so compares, is the client's affair. The encoding of
-//! keys, and what values mean.
+//! There are no isolation levels here, because the client decides which reads a transaction compares. This module also
+//! does not define the encoding of keys or the meaning of values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,10 +45,10 @@ use crate::ground::{Bytes, limits};
 /// Variables by namespace and key.
 const VARIABLES: Table<(String, ByteString), Variable<'static>> = Table::new(0x50, "variable");
 
-/// What the bytes of a value are. Nothing here looks into them.
+/// The encoding of a value. The state machine does not interpret the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Codec {
-    /// Bytes that mean what the programs have agreed on.
+    /// Raw bytes, whose meaning is up to the programs.
     Bytes,
     /// A JSON text.
     Json,
@@ -56,12 +56,12 @@ pub enum Codec {
     Pickle,
 }
 
-/// A variable's row. All fields change with each write; comparisons are decided by the first two.
+/// A variable's row. Each write changes all fields, and comparisons use the first two.
 #[derive(Serialize, Deserialize)]
 struct Variable<'a> {
-    /// How often it has been written since it was created.
+    /// How many times the variable has been written since it was created.
     version: u64,
-    /// The revision that wrote it last.
+    /// The revision that last wrote the variable.
     mod_revision: u64,
     codec: Codec,
     #[serde(borrow, serialize_with = "raw::serialize")]
@@ -84,36 +84,37 @@ impl Value for Variable<'_> {
     type At<'a> = Variable<'a>;
 }
 
-/// A commit: what must hold, and what is then written.
+/// A commit: the comparisons that must hold, and the writes to apply if they do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Where the variables are.
+    /// The namespace of the variables.
     pub namespace: String,
-    /// All of them must hold. No key twice.
+    /// The comparisons, all of which must hold. Keys must be unique.
     #[serde(deserialize_with = "crate::ground::encoding::short_list")]
     pub comparisons: Vec<Comparison>,
-    /// No key twice.
+    /// The writes. Keys must be unique.
     #[serde(deserialize_with = "crate::ground::encoding::short_list")]
     pub writes: Vec<Write>,
 }
 
-/// What a variable must be.
+/// The expected state of a variable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
     /// The variable.
     #[serde(with = "raw")]
     pub key: Bytes,
-    /// Its version; 0: it is not there.
+    /// The expected version; 0 if the variable must not exist.
     pub version: u64,
-    /// The revision that wrote it last, 0 if it is not there; None: only versions are compared.
+    /// The expected revision of the last write, or 0 if the variable must not exist. If `None`, only the version is
+    /// compared.
     pub mod_revision: Option<u64>,
 }
 
-/// What becomes of a variable.
+/// A write to a variable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say")]
 pub enum Write {
-    /// It has this value, whether or not it was there.
+    /// Sets the value, creating the variable if needed.
     Put {
         #[serde(with = "raw")]
         key: Bytes,
@@ -121,24 +122,23 @@ pub enum Write {
         #[serde(with = "raw")]
         value: Bytes,
     },
-    /// It is not there any more, if it was.
+    /// Deletes the variable if it exists.
     Delete {
         #[serde(with = "raw")]
         key: Bytes,
     },
 }
 
-/// What came of a commit.
+/// The result of a commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// All comparisons held. The response's revision is the modification revision of all that was written.
+    /// All comparisons held. The response's revision is the modification revision of all written variables.
     Committed,
     /// Nothing was written.
     Conflict {
-        /// The comparisons that failed, by their places from 0 on, in order; at most
-        /// [`CONFLICTS_NAMED_MAX`].
+        /// The zero-based positions of the failed comparisons, in order. At most [`CONFLICTS_NAMED_MAX`] are listed.
         failed: Vec<u32>,
-        /// How many failed in all.
+        /// The total number of failed comparisons.
         total: u32,
     },
 }
@@ -165,7 +165,7 @@ impl Operation for Command {
     fn validate(&self) -> Result<(), Refusal> {
         check_name(Field::Namespace, &self.namespace)?;
         let (compared, written) = (self.comparisons.len(), self.writes.len());
-        // Each list is looked through only if it can be below the limit.
+        // Check the lengths first, so that an oversized list is never scanned.
         check_size(Field::Keys, compared.max(written), TRANSACTION_KEYS_MAX)?;
         let compared = self.comparisons.iter().map(|comparison| &comparison.key);
         let written = self.writes.iter().map(Write::key);
@@ -178,7 +178,7 @@ impl Operation for Command {
     }
 
     fn text_bytes(&self) -> usize {
-        /// More than the numbers and lengths of a comparison or a write take.
+        /// An upper bound on the size of the numbers and lengths of a comparison or a write.
         const PART_BYTES: usize = 32;
         let parts = self.comparisons.len() + self.writes.len();
         self.namespace.len() + self.bytes() + parts * PART_BYTES
@@ -244,19 +244,20 @@ impl Operation for Command {
 }
 
 impl Command {
-    /// The bytes of its keys, each as often as it is named, and of its values: what its limit is about.
+    /// The size that counts towards a commit's limit: the bytes of all values and keys. A repeated key counts each
+    /// time.
     fn bytes(&self) -> usize {
         let compared = self.comparisons.iter().map(|comparison| comparison.key.len());
         let written = self.writes.iter().map(|write| write.key().len() + write.value_bytes());
         compared.chain(written).sum()
     }
 
-    /// The keys that it writes, as rows.
+    /// The row keys that the commit writes.
     pub(crate) fn written_keys(&self) -> impl Iterator<Item = Vec<u8>> {
         self.writes.iter().map(|write| self.row_key(write.key()))
     }
 
-    /// The keys that it compares, as rows.
+    /// The row keys that the commit compares.
     pub(crate) fn compared_keys(&self) -> impl Iterator<Item = Vec<u8>> {
         self.comparisons.iter().map(|comparison| self.row_key(&comparison.key))
     }
@@ -266,7 +267,7 @@ impl Command {
     }
 }
 
-/// Rows as one session writes and compares them: other sessions' writes are none of its concern (`apply/admit.rs`).
+/// Scopes row keys to one session. Other sessions' writes do not affect a commit's answer (`apply/admit.rs`).
 fn in_session(session: u64, keys: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     keys.map(|key| [key.as_slice(), &session.to_be_bytes()].concat()).collect()
 }
@@ -279,7 +280,7 @@ fn check_size(field: Field, actual: usize, allowed: usize) -> Result<(), Refusal
     }
 }
 
-/// Refuses keys that are empty or too long, and one that comes twice.
+/// Refuses keys that are empty, too long or duplicated.
 fn check_keys<'a>(list: Field, keys: impl Iterator<Item = &'a Bytes>) -> Result<(), Refusal> {
     let mut places = BTreeMap::new();
     for (again, key) in (0_u64..).zip(keys) {
@@ -291,7 +292,7 @@ fn check_keys<'a>(list: Field, keys: impl Iterator<Item = &'a Bytes>) -> Result<
     Ok(())
 }
 
-/// Why a commit is not carried out in a state of this revision; None if all comparisons hold.
+/// The conflict that a commit has in a state at this revision; `None` if all comparisons hold.
 fn conflict(view: View<'_>, revision: u64, command: &Command) -> Result<Option<Reply>, Stop> {
     let (mut failed, mut total) = (Vec::new(), 0);
     for (nth, comparison) in (0_u32..).zip(&command.comparisons) {
@@ -312,8 +313,8 @@ fn conflict(view: View<'_>, revision: u64, command: &Command) -> Result<Option<R
 }
 
 impl Comparison {
-    /// Whether it holds of a variable with this version and modification revision, in a state of this
-    /// revision. Refused if it names what that variable has never had.
+    /// Whether the comparison holds for a variable with this version and modification revision, when the state is at
+    /// `revision`. Refused if the comparison expects a state that the variable never had.
     fn holds(
         &self,
         nth: u32,
@@ -336,14 +337,14 @@ impl Comparison {
     }
 }
 
-/// A variable as it is read.
+/// A variable as returned by a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
-    /// How often it has been written since it was created.
+    /// How many times the variable has been written since it was created.
     pub version: u64,
-    /// The revision that wrote it last.
+    /// The revision that last wrote the variable.
     pub mod_revision: u64,
-    /// What the bytes of its value are.
+    /// The encoding of its value.
     pub codec: Codec,
     /// The value, byte for byte as it was written.
     pub value: &'a [u8],
@@ -361,19 +362,19 @@ impl<'a> From<Variable<'a>> for Found<'a> {
 pub struct Listed<'a> {
     /// Its key.
     pub key: Vec<u8>,
-    /// What it is.
+    /// Its version and value.
     pub found: Found<'a>,
 }
 
-/// One variable; None if it is not there.
+/// Gets one variable; `None` if it does not exist.
 pub fn get<'a>(state: &'a State, namespace: &str, key: &[u8]) -> Result<Option<Found<'a>>, Fault> {
     Ok(VARIABLES.get(state.view(), (namespace, key))?.map(Found::from))
 }
 
-/// The variables of a namespace whose keys begin with `prefix` and come behind `after` (empty for the first
-/// page), in order of their keys.
+/// Lists a namespace's variables whose keys start with `prefix` and sort after `after` (empty for the first page), in
+/// key order.
 ///
-/// A page ends at [`PAGE_MAX`] variables, or once its keys and values take [`PAGE_BYTES_MAX`].
+/// A page ends at [`PAGE_MAX`] variables, or once its keys and values reach [`PAGE_BYTES_MAX`].
 pub fn list<'a>(
     state: &'a State,
     namespace: &str,
@@ -402,7 +403,7 @@ pub struct Event {
     pub namespace: String,
     /// Its key.
     pub key: Vec<u8>,
-    /// Its version; 0: it was deleted.
+    /// Its version; 0 if it was deleted.
     pub version: u64,
 }
 
@@ -422,12 +423,12 @@ impl std::fmt::Debug for Event {
     }
 }
 
-/// Whether a row is one that those who watch learn of.
+/// Whether a change to this row is reported to watchers.
 pub(crate) fn is_event(key: &[u8]) -> bool {
     VARIABLES.has(key)
 }
 
-/// The event of a changed row; None if it is none of this connector's.
+/// The event for a changed row; `None` if it is not one of this connector's events.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     VARIABLES.row(key, value).map(|row| {
         let ((namespace, ByteString(key)), variable) = row?;
@@ -436,12 +437,12 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
     })
 }
 
-/// Spells a row of this file's table.
+/// Describes a row of this file's table.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     VARIABLES.describe(key, value)
 }
 
-/// Appends what does not hold of this file's invariants.
+/// Appends any violations of this file's invariants.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     for row in VARIABLES.scan_all(view) {
         let ((namespace, key), variable) = row?;

@@ -1,16 +1,16 @@
-//! Who may use a secured cluster: its CA, the credentials of clients, and the invitations and seed of nodes.
+//! Access data of a secured cluster: its CA, the credentials of clients, and the invitations and seed for nodes.
 //!
 //! # Invariants
 //!
 //! - Tokens and the secrets of invitations are stored as hashes. The first 8 bytes of a hash are the row's id.
-//! - A state that has a CA always has one, and at least one admin.
-//! - An invitation admits one key. It expires by the cluster clock.
-//! - A seed ends with its CA. Its names stay, for the next one.
-//! - Repeating a command changes nothing, so none needs a session. None raises the revision.
+//! - Once a state has a CA, it always has a CA and at least one admin.
+//! - An invitation admits one node key, and expires by the cluster clock.
+//! - A seed becomes invalid when its CA is replaced. The node names that the seed lists are kept for the next seed.
+//! - Every command is idempotent, so none needs a session. No command raises the revision.
 //!
 //! # What it leaves out
 //!
-//! Cryptography, and what each role may call: both are the node's.
+//! The node handles cryptography, and decides what each role may call.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,16 +50,16 @@ pub struct Authority {
     pub key: Vec<u8>,
 }
 
-/// A client that may call.
+/// A client's credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     /// Unique in the cluster.
     pub name: String,
-    /// Of its token; a renewal changes it.
+    /// The hash of the credential's token. `Command::Renew` changes the hash.
     pub hash: SecretHash,
-    /// What it may do.
+    /// What the credential may do.
     pub role: Role,
-    /// Where it may do that; empty for admins and monitors.
+    /// The namespaces that the role applies to; empty for admins and monitors.
     pub namespaces: Vec<String>,
 }
 
@@ -76,27 +76,28 @@ pub enum Role {
     Monitor,
 }
 
-/// The right of one node to join. The row outlives that right, so that a late node is told why it is refused.
+/// The right of one node to join. The row outlives the right, so that a late node can be told why it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
-    /// Of its secret.
+    /// The hash of its secret.
     pub hash: SecretHash,
-    /// When it expires, by the cluster clock.
+    /// When the invitation expires, by the cluster clock.
     pub deadline_ms: u64,
-    /// The same by the wall clock, in milliseconds since 1970. For display only.
+    /// When the invitation expires by the wall clock, in milliseconds since 1970. For display only.
     pub deadline_wall_ms: u64,
-    /// The fingerprint of the first key that used it.
+    /// The fingerprint of the first node key that used the invitation.
     pub used_by: Option<String>,
-    /// Set by an admin, a renewal, a restore, or the removal of the node that used it.
+    /// Set by an admin, by a renewal of the CA, by a restore, or by removing the node that used the invitation.
     pub is_revoked: bool,
 }
 
-/// The right of the nodes that share a seed file to join.
+/// The right of the nodes that share a seed file to join the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seed {
-    /// Of its secret; `None` after a renewal.
+    /// The hash of the seed's secret; `None` after the CA was renewed.
     pub hash: Option<SecretHash>,
-    /// The client endpoints under which they may join. The leader takes out that of a member before it removes it.
+    /// The client endpoints under which nodes may join. The leader removes a member's endpoint before it removes the
+    /// member.
     pub names: BTreeSet<String>,
 }
 
@@ -106,7 +107,7 @@ pub struct Seed {
 pub enum Command {
     /// Stores the first CA, and the credential [`FIRST_ADMIN`].
     Secure { authority: Authority, admin: SecretHash },
-    /// Replaces the CA and the hash of each credential, by name, revokes all invitations, and ends the seed.
+    /// Replaces the CA and each named credential's hash, revokes all invitations, and invalidates the seed.
     Renew { authority: Authority, hashes: BTreeMap<String, SecretHash> },
     /// Adds a credential.
     Add(Credential),
@@ -120,11 +121,11 @@ pub enum Command {
     Revoke { id: u64 },
     /// Revokes the invitations that this key has used.
     Dismiss { key: String },
-    /// Replaces the secret of the seed if there is a `hash`, adds names, and takes names out.
+    /// Replaces the seed's secret if `hash` is set. Adds the names in `admit` and removes those in `revoke`.
     Seed { hash: Option<SecretHash>, admit: BTreeSet<String>, revoke: BTreeSet<String> },
 }
 
-/// What a write did. After an error nothing has changed.
+/// The result of a write. An error means that nothing changed.
 pub type Reply = Result<(), Denial>;
 
 /// Why a write changed nothing.
@@ -196,7 +197,7 @@ impl Value for Seed {
 }
 
 impl Invitation {
-    /// Whether the node with this key may use it at this time.
+    /// Whether the node with this key may use the invitation at this time.
     pub fn admits(&self, key: &str, clock_ms: u64) -> Reply {
         match &self.used_by {
             _ if self.is_revoked => Err(Denial::Revoked),
@@ -249,7 +250,7 @@ impl Operation for Command {
         false
     }
 
-    // The rows are bounded, and an operator needs these commands most when the quota is full.
+    // These rows are bounded, and an operator needs these commands most when the quota is full.
     fn growth(&self, _: View<'_>) -> Result<u64, Fault> {
         Ok(0)
     }
@@ -300,12 +301,12 @@ pub fn has_credential(state: &State, id: u64) -> bool {
     exists(state.view(), id)
 }
 
-/// As [`has_credential`], within a step.
+/// Whether the credential with this id exists. Like [`has_credential`], but for use within a step.
 pub(crate) fn exists(view: View<'_>, id: u64) -> bool {
     CREDENTIALS.contains(view, id)
 }
 
-/// All credentials, in order of their ids.
+/// All credentials, sorted by id.
 pub fn credentials(state: &State) -> Result<Vec<Credential>, Fault> {
     all(&CREDENTIALS, state.view())
 }
@@ -315,17 +316,17 @@ pub fn invitation(state: &State, hash: &SecretHash) -> Result<Option<Invitation>
     Ok(INVITATIONS.get(state.view(), id_of(hash))?.filter(|row| row.hash == *hash))
 }
 
-/// All invitations, in order of their ids.
+/// All invitations, sorted by id.
 pub fn invitations(state: &State) -> Result<Vec<Invitation>, Fault> {
     all(&INVITATIONS, state.view())
 }
 
-/// The seed; one without a secret and names if the cluster never had one.
+/// The seed, or an empty seed if the cluster never had one.
 pub fn seed(state: &State) -> Result<Seed, Fault> {
     Ok(SEED.get(state.view(), 0u8)?.unwrap_or_default())
 }
 
-/// When the last invitation expires; `None` if all have.
+/// When the last invitation expires; `None` if all have expired.
 pub(crate) fn invited_until_ms(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(Some(Counter::InvitedUntilMs.get(view)?).filter(|until_ms| *until_ms > view.clock_ms))
 }
@@ -372,7 +373,7 @@ fn renew(
         CREDENTIALS.delete(txn, id_of(&row.hash));
     }
     new.iter().try_for_each(|(id, row)| CREDENTIALS.put(txn, *id, row))?;
-    // A late copy of this command must not end the seed that was made for the new CA.
+    // A late copy of this command must not invalidate the seed that was made for the new CA.
     if AUTHORITY.get(txn.view(), 0u8)?.as_ref() != Some(authority)
         && let Some(seed) = SEED.get(txn.view(), 0u8)?
     {
@@ -467,7 +468,7 @@ pub(crate) fn revoke(
     Ok(())
 }
 
-/// Spells a row of this file's tables, or an owner.
+/// Describes a row of this file's tables, or a row that records an owner.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     AUTHORITY
         .describe(key, value)
@@ -477,7 +478,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
         .or_else(|| owners::describe(key, value))
 }
 
-/// Appends what does not hold of this file's invariants.
+/// Appends any violations of this file's invariants.
 pub(crate) fn audit(view: View<'_>, _: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let has_admin = all(&CREDENTIALS, view)?.iter().any(|row| row.role == Role::Admin);
     if has_admin != AUTHORITY.contains(view, 0u8) {

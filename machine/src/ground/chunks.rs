@@ -1,18 +1,22 @@
-//! The bodies of stored objects: chunks of bytes, each kept once and named by its hash.
+//! The bodies of stored objects, as deduplicated chunks that are identified by their hashes.
 //!
 //! # Model
 //!
-//! A body is cut into chunks. A chunk's row says how long it is and how often it is named: once for each time
-//! that an object's row has its hash, and once for each upload that has staged it, whatever their namespaces. The
-//! bytes themselves are in no row. They come in with a request, go out beside the changes of the step that
-//! first named them, and whoever stores the changes stores them too; when a chunk is named no more, its row
-//! goes, and that its bytes are not needed any more goes out in the same way.
+//! A body is split into chunks. A chunk's row holds the chunk's length and reference count. Each occurrence of the
+//! chunk's hash in an object's row counts as one reference. So does each upload that has staged the chunk. References
+//! are counted across all namespaces.
+//!
+//! A chunk's bytes are not in any row. The bytes arrive in a request. The first step that refers to the chunk outputs
+//! the bytes with its changes, and the caller stores both together. When a chunk's last reference is dropped, the step
+//! removes the chunk's row and tells the caller to remove the bytes.
 //!
 //! # Invariants
 //!
-//! - The hash of a chunk is the BLAKE3 hash of its bytes, computed here: no request can claim another one.
-//! - There is a chunk for every hash that a row has, and as many names as its row counts.
-//! - Bytes go out with the change that writes their chunk's row, and a removal with the one that removes it.
+//! - A chunk's hash is the BLAKE3 hash of its bytes. The hash is computed here, so a request cannot claim a different
+//!   hash.
+//! - Every hash in a row has a chunk, and each chunk's reference count is exact.
+//! - A chunk's bytes are output together with the change that writes the chunk's row. The removal of the bytes is
+//!   output together with the change that removes the row.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +46,7 @@ impl std::fmt::Display for Hash {
 }
 
 impl std::fmt::Debug for Hash {
-    /// Its beginning, which is enough to tell a few apart.
+    /// Shows only a prefix, which is enough to tell a few hashes apart.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.iter().take(4).try_for_each(|byte| write!(f, "{byte:02x}"))
     }
@@ -61,12 +65,12 @@ impl DecodeKey for Hash {
     }
 }
 
-/// What is kept of a chunk beside its bytes.
+/// A chunk's metadata.
 #[derive(Debug, Serialize, Deserialize)]
 struct Chunk {
-    /// How many bytes it has. Never changes.
+    /// Its length in bytes. Never changes.
     bytes: u64,
-    /// How often rows name it. Whether its bytes are kept depends on it.
+    /// The chunk's reference count. The bytes are kept as long as there are references.
     names: u64,
 }
 
@@ -75,7 +79,7 @@ impl Value for Chunk {
     type At<'a> = Chunk;
 }
 
-/// Bytes that are to be kept from here on, or if none not any more.
+/// A chunk to store, or a chunk to remove if `bytes` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BodyChange {
     /// The chunk's hash.
@@ -84,7 +88,7 @@ pub struct BodyChange {
     pub bytes: Option<Bytes>,
 }
 
-/// Names a chunk once more, or brings it in; gives its hash.
+/// Adds a reference to a chunk, creating the chunk if needed, and returns its hash.
 pub(crate) fn keep(txn: &mut Txn<'_>, bytes: &Bytes) -> Result<Hash, Fault> {
     let hash = Hash::of(bytes);
     let names = CHUNKS.get(txn.view(), hash)?.map_or(0, |chunk| chunk.names);
@@ -93,13 +97,13 @@ pub(crate) fn keep(txn: &mut Txn<'_>, bytes: &Bytes) -> Result<Hash, Fault> {
     Ok(hash)
 }
 
-/// Names a chunk once more that is here.
+/// Adds a reference to an existing chunk.
 pub(crate) fn name(txn: &mut Txn<'_>, hash: Hash) -> Result<(), Fault> {
     let chunk = named(txn.view(), hash)?;
     CHUNKS.put(txn, hash, &Chunk { names: chunk.names + 1, ..chunk })
 }
 
-/// Names a chunk once less; it goes with its last name.
+/// Drops a reference to a chunk. Removes the chunk if that was the last reference.
 pub(crate) fn release(txn: &mut Txn<'_>, hash: Hash) -> Result<(), Fault> {
     let chunk = named(txn.view(), hash)?;
     match chunk.names.saturating_sub(1) {
@@ -118,7 +122,7 @@ fn named(view: View<'_>, hash: Hash) -> Result<Chunk, Fault> {
     CHUNKS.get(view, hash)?.ok_or(missing)
 }
 
-/// How many bytes are kept beside a row: a chunk's own; 0 for any other row.
+/// How many bytes are stored outside a row: the chunk's length for a chunk row, and 0 for any other row.
 pub(crate) fn body_bytes(key: &[u8], value: &[u8]) -> Result<u64, Fault> {
     match CHUNKS.row(key, Some(value)) {
         None => Ok(0),
@@ -126,7 +130,7 @@ pub(crate) fn body_bytes(key: &[u8], value: &[u8]) -> Result<u64, Fault> {
     }
 }
 
-/// The chunk that comes or goes with a changed row, and whether it comes.
+/// The chunk that a changed row adds or removes, and whether it is added.
 pub(crate) fn comes_or_goes(key: &[u8], row: &Touched) -> Result<Option<(Hash, bool)>, Fault> {
     let Some(parts) = CHUNKS.row(key, None) else { return Ok(None) };
     let (hash, _) = parts?;
@@ -137,22 +141,22 @@ pub(crate) fn comes_or_goes(key: &[u8], row: &Touched) -> Result<Option<(Hash, b
     })
 }
 
-/// Whether a row names this chunk.
+/// Whether a row refers to this chunk.
 pub(crate) fn has(view: View<'_>, hash: Hash) -> Result<bool, Fault> {
     Ok(CHUNKS.get(view, hash)?.is_some())
 }
 
-/// All chunks in order of their hashes, with their sizes in bytes.
+/// All chunks sorted by hash, with their sizes in bytes.
 pub(crate) fn all(view: View<'_>) -> impl Iterator<Item = Result<(Hash, u64), Fault>> {
     CHUNKS.scan_all(view).map(|row| row.map(|(hash, chunk)| (hash, chunk.bytes)))
 }
 
-/// How often each chunk is named, by its row.
+/// The reference count in each chunk's row.
 pub(crate) fn names(view: View<'_>) -> impl Iterator<Item = Result<(Hash, u64), Fault>> {
     CHUNKS.scan_all(view).map(|row| row.map(|(hash, chunk)| (hash, chunk.names)))
 }
 
-/// Spells a row of this file's table.
+/// Describes a row of this file's table.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     CHUNKS.describe(key, value)
 }

@@ -1,38 +1,37 @@
-//! The digest of a state: 32 bytes that are equal on two nodes exactly if their rows are.
+//! The digest of a state: 32 bytes that are equal on two nodes if and only if the nodes' rows are equal.
 //!
 //! # Model
 //!
-//! Each row is hashed with BLAKE3; the digest is the sum of all hashes, taken as four lanes of 64 bits that
-//! wrap around on their own. A sum does not depend on order and can be undone, so a changed row costs two
-//! hashes, however many rows there are. It detects nodes that went apart; it is no defence against somebody
-//! who forges rows to collide.
+//! Each row is hashed with BLAKE3. The digest is the sum of all hashes, computed as four independently wrapping 64-bit
+//! lanes. A sum is order-independent and reversible, so a changed row costs two hashes, however many rows there are.
+//! The digest detects diverged nodes. It is no defence against an attacker who forges colliding rows.
 //!
 //! # Invariants
 //!
-//! - The header row is not part of it (it contains it).
-//! - Adding a row and removing it again gives the digest from before.
+//! - The header row is excluded, because it contains the digest.
+//! - Adding a row and removing it again restores the previous digest.
 
 use serde::{Deserialize, Serialize};
 
-/// Which way of computing the digest this is. Digests of different versions cannot be compared.
+/// The version of the digest algorithm. Digests of different versions cannot be compared.
 pub const VERSION: u32 = 1;
 
 /// Rows up to this many bytes are hashed from one buffer, in one call.
 const SMALL_ROW_BYTES: usize = 1024;
 
-/// The digest of a set of rows. The default is that of no rows.
+/// The digest of a set of rows. The default is the digest of the empty set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest([u64; 4]);
 
 impl Digest {
-    /// Takes a row in.
+    /// Adds a row.
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         for (lane, hash) in self.0.iter_mut().zip(row_hash(key, value)) {
             *lane = lane.wrapping_add(hash);
         }
     }
 
-    /// Takes a row out again.
+    /// Removes a row.
     pub fn remove(&mut self, key: &[u8], value: &[u8]) {
         for (lane, hash) in self.0.iter_mut().zip(row_hash(key, value)) {
             *lane = lane.wrapping_sub(hash);
@@ -55,7 +54,7 @@ impl std::fmt::Display for Digest {
     }
 }
 
-/// The hash of one row. The key's length comes first, so that no byte can move from key to value.
+/// Hashes one row. The input starts with the key's length, so the boundary between key and value is unambiguous.
 fn row_hash(key: &[u8], value: &[u8]) -> [u64; 4] {
     let key_len = (key.len() as u64).to_le_bytes();
     let (key_end, end) = (8 + key.len(), 8 + key.len() + value.len());
@@ -103,7 +102,7 @@ mod tests {
 
     #[test]
     fn small_and_large_rows_hash_alike() {
-        // The two ways of hashing must agree at the seam, or an edit of the constant would split a cluster.
+        // Both hashing paths must agree at the threshold. Otherwise changing the constant would split a cluster.
         for value_len in [SMALL_ROW_BYTES - 10, SMALL_ROW_BYTES - 9, SMALL_ROW_BYTES - 8] {
             let value = vec![5; value_len];
             let mut hasher = blake3::Hasher::new();

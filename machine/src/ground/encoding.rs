@@ -1,30 +1,35 @@
-//! How keys and values become bytes: keys so that their order is kept, values with a version in front.
+//! The encoding of keys and values. Encoded keys keep their order, and encoded values have a version prefix.
 //!
 //! # Keys
 //!
-//! A key is a table's prefix byte and then its parts, one behind the other: unsigned numbers as eight bytes
-//! big-endian, signed ones the same with the sign bit flipped, byte strings with each 0x00 spelt 0x00 0xff
-//! and 0x00 0x00 behind them, text as its UTF-8. Comparing two keys as bytes compares their parts in turn,
-//! and the bytes of a leading part, or of the beginning of a byte string, are a prefix of exactly the keys
-//! that begin with it.
+//! A key is a table's prefix byte followed by the key's parts:
+//!
+//! - An unsigned number is eight bytes, big-endian.
+//! - A signed number is eight bytes, big-endian, with the sign bit flipped.
+//! - A byte string has each 0x00 escaped as 0x00 0xff, and ends with 0x00 0x00.
+//! - Text is encoded as the byte string of its UTF-8.
+//!
+//! Comparing two keys as bytes compares their parts in order. Prefix searches are exact: a key begins with some given
+//! parts if and only if its bytes begin with their encoding. The last given part may be just the start of a byte
+//! string.
 //!
 //! # Values
 //!
-//! A value is one version byte and then bincode (its standard configuration: little-endian, varints). A
-//! reader refuses a version it does not know, anything above its size limit, and bytes left over.
+//! A value is one version byte followed by bincode (standard configuration: little-endian, varints). A reader refuses
+//! an unknown version, anything above its size limit, and trailing bytes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ground::grouped::grouped;
 use crate::ground::limits;
 
-/// Why bytes cannot be read, or a value not be written.
+/// Why bytes cannot be decoded, or a value cannot be encoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// There is nothing where a value should be.
+    /// The input is empty.
     #[error("value is empty")]
     Empty,
-    /// The version byte is none that this build knows.
+    /// This build does not know the version byte.
     #[error("value has format version {found}; this build reads version {known}")]
     UnknownVersion {
         /// The version byte.
@@ -40,18 +45,18 @@ pub enum CodecError {
         /// The limit, in bytes.
         allowed: usize,
     },
-    /// The bytes are not what the version byte says.
+    /// The bytes are not valid for their version.
     #[error("value is malformed: {0}")]
     Malformed(String),
-    /// A value ended before its bytes did.
+    /// There are trailing bytes after the value.
     #[error("value has {0} bytes too many")]
     LeftOver(usize),
-    /// A key is not made of the parts that its table has.
+    /// A key does not have the parts that its table defines.
     #[error("key is malformed")]
     MalformedKey,
 }
 
-/// Encodes a value: its version, then bincode. An error if that takes more than `bytes_max`.
+/// Encodes a value as its version followed by bincode. Fails if the result exceeds `bytes_max`.
 pub(crate) fn encode(
     version: u8,
     value: &impl Serialize,
@@ -67,7 +72,7 @@ pub(crate) fn encode(
     }
 }
 
-/// Decodes what [`encode`] made with the same version and limit. The value may borrow from the bytes.
+/// Decodes the output of [`encode`], given the same version and limit. The value may borrow from the bytes.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(
     version: u8,
     bytes: &'a [u8],
@@ -80,7 +85,7 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(
     if *found != version {
         return Err(CodecError::UnknownVersion { found: *found, known: version });
     }
-    // bincode counts what a value claims to hold against this limit before it reserves memory for it.
+    // bincode checks a value's claimed size against this limit before it allocates memory.
     let config = bincode::config::standard().with_limit::<{ limits::DECODE_BYTES_MAX }>();
     let (value, read) = bincode::serde::borrow_decode_from_slice(body, config)
         .map_err(|error| CodecError::Malformed(error.to_string()))?;
@@ -90,7 +95,7 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(
     }
 }
 
-/// Reads a list, and refuses one that is far above any limit before its items take memory.
+/// Deserializes a list. A list that is far above any limit is refused before its items are allocated.
 pub(crate) fn short_list<'a, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: serde::Deserializer<'a>,
@@ -124,7 +129,7 @@ where
     deserializer.deserialize_seq(List(Vec::new()))
 }
 
-/// Byte strings as one piece; serde by itself would go through them byte by byte.
+/// Serializes byte strings in one piece. By default, serde would process them byte by byte.
 pub(crate) mod raw {
     use std::fmt;
 
@@ -159,9 +164,9 @@ pub(crate) mod raw {
     }
 }
 
-/// A key, or the leading parts of one. `Owned` is the key that a table is declared with.
+/// A key, or its leading parts. `Owned` is the key type that a table is declared with.
 pub(crate) trait EncodeKey {
-    /// What decoding gives back.
+    /// The type that decoding returns.
     type Owned;
     /// Appends the parts to `out`.
     fn encode_key(&self, out: &mut Vec<u8>);
@@ -169,7 +174,7 @@ pub(crate) trait EncodeKey {
 
 /// A key that can be read back from its bytes.
 pub(crate) trait DecodeKey: Sized {
-    /// Takes the parts off the front of `input`.
+    /// Decodes the parts from the front of `input`.
     fn decode_key(input: &mut &[u8]) -> Result<Self, CodecError>;
 }
 
@@ -246,11 +251,11 @@ impl DecodeKey for ByteString {
     }
 }
 
-/// The beginning of a byte string, to look for keys by.
+/// The start of a byte string, for prefix searches.
 pub(crate) struct Beginning<'a>(pub(crate) &'a [u8]);
 
 impl EncodeKey for Beginning<'_> {
-    /// It is no whole part: there is nothing to decode.
+    /// The start of a byte string is not a complete key part, so there is nothing to decode.
     type Owned = ();
     fn encode_key(&self, out: &mut Vec<u8>) {
         for (nth, piece) in self.0.split(|byte| *byte == 0).enumerate() {
@@ -440,7 +445,7 @@ mod tests {
 
     #[test]
     fn a_length_that_lies_reserves_no_memory() {
-        // A text that claims 2^60 bytes.
+        // A string that claims to have 2^60 bytes.
         let bytes = [3, 253, 0, 0, 0, 0, 0, 0, 0, 16];
         assert!(matches!(decode::<String>(3, &bytes, 100), Err(CodecError::Malformed(_))));
         assert!(matches!(decode::<Vec<u64>>(3, &bytes, 100), Err(CodecError::Malformed(_))));

@@ -1,29 +1,30 @@
-//! Reasons to stop: what must not happen to a state, and cannot be answered with a refusal.
+//! Faults: errors that must never happen to a state, and that cannot be answered with a refusal.
 //!
-//! A fault is not deterministic (one node's disk lies, one node runs an older build), so going on would
-//! let nodes part ways. The caller reports it once and stops. After a fault the state must not be used.
+//! A fault is not deterministic. For example, one node's disk is corrupt, or one node runs an older build. Continuing
+//! would let the nodes diverge, so the caller reports the fault once and stops. After a fault the state must not be
+//! used.
 
 use crate::ground::digest::Digest;
 use crate::ground::encoding::CodecError;
 use crate::ground::refusal::Refusal;
 
-/// Why a state cannot be used any further.
+/// Why a state can no longer be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The entry is not the one that comes next.
+    /// The entry is not the next one in the log.
     #[error("log entry {actual} cannot be applied; the next entry is {expected}")]
     OutOfOrder {
-        /// The index that comes next.
+        /// The expected index.
         expected: u64,
-        /// The index that came.
+        /// The entry's index.
         actual: u64,
     },
-    /// The entry's term is below that of the entry before it.
+    /// The entry's term is lower than the previous entry's.
     #[error("log entry of term {actual} cannot follow one of term {applied}")]
     TermWentBack {
         /// The term of the last applied entry.
         applied: u64,
-        /// The term that came.
+        /// The entry's term.
         actual: u64,
     },
     /// A stored row cannot be read.
@@ -31,7 +32,7 @@ pub enum Fault {
     CorruptRow {
         /// The row's key in hexadecimal digits.
         key: String,
-        /// What is wrong with it.
+        /// What is wrong with the row.
         source: CodecError,
     },
     /// A row to be stored cannot be encoded.
@@ -39,21 +40,21 @@ pub enum Fault {
     UnstorableRow {
         /// The row's key in hexadecimal digits.
         key: String,
-        /// What is wrong with it.
+        /// What is wrong with the row.
         source: CodecError,
     },
-    /// Two rows that belong together contradict each other.
+    /// Two related rows contradict each other.
     #[error("stored rows are inconsistent: {what} {id}")]
     Contradiction {
-        /// The rule that does not hold.
+        /// The violated rule.
         what: &'static str,
-        /// The thing it does not hold for.
+        /// The id of the item that violates the rule.
         id: u64,
     },
     /// A set of rows without a header row.
     #[error("the stored rows have no header row")]
     NoHeader,
-    /// The rows are not those that the header was written for.
+    /// The rows do not match the digest in the header.
     #[error("the stored rows have digest {computed}, but their header says {stored}")]
     DigestMismatch {
         /// The digest in the header.
@@ -69,7 +70,7 @@ pub enum Fault {
         /// The highest level that this build knows.
         known: u32,
     },
-    /// A counter has reached its end.
+    /// A counter is exhausted.
     #[error("counter {counter} is exhausted")]
     CounterExhausted {
         /// Which counter.
@@ -77,9 +78,9 @@ pub enum Fault {
     },
 }
 
-/// Why a step was not carried out. `?` on either kind ends the step.
+/// Why a step was not applied. Using `?` on a refusal or on a fault ends the step.
 pub(crate) enum Stop {
-    /// A deterministic no, for the caller.
+    /// A deterministic refusal, which is returned to the caller.
     Refused(Refusal),
     /// The node stops.
     Fault(Fault),
@@ -97,7 +98,7 @@ impl From<Fault> for Stop {
     }
 }
 
-/// Spells a row key for a message.
+/// Formats a row key for a message.
 pub(crate) fn spell_key(key: &[u8]) -> String {
     key.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,6 +1,6 @@
-//! Counts and sizes for people.
+//! Human-readable counts and sizes.
 
-/// Spells a whole number with its digits in groups of three: `1,048,576`.
+/// Formats an integer with thousands separators: `1,048,576`.
 pub fn grouped(number: impl ToString) -> String {
     let digits = number.to_string();
     let mut text = String::new();

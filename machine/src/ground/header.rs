@@ -1,10 +1,11 @@
-//! What a state knows about itself, kept in a row of its own.
+//! The state's metadata, which is kept in its own row.
 //!
 //! # Invariants
 //!
-//! - The header row is stored in the same batch as the changes that led to it, so that rows and header never
-//!   tell of different entries.
-//! - It is not part of the digest, which it contains, and not among the changes.
+//! - The header row is stored in the same batch as the entry's changes, so the rows and the header always belong to the
+//!   same entry.
+//! - The header row contains the digest, so the digest does not cover that row. The header row is also not listed among
+//!   the changes.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,39 +17,39 @@ use crate::ground::{Bytes, level};
 /// The key of the header row. No table has this prefix.
 pub(crate) const KEY: [u8; 1] = [0x00];
 const VERSION: u8 = 1;
-/// Largest membership, in bytes: more than a thousand nodes with their addresses take.
+/// Maximum size of the membership in bytes. Enough for over a thousand nodes with their addresses.
 const MEMBERSHIP_BYTES_MAX: usize = 1 << 19;
-/// Largest header row, in bytes: the largest membership, and then some.
+/// Maximum size of the header row in bytes: the largest membership plus a margin.
 const ROW_BYTES_MAX: usize = 1 << 20;
 
-/// Where an entry is in the log. Ordered by index first; in one log no two entries share one.
+/// The position of an entry in the log. Ordered by index first, and unique within one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// Its place in the log. The first entry has 0.
+    /// Its index in the log, starting at 0.
     pub index: u64,
-    /// The term in which it was proposed; a term has one leader.
+    /// The term in which the entry was proposed. Each term has one leader.
     pub term: u64,
 }
 
-/// What a state knows about itself.
+/// A state's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The last applied entry.
     pub applied: Option<LogPosition>,
     /// The members of the cluster in the caller's encoding, and the entry that set them.
     pub membership: Option<(Option<LogPosition>, Bytes)>,
-    /// Rises by one with each request, and each ended lease, that changed rows.
+    /// Increases by one with each request that changed rows, and with each ended lease that changed rows.
     pub revision: u64,
-    /// The cluster clock, in milliseconds. Only rises.
+    /// The cluster clock, in milliseconds. Never decreases.
     pub clock_ms: u64,
     /// The feature level that the rows are written at.
     pub level: u32,
-    /// The digest of all rows but the header's.
+    /// The digest of all rows except the header.
     pub digest: Digest,
 }
 
 impl Header {
-    /// That of the state before the first entry.
+    /// The header of the state before the first entry.
     pub(crate) fn first() -> Header {
         Header {
             applied: None,
@@ -60,7 +61,7 @@ impl Header {
         }
     }
 
-    /// Faults unless `at` is the position that comes next.
+    /// Faults unless `at` is the next position in the log.
     pub(crate) fn check_next(&self, at: LogPosition) -> Result<(), Fault> {
         let (expected, term) =
             self.applied.map_or((0, 0), |applied| (applied.index + 1, applied.term));

@@ -1,25 +1,26 @@
-//! The feature level: which formats and rules a state uses, so that every node can read it.
+//! The feature level. It limits the formats and rules that a state uses, so that every node can read the state.
 //!
 //! # Model
 //!
-//! A state records the level it is written at, in [`Header::level`](crate::Header::level). A build knows the
-//! levels up to [`KNOWN`]. It keeps to the state's level, even if it knows more, and it refuses a state above
-//! what it knows: it could neither read all rows nor come to the same result as the others.
+//! A state records its level in [`Header::level`](crate::Header::level). A build supports the levels up to [`KNOWN`]. A
+//! build keeps to the state's level even if it supports higher levels. A build refuses a state at a level that it does
+//! not support, because the build could neither read all rows nor compute the same results as the other nodes.
 //!
-//! A new state is at level 1. The leader proposes [`Request::raise`](crate::Request::raise) once every member knows the next level.
+//! A new state is at level 1. The leader proposes [`Request::raise`](crate::Request::raise) once every member supports
+//! the next level.
 //!
 //! | level | what it adds |
 //! |---|---|
-//! | 1 | all that commit ea948bb has |
+//! | 1 | everything in commit ea948bb |
 //! | 2 | session ids that no other cluster has ([`sessions`](crate::sessions)), and [`Edit`](crate::Edit) |
 //! | 3 | [`locks`](crate::locks), [`trust`](crate::trust), and the time of the last [backup](crate::backups) |
 //! | 4 | capacities and weights of locks, and who holds or awaits them ([`Ask`](crate::locks::Command::Ask)); the [`Seed`](crate::trust::Seed); [`keyed`](crate::keyed) writes |
 //!
 //! # Invariants
 //!
-//! - The level rises by one at a time and never falls: there is no way back to an older build.
-//! - Raising it again changes nothing; the first raise has decided where session ids begin.
-//! - A raise does not raise the revision, so a new cluster's first write has the same revision at any level.
+//! - The level increases by one at a time and never decreases, so there is no way back to an older build.
+//! - Raising the state to the same level again changes nothing. The first raise decides where session ids begin.
+//! - Raising the level does not change the revision, so a new cluster's first write has the same revision at any level.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,34 +32,34 @@ use crate::ground::table::{Counter, Txn, View};
 
 /// The level of a new state.
 pub const FIRST: u32 = 1;
-/// The level from which on session ids begin behind a number that no other cluster has.
+/// The first level at which session ids have a base that no other cluster has.
 pub const SESSION_IDS: u32 = 2;
-/// The level from which on values can be changed by an [`Edit`](crate::Edit). Older nodes cannot read one.
+/// The first level at which an [`Edit`](crate::Edit) can change values. Older nodes cannot read edits.
 pub const EDITS: u32 = 2;
-/// The level from which on there are locks. Older nodes cannot read their commands.
+/// The first level with locks. Older nodes cannot read lock commands.
 pub const LOCKS: u32 = 3;
-/// The level from which on the time of a backup can be noted.
+/// The first level at which the time of a backup can be recorded.
 pub const BACKUPS: u32 = 3;
-/// The level from which on a cluster can be secured.
+/// The first level at which a cluster can be secured.
 pub const TRUST: u32 = 3;
-/// The level from which on locks have capacities, and record who holds or awaits them.
+/// The first level at which locks have capacities, and record their holders and waiters.
 pub const WEIGHTS: u32 = 4;
-/// The level from which on there are [`keyed`](crate::keyed) writes.
+/// The first level with [`keyed`](crate::keyed) writes.
 pub const KEYS: u32 = 4;
-/// The level from which on a cluster can have a seed.
+/// The first level at which a cluster can have a seed.
 pub const SEEDS: u32 = 4;
 /// The highest level that this build can read and apply.
 pub const KNOWN: u32 = 4;
 
-/// A write to the level. Nodes make it, in no session: repeating it changes nothing.
+/// A write to the level. Nodes send it without a session, because repeating it changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Raises the level by one.
     Raise {
         /// The new level.
         level: u32,
-        /// Session ids begin behind this number, [`SESSIONS_FROM_MIN`] to [`SESSIONS_FROM_MAX`]. Only the raise to
-        /// level 2 stores it.
+        /// The base of the session ids, from [`SESSIONS_FROM_MIN`] to [`SESSIONS_FROM_MAX`]. Only the raise to level 2
+        /// stores it.
         sessions_from: u64,
     },
 }
@@ -66,11 +67,11 @@ pub enum Command {
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The state is at the level that was asked for, raised now or before.
+    /// The state is at the requested level, whether it was raised now or earlier.
     Raised {
         /// The level.
         level: u32,
-        /// The number that session ids begin behind: that of the first raise.
+        /// The base of the session ids, as set by the first raise.
         sessions_from: u64,
     },
 }
@@ -117,15 +118,16 @@ impl Operation for Command {
 }
 
 impl Command {
-    /// Refuses a level beyond this build. Only the leader asks, before it proposes: to apply, nodes that know
-    /// the level do not refuse it, so one that does not know it has to stop.
+    /// Refuses a level that this build does not support. Only the leader runs this check, before proposing. During
+    /// apply, a node that does not support the level must stop rather than refuse, because the other nodes accept the
+    /// level.
     pub(crate) fn check_known(&self) -> Result<(), Refusal> {
         let Command::Raise { level, .. } = *self;
         check_bounds(Field::Level, level.into(), FIRST.into()..=KNOWN.into())
     }
 }
 
-/// Faults if a state at `level` is beyond this build.
+/// Faults if this build does not support a state at `level`.
 pub(crate) fn check(level: u32) -> Result<(), Fault> {
     if (FIRST..=KNOWN).contains(&level) {
         Ok(())
@@ -134,7 +136,7 @@ pub(crate) fn check(level: u32) -> Result<(), Fault> {
     }
 }
 
-/// Appends what does not hold of this file's invariants.
+/// Appends any violations of this file's invariants.
 pub(crate) fn audit(view: View<'_>, level: u32, broken: &mut Vec<String>) -> Result<(), Fault> {
     let sessions_from = Counter::SessionsFrom.get(view)?;
     if (level >= SESSION_IDS) != (sessions_from > 0) {

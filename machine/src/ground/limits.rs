@@ -1,163 +1,163 @@
-//! Every bound of the state machine, with its unit and the reason for its size.
+//! All limits of the state machine, each with its unit and the reason for its size.
 //!
-//! Apply checks them, so they are part of the replicated function: all voters must hold the same numbers,
-//! and changing one takes a new feature [`level`](crate::level).
+//! Apply checks the limits, so they are part of the replicated function. All voters must use the same numbers, and
+//! changing a limit requires a new feature [`level`](crate::level).
 
 /// Longest name, class name or namespace, in bytes. Names are part of row keys, and keys stay small.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Longest state value, in bytes: what one log entry can carry without delaying the others behind it.
+/// Longest state value, in bytes. One log entry can carry this much without delaying later entries.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Longest value that a reply carries itself, in bytes; a longer one is read again by whoever answers.
-/// With the longest name beside it, a reply stays below [`OUTCOME_BYTES_MAX`].
+/// Longest value that a reply carries, in bytes. The answering node reads a longer value separately. A reply with a
+/// value of this size and the longest name stays below [`OUTCOME_BYTES_MAX`].
 pub const REPLY_VALUE_BYTES_MAX: usize = 2048;
 
-/// Shortest lease, in milliseconds: below it, one lost packet ends it.
+/// Shortest lease, in milliseconds. One lost packet would end a shorter lease.
 pub const LEASE_TTL_MS_MIN: u64 = 500;
-/// Longest lease, in milliseconds (24 h): a holder that died must not hold longer than a working day.
+/// Longest lease, in milliseconds (24 h). A dead holder must not keep its claims for more than a day.
 pub const LEASE_TTL_MS_MAX: u64 = 86_400_000;
-/// Shortest connection grace, in milliseconds: a holder whose connection broke needs time for another one. The
-/// longest is the lease's own time.
+/// Shortest grace period of a lease, in milliseconds. A holder whose connection broke needs time to reconnect. The
+/// longest grace period is the lease's ttl.
 pub const LEASE_GRACE_MS_MIN: u64 = 500;
-/// Most change sources that one master can own: they all go in one step when its lease ends.
+/// Maximum number of change sources per master. One step frees them all when the master's lease ends.
 pub const CLAIMS_PER_MASTER_MAX: u32 = 10_000;
 
-/// Most leases that wait for one change source or lock: one read lists them all.
+/// Maximum number of waiters for one change source or lock. One read lists them all.
 pub const WAITERS_PER_SOURCE_MAX: u64 = 1000;
-/// Most change sources that one lease waits for: they all go in one step when it ends.
+/// Maximum number of change sources that one lease waits for. An ending lease leaves all its queues in one step.
 pub const PLACES_PER_LEASE_MAX: u64 = 4096;
-/// Most change sources in one group: all of them change hands in one step.
+/// Maximum number of change sources in one group. All members change their owner in one step.
 pub const GROUP_MEMBERS_MAX: u64 = 256;
-/// Freed change sources after which an entry grants no more to those who wait; the last one's group is granted
-/// whole.
+/// An entry stops serving waiters once it has granted this many change sources. The last group is still granted whole.
 pub const GRANTS_PER_ENTRY_MAX: usize = 256;
 
-/// How long the right to create a value lasts without a renewal, if its caller does not say, in
-/// milliseconds: what the others wait for a creator that has died.
+/// Default ttl of the right to create a value, in milliseconds. Other callers wait this long for a dead creator.
 pub const CREATE_TTL_MS_DEFAULT: u64 = 2000;
-/// Shortest such time, in milliseconds: below it, one lost packet ends the right.
+/// Shortest ttl of the right to create, in milliseconds. With a shorter ttl, one lost packet would end the right.
 pub const CREATE_TTL_MS_MIN: u64 = 500;
-/// Longest such time, in milliseconds: a creator that takes longer renews its right.
+/// Longest ttl of the right to create, in milliseconds. A creator that needs longer renews its right.
 pub const CREATE_TTL_MS_MAX: u64 = 60_000;
-/// How long a caller waits for the right to create if it does not say, in milliseconds.
+/// Default time that a caller waits for the right to create, in milliseconds.
 pub const CREATE_WAIT_MS_DEFAULT: u64 = 60_000;
-/// Shortest such time, in milliseconds: below it, a caller is gone before it can be told.
+/// Shortest wait for the right to create, in milliseconds. A shorter wait would end before the caller could be
+/// notified.
 pub const CREATE_WAIT_MS_MIN: u64 = 10;
-/// Longest such time, in milliseconds (1 h): a caller that is gone must not stand in line for ever.
+/// Longest wait for the right to create, in milliseconds (1 h). A dead caller must not stay queued forever.
 pub const CREATE_WAIT_MS_MAX: u64 = 3_600_000;
-/// Most callers that stand in line to create one value: they all go in one step when it is written.
+/// Maximum number of callers queued to create one value. Writing the value removes all callers in one step.
 pub const CREATORS_PER_ITEM_MAX: u64 = 1000;
-/// How many places in such lines one entry clears away because their time is over; one line more, if those
-/// at its head are over together.
+/// How many expired places one entry removes from the queues for creating values. An entry can exceed this number by up
+/// to one queue, if the places at the front of that queue expired together.
 pub const CREATORS_EXPIRED_PER_ENTRY_MAX: u64 = 256;
 
-/// First id of stored objects (10^15): all have 16 digits, so that the order of their texts is that of the numbers.
+/// First id of stored objects (10^15). All ids have 16 digits, so they sort the same as text and as numbers.
 pub const OBJECT_ID_FIRST: u64 = 1_000_000_000_000_000;
-/// Last id of stored objects: the last with 16 digits.
+/// Last id of stored objects, the largest with 16 digits.
 pub const OBJECT_ID_LAST: u64 = 9_999_999_999_999_999;
-/// Most ids in one block: what a client that saves a thousand objects a second uses in a minute.
+/// Maximum number of ids in one block. A block lasts a minute if a client saves a thousand objects per second.
 pub const OBJECT_IDS_PER_LEASE_MAX: u64 = 65_536;
-/// Most objects in one save, one message of an upload or one removal: bounds what one apply can take.
+/// Maximum number of objects in one save, upload message or removal. Bounds the work of one apply.
 pub const OBJECTS_PER_REQUEST_MAX: u64 = 1024;
-/// Most bytes of bodies, classes and metadata in one save or one message of an upload (1 MiB), as in a batch.
+/// Maximum bytes of bodies, classes and metadata in one save or upload message (1 MiB). A batch of requests has the
+/// same limit.
 pub const OBJECTS_BYTES_MAX: u64 = 1 << 20;
-/// Most metadata of one object: each listing looks at all of it.
+/// Maximum number of metadata entries per object. Each listing scans all of them.
 pub const METADATA_ENTRIES_MAX: u64 = 64;
-/// Most bytes of names and values of one object's metadata (8 KiB), which is kept in memory.
+/// Maximum bytes of names and values in one object's metadata (8 KiB). Metadata is kept in memory.
 pub const METADATA_BYTES_MAX: u64 = 8 << 10;
-/// Longest chunk of a body, in bytes (512 KiB): a few of them on their way are little beside a node's memory,
-/// and one entry with one does not delay the others behind it.
+/// Longest chunk of a body, in bytes (512 KiB). A few chunks in flight use little memory, and an entry with one chunk
+/// does not delay later entries.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;
-/// Most chunks of one object: twice as many as the largest has, if they are full.
+/// Maximum number of chunks per object: twice what the largest object needs with full chunks.
 pub const CHUNKS_PER_OBJECT_MAX: u64 = 256;
 /// Longest body of an object, in bytes (64 MiB).
 pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
-/// Most uploads at a time, those included that are over and have left something behind: reading one object may
-/// look at a row of each.
+/// Maximum number of concurrent uploads, including ended ones that still have rows. Reading one object may check one
+/// row per upload.
 pub const UPLOADS_MAX: u64 = 1024;
-/// How long an upload lives after something was staged if its client does not say, in milliseconds (10 min).
+/// Default time that an upload lives after something was last staged, in milliseconds (10 min).
 pub const UPLOAD_IDLE_MS_DEFAULT: u64 = 600_000;
-/// Shortest such time, in milliseconds: a client that looks for another node must not lose its upload.
+/// Shortest idle time of an upload, in milliseconds. A client must not lose its upload while it looks for another node.
 pub const UPLOAD_IDLE_MS_MIN: u64 = 10_000;
-/// Longest such time, in milliseconds (24 h): what a client that is gone has staged must not stay for ever.
+/// Longest idle time of an upload, in milliseconds (24 h). A dead client's staged data must not stay forever.
 pub const UPLOAD_IDLE_MS_MAX: u64 = 86_400_000;
-/// How many rows that uploads have left behind one entry settles or clears away, about: it ends with the object
-/// that reaches it.
+/// About how many rows of ended uploads one entry settles or removes. The entry still finishes its last object.
 pub const LEFT_ROWS_PER_ENTRY_MAX: u64 = 2048;
 
-/// How long a session lives without use if its client does not say, in milliseconds (10 min).
+/// Default idle time of a session, in milliseconds (10 min).
 pub const SESSION_IDLE_MS_DEFAULT: u64 = 600_000;
-/// Shortest idle time of a session, in milliseconds: a call's deadline is at most half of it.
+/// Shortest idle time of a session, in milliseconds. A call's deadline is at most half of the idle time.
 pub const SESSION_IDLE_MS_MIN: u64 = 10_000;
-/// Longest idle time of a session, in milliseconds (24 h): a client that is gone must not stay for ever.
+/// Longest idle time of a session, in milliseconds (24 h). A dead client's session must not stay forever.
 pub const SESSION_IDLE_MS_MAX: u64 = 86_400_000;
-/// Most sessions at a time, so that a client which opens one for each call cannot fill the memory.
+/// Maximum number of concurrent sessions, so that a client cannot fill the memory by opening a session per call.
 pub const SESSIONS_MAX: u64 = 100_000;
-/// Lowest number that session ids begin behind from feature level 2 on (2^40). Before, ids are revisions: a cluster
-/// that writes a thousand times a second takes 34 years to get there.
+/// Lowest base for session ids from feature level 2 on (2^40). Below level 2, session ids are revisions. At a thousand
+/// writes per second, revisions take 34 years to reach this number.
 pub const SESSIONS_FROM_MIN: u64 = 1 << 40;
-/// Highest such number (2^62). Ids then stay below 2^63 for 2^62 revisions, so that signed integers hold them.
+/// Highest base for session ids (2^62). Ids then stay below 2^63 for 2^62 revisions, so they fit in signed integers.
 pub const SESSIONS_FROM_MAX: u64 = 1 << 62;
-/// Highest id of a session: the highest that a signed integer holds.
+/// Highest session id: the largest signed 64-bit integer.
 pub const SESSION_ID_MAX: u64 = (1 << 63) - 1;
-/// Most outcomes kept for one session: how many writes a client can have undecided.
+/// Maximum number of outcomes kept per session. A client can have this many writes without an answer.
 pub const UNDECIDED_MAX: u32 = 256;
 /// Longest stored outcome, in bytes of its encoded [`Response`](crate::Response).
 pub const OUTCOME_BYTES_MAX: usize = 4096;
 
-/// Most rows in one import: bounds what one apply can take.
+/// Maximum number of rows in one import. Bounds the work of one apply.
 pub const IMPORT_ROWS_MAX: u64 = 1000;
-/// Most bytes of names and values in one import (2 MiB): the largest value fits, with some beside it.
+/// Maximum bytes of names and values in one import (2 MiB). Fits the largest value and some more rows.
 pub const IMPORT_BYTES_MAX: u64 = 2 << 20;
-/// Highest id that an import may bring (2^53): those that are given out later are above it, and readers of
-/// JSON still tell it from the next.
+/// Highest id that an import may contain (2^53). JSON parsers can still represent this number exactly. Later ids are
+/// issued above the imported ids.
 pub const IMPORT_ID_MAX: u64 = 1 << 53;
 
-/// Most keys in one transaction: bounds what one apply can take. One that is compared and written counts once.
+/// Maximum number of keys in one transaction. Bounds the work of one apply. A key that is both compared and written
+/// counts once.
 pub const TRANSACTION_KEYS_MAX: usize = 4096;
-/// Most comparisons or writes that are decoded from one commit. No valid commit comes near it.
+/// Maximum number of comparisons or writes decoded from one commit. No valid commit comes close.
 pub const DECODE_ITEMS_MAX: usize = 4 * TRANSACTION_KEYS_MAX;
-/// Most bytes of keys and values in one transaction (8 MiB), each key as often as it is named: with the
-/// numbers beside them they fit into an entry.
+/// Maximum bytes of keys and values in one transaction (8 MiB), counting each occurrence of a key. Such a transaction
+/// still fits in an entry, together with its numeric fields.
 pub const TRANSACTION_BYTES_MAX: usize = 8 << 20;
-/// Most failed comparisons that a reply names: their numbers fit into an outcome.
+/// Maximum number of failed comparisons listed in a reply, so that the list fits in an outcome.
 pub const CONFLICTS_NAMED_MAX: usize = 256;
 
-/// Most requests in one entry: bounds what one apply can take.
+/// Maximum number of requests in one entry. Bounds the work of one apply.
 pub const REQUESTS_PER_ENTRY_MAX: usize = 256;
-/// Size at which a batch of requests is closed, in bytes; only a single request may be larger.
+/// Size at which a batch of requests is closed, in bytes. Only a single request may be larger.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Largest entry that is ever proposed, in bytes (9 MiB), below what peers decode.
+/// Largest entry that is ever proposed, in bytes (9 MiB). This is below what peers can decode.
 pub const ENTRY_BYTES_MAX: usize = 9 << 20;
 /// Largest entry or request that is decoded, in bytes (16 MiB).
 pub const DECODE_BYTES_MAX: usize = 16 << 20;
-/// Largest stored value of a row, in bytes: a state value and what is kept beside it.
+/// Largest stored value of a row, in bytes: a state value plus its metadata.
 pub const ROW_BYTES_MAX: usize = VALUE_BYTES_MAX + 4096;
 
-/// Most leases that one entry ends, so that a mass expiry cannot hold up the requests behind it.
+/// Maximum number of leases that one entry ends, so that a mass expiry cannot delay later requests.
 pub const LEASES_ENDED_PER_ENTRY_MAX: usize = 64;
-/// Most session deadlines that one entry looks at.
+/// Maximum number of session deadlines that one entry checks.
 pub const SESSIONS_CHECKED_PER_ENTRY_MAX: usize = 64;
-/// Most outcomes of expired sessions that one entry removes.
+/// Maximum number of outcomes of expired sessions that one entry removes.
 pub const OUTCOMES_DROPPED_PER_ENTRY_MAX: u32 = 1024;
 
-/// Most rows in one page of a listing.
+/// Maximum number of rows in one page of a listing.
 pub const PAGE_MAX: usize = 1000;
 /// Size at which a page of values or locks is closed, in bytes.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
-/// Most names in one read of several values.
+/// Maximum number of names in one read of several values.
 pub const NAMES_PER_GET_MAX: usize = 256;
 
-/// Most credentials, and most invitations: one answer lists them all.
+/// Maximum number of credentials, and of invitations. One response lists them all.
 pub const CREDENTIALS_MAX: u64 = 1024;
-/// Longest name of a credential, in bytes. It is also the name of a file.
+/// Longest name of a credential, in bytes. The name is also used as a file name.
 pub const CREDENTIAL_NAME_BYTES_MAX: usize = 64;
-/// Most namespaces of one credential.
+/// Maximum number of namespaces per credential.
 pub const CREDENTIAL_NAMESPACES_MAX: usize = 64;
-/// Most bytes of those namespaces together, so that the list of all credentials stays below 4 MiB.
+/// Maximum total bytes of a credential's namespaces, so that the list of all credentials stays below 4 MiB.
 pub const CREDENTIAL_NAMESPACE_BYTES_MAX: usize = 2048;
-/// Longest life of an invitation, in milliseconds.
+/// Longest lifetime of an invitation, in milliseconds.
 pub const INVITATION_TTL_MS_MAX: u64 = 3_600_000;
-/// Most names that a seed admits: far more than a cluster has nodes.
+/// Maximum number of names that a seed admits, far more than a cluster has nodes.
 pub const SEED_NAMES_MAX: usize = 64;
-/// Largest CA with its key, in bytes; one of ours has about 700.
+/// Largest CA with its key, in bytes. Holdfast's own CAs take about 700 bytes.
 pub const AUTHORITY_BYTES_MAX: u64 = 8192;

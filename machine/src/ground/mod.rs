@@ -1,4 +1,4 @@
-//! What everything else stands on: rows and tables, bounds, refusals and faults. Nothing here knows a connector.
+//! The base layer: rows and tables, limits, refusals and faults. Nothing here depends on a connector.
 
 pub(crate) mod chunks;
 pub mod digest;
@@ -17,7 +17,7 @@ pub(crate) mod rows;
 pub(crate) mod spell;
 pub(crate) mod table;
 
-/// Shared bytes: a row's key or value, or a value on its way into a row.
+/// Shared bytes: a row's key or value, or a value that is about to be stored.
 ///
-/// Cloning one copies a pointer, so that a snapshot, the disk and a watcher can hold the same row.
+/// Cloning copies only a pointer, so a snapshot, the disk writer and a watcher can share the same row.
 pub type Bytes = std::sync::Arc<[u8]>;

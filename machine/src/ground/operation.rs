@@ -1,18 +1,18 @@
-//! What the machine asks of every kind of command.
+//! The interface that every kind of command implements.
 //!
-//! A connector says here what its commands are refused for, what they add, what they rely on, and what they do.
-//! The machine calls them all alike (`apply/connectors.rs` has the list).
+//! The interface defines how a connector's commands are validated, how much they add to the state, what they rely on,
+//! and what they do. The state machine treats all commands alike (`apply/connectors.rs` has the list).
 
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Txn, View};
 
-/// Where a command comes from, and what state it comes to.
+/// The session of a command, and facts about the state that the command is applied to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Context {
-    /// The session that it was made in; 0 without one.
+    /// The command's session; 0 if it has none.
     pub(crate) session: u64,
-    /// The revision of the state before it.
+    /// The revision of the state before the command.
     pub(crate) revision: u64,
     /// The feature level of the state.
     pub(crate) level: u32,
@@ -20,44 +20,44 @@ pub(crate) struct Context {
 
 /// A command.
 pub(crate) trait Operation {
-    /// What it is answered with.
+    /// The reply type.
     type Reply;
 
-    /// Refuses what would be refused in any state: names, values, ids and times out of bounds.
+    /// Runs the checks that do not depend on the state: the bounds of names, values, ids and times.
     fn validate(&self) -> Result<(), Refusal>;
 
-    /// The feature level from which on all nodes can read it.
+    /// The first feature level at which all nodes can read the command.
     fn level(&self) -> u32 {
         1
     }
 
-    /// Whether it has to come in a session, which makes it exactly-once. Without, repeating it changes nothing.
+    /// Whether the command needs a session to be exactly-once. A command that needs none must be idempotent.
     fn needs_session(&self) -> bool {
         true
     }
 
-    /// About how many bytes its names and values take; never less.
+    /// An upper estimate of the bytes in the command's names and values.
     fn text_bytes(&self) -> usize;
 
-    /// Whether it counts as a change of the state, and not only of its bookkeeping.
+    /// Whether the command counts as a change of the state, as opposed to bookkeeping.
     fn raises_revision(&self) -> bool {
         true
     }
 
-    /// At most how many bytes it adds; 0 for what has to go on when there is no room left.
+    /// The most bytes that the command adds to the state; 0 if the command must work even when the quota is full.
     fn growth(&self, view: View<'_>) -> Result<u64, Fault>;
 
-    /// The rows it may change that an answer without a log entry can rely on.
+    /// The rows that the command may change. Includes only rows that an answer without a log entry can rely on.
     fn touches(&self, _session: u64) -> Vec<Vec<u8>> {
         Vec::new()
     }
 
-    /// The rows that an answer without a log entry relies on; `None` if there is no such answer.
+    /// The rows that an answer without a log entry relies on; `None` if the command always needs an entry.
     fn relies_on(&self, _session: u64) -> Option<Vec<Vec<u8>>> {
         None
     }
 
-    /// The row that it replaces only if that is as its caller has read it.
+    /// The row that the command replaces conditionally: only if the row is unchanged since the caller read it.
     fn contends_for(&self) -> Option<Vec<u8>> {
         None
     }
@@ -67,26 +67,26 @@ pub(crate) trait Operation {
         Ok(None)
     }
 
-    /// Whether an answer stays true in all later states: ids are never given again, and never go.
+    /// Whether a reply stays true in all later states. An id is an example, because ids are never reused or removed.
     fn is_final(_reply: &Self::Reply) -> bool {
         false
     }
 
-    /// A lapsed lease that still has its rows, and that the command would come upon.
+    /// A lapsed lease that still has its rows and that the command would touch.
     fn lapsed_in_the_way(&self, _view: View<'_>) -> Result<Option<u64>, Fault> {
         Ok(None)
     }
 
-    /// Whether it would come upon something that is free and that others wait for.
+    /// Whether the command would touch a resource that is free and has waiters.
     fn is_awaited(&self, _view: View<'_>) -> Result<bool, Fault> {
         Ok(false)
     }
 
-    /// Grants that to the first of them.
+    /// Grants the free resource that the command would touch to the resource's first waiter.
     fn serve(&self, _txn: &mut Txn<'_>) -> Result<(), Fault> {
         Ok(())
     }
 
-    /// Carries it out.
+    /// Applies the command.
     fn apply(&self, txn: &mut Txn<'_>, context: Context) -> Result<Self::Reply, Stop>;
 }

@@ -1,19 +1,19 @@
-//! Which credential opened the things that calls address by a number.
+//! Records which credential opened each session, lease, upload or other numbered resource.
 //!
-//! A session is opened for a credential, and passes its owner on to everything that is opened in it.
-//! A cluster without credentials has no such rows.
+//! A session is opened for a credential, and everything that is opened in the session inherits that owner. A cluster
+//! without credentials has no owner rows.
 //!
-//! Invariant: a row comes and goes with the thing that it describes, and never changes. A node that has the row
-//! can therefore check a call without asking the leader.
+//! Invariant: an owner row is added and removed with its resource, and never changes. So a node that has the row can
+//! check a call without asking the leader.
 
 use crate::ground::fault::Fault;
 use crate::ground::rows::State;
 use crate::ground::table::{Described, Table, Txn, View};
 
-/// The id of the credential, by kind and number.
+/// The id of the owning credential, by the resource's kind and number.
 const OWNERS: Table<(u8, u64), u64> = Table::new(0x13, "owner");
 
-/// The kinds of numbers. Each is stored as its discriminant, which never changes.
+/// The kinds of owned resources. Each is stored as its discriminant, which must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owned {
     /// A session.
@@ -27,7 +27,7 @@ pub enum Owned {
 }
 
 impl Owned {
-    /// The id of the owning credential; `None` if the thing does not exist, or was opened without one.
+    /// The id of the owning credential; `None` if the resource does not exist, or was opened without a credential.
     pub fn owner(self, state: &State, number: u64) -> Result<Option<u64>, Fault> {
         self.get(state.view(), number)
     }
@@ -40,7 +40,7 @@ impl Owned {
         OWNERS.put(txn, (self as u8, number), &owner)
     }
 
-    /// Gives a new thing the owner of the session that opens it.
+    /// Records that a new resource has the same owner as the session that opens the resource.
     pub(crate) fn inherit(self, txn: &mut Txn<'_>, number: u64) -> Result<(), Fault> {
         let owner = Owned::Session.get(txn.view(), txn.session)?;
         owner.map_or(Ok(()), |owner| self.set(txn, number, owner))
@@ -51,7 +51,7 @@ impl Owned {
     }
 }
 
-/// Spells a row of this file's table.
+/// Describes a row of this file's table.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     OWNERS.describe(key, value)
 }

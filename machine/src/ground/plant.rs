@@ -1,5 +1,5 @@
-//! Defects that the simulation plants on purpose, to see each caught. Compiled only with the feature
-//! `plant`, which no program is built with.
+//! Defects that the simulation plants on purpose, to check that each is caught. This module is only compiled with the
+//! feature `plant`, and no program is built with that feature.
 #![expect(clippy::disallowed_types, reason = "which defect is planted is no part of any state")]
 
 use std::cell::Cell;
@@ -10,51 +10,51 @@ use crate::ground::header::Header;
 /// A defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plant {
-    /// The log says that a write is durable before it has been synced.
+    /// The log reports a write as durable before it has been synced.
     AcknowledgeBeforeSync,
     /// A leader answers reads without asking a quorum whether it still leads.
     ReadWithoutQuorum,
-    /// Some revisions never come to those who watch.
+    /// Some revisions never reach watchers.
     SkipEvent,
     /// A write under any fence is accepted.
     FenceNotChecked,
     /// A release under any token frees the change source.
     ReleaseUnchecked,
-    /// The revision rises once an entry.
+    /// The revision increases only once per entry.
     RevisionPerEntry,
-    /// A lease is over when something has cleared its row away, not when its time is.
+    /// A lease ends when its row is removed, instead of at its deadline.
     ExpireByPresence,
-    /// A renewal of a lease that is over is answered as if it were not.
+    /// Renewing an ended lease appears to succeed.
     RenewEnded,
-    /// The fence of a claim stays for some grants.
+    /// Several grants of a claim get the same fence.
     FenceKept,
-    /// Snapshots leave out what makes writes exactly-once.
+    /// Snapshots omit the outcomes that make writes exactly-once.
     SnapshotWithoutOutcomes,
-    /// What is staged is seen before its upload is committed.
+    /// Staged objects are visible before their upload is committed.
     StagedIsSeen,
-    /// Of a transaction's comparisons only the first one counts.
+    /// Only a transaction's first comparison is checked.
     OnlyFirstCompared,
     /// A lock has one slot more than it was given.
     OneSlotMore,
     /// Any weight fits into a lock that has one unit free.
     WeightIgnored,
-    /// A lease that fits into a lock gets it, although a heavier one waits.
+    /// A lease that fits into a lock overtakes a heavier waiter.
     LightOvertakes,
     /// A write under any lock is accepted.
     LockNotChecked,
-    /// Nodes take every call, whomever it is for, and believe every answer, whoever gives it.
+    /// Nodes accept every call regardless of its target, and every answer regardless of its sender.
     TargetNotChecked,
-    /// A node that has forgotten something takes part all the same, also on an older copy of its disk.
+    /// A node that has lost data still takes part in the cluster, even when it runs on an older copy of its disk.
     ForgetfulGoesOn,
 }
 
 thread_local! {
     static PLANTED: Cell<Option<Plant>> = const { Cell::new(None) };
-    /// The revision at which the entry began that is being applied.
+    /// The revision at the start of the entry that is being applied.
     static ENTRY_BEGAN: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Plants a defect in everything that runs on this thread, or with None none.
+/// Plants a defect in everything that runs on this thread. `None` removes the defect.
 pub fn set(plant: Option<Plant>) {
     PLANTED.set(plant);
 }
@@ -74,17 +74,17 @@ pub(crate) fn raises(revision: u64) -> bool {
     !is(Plant::RevisionPerEntry) || revision == ENTRY_BEGAN.get()
 }
 
-/// Whether a snapshot leaves out this row: an outcome that a session keeps.
+/// Whether a snapshot omits this row because it is a session's outcome.
 pub(crate) fn leaves_out(key: &[u8]) -> bool {
     is(Plant::SnapshotWithoutOutcomes) && key.first() == Some(&0x12)
 }
 
-/// A header that goes with rows from which some were left out.
+/// The header with its digest replaced, so that it matches a set of rows with some rows missing.
 pub(crate) fn with_digest(header: Header, computed: Digest) -> Header {
     if is(Plant::SnapshotWithoutOutcomes) { Header { digest: computed, ..header } } else { header }
 }
 
-/// When the rows of a lease with this deadline are cleared away.
+/// When the rows of a lease with this deadline are removed.
 pub(crate) fn cleared_at(deadline_ms: u64) -> u64 {
     if is(Plant::ExpireByPresence) { deadline_ms + 1500 } else { deadline_ms }
 }

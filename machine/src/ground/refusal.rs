@@ -1,10 +1,10 @@
-//! Every deterministic no of the state machine.
+//! All refusals, the deterministic errors of the state machine.
 //!
-//! A refusal is part of the reply: all nodes come to the same one, a retry gets it again, and nothing but
-//! the bookkeeping of its session has changed. Expected answers, such as *already claimed* or a lost race,
-//! are no refusals; they are replies.
+//! A refusal is part of the reply. All nodes compute the same refusal, and a retry gets the refusal again. A refused
+//! request changes nothing except its session's bookkeeping. Expected answers, such as *already claimed* or a lost
+//! race, are replies and not refusals.
 //!
-//! Refusals are stored with sessions: variants and fields are only ever added at the end.
+//! Refusals are stored with sessions, so variants and fields may only be added at the end.
 
 use std::ops::RangeInclusive;
 
@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use crate::ground::grouped::grouped;
 use crate::ground::limits;
 
-/// Declares the refusals, each as `Name { field: Type as name_in_the_api } => REASON, kind, reach`.
-/// `of "value"` names the part of the request, for a refusal that is always about the same one.
+/// Declares the refusals, each as `Name { field: Type as name_in_the_api } => REASON, kind, reach`. If a refusal always
+/// concerns the same part of the request, `of "value"` names that part.
 macro_rules! refusals {
     ($(
         $(#[$attribute:meta])*
         $name:ident $({ $($field:ident: $type:ty $(as $api:ident)?),+ })? $(of $part:literal)?
             => $reason:ident, $kind:ident, $reach:ident;
     )*) => {
-        /// Why a request was not carried out.
+        /// Why a request was not applied.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
         #[expect(missing_docs, reason = "the message of a refusal explains its fields")]
         pub enum Refusal {
@@ -29,22 +29,22 @@ macro_rules! refusals {
         }
 
         impl Refusal {
-            /// A name for programs. It never changes.
+            /// A stable, machine-readable name.
             pub fn reason(&self) -> &'static str {
                 match self { $(Refusal::$name { .. } => stringify!($reason),)* }
             }
 
-            /// What kind of no it is.
+            /// The category of the refusal.
             pub fn kind(&self) -> RefusalKind {
                 match self { $(Refusal::$name { .. } => RefusalKind::$kind,)* }
             }
 
-            /// What it says about other copies of the same write.
+            /// What the refusal implies for other copies of the same write.
             pub fn reach(&self) -> Reach {
                 match self { $(Refusal::$name { .. } => Reach::$reach,)* }
             }
 
-            /// What it is about, by name, for programs that show or compare it.
+            /// The refusal's named fields, for programs that display or compare them.
             pub fn fields(&self) -> Vec<(&'static str, String)> {
                 match self {
                     $(Refusal::$name $({ $($field),+ })? => vec![
@@ -58,26 +58,26 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// The request writes, and names no session to do it in.
+    /// The request is a write but has no session.
     #[error("the write has no session; open one and write in it")]
     SessionRequired => SESSION_REQUIRED, InvalidArgument, Request;
-    /// The session was closed, has idled out, or never was.
+    /// The session was closed, has expired, or never existed.
     #[error("session {session} has expired or does not exist; open a new one")]
     SessionExpired { session: u64 as session_id } => SESSION_EXPIRED, FailedPrecondition, Forgotten;
-    /// The caller has said before that this write was decided.
+    /// The caller has already confirmed the answer to this write.
     #[error(
         "write {seq} was already answered; the session keeps outcomes from write \
          {first_incomplete} on"
     )]
     StaleSeq { seq: u64, first_incomplete: u64 } => STALE_SEQ, FailedPrecondition, Forgotten;
-    /// The session keeps as many outcomes as it may.
+    /// The session has reached its limit of stored outcomes.
     #[error(
         "session {session} has {actual} undecided writes (limit {allowed}); \
          raise first_incomplete as answers arrive"
     )]
     TooManyUndecided { session: u64 as session_id, actual: u64, allowed: u64 }
         => TOO_MANY_UNDECIDED, ResourceExhausted, Copy;
-    /// The cluster has as many sessions as it may.
+    /// The cluster has reached its session limit.
     #[error(
         "the cluster has {} sessions (limit {}); close some or let them expire",
         grouped(.actual), grouped(.allowed)
@@ -90,7 +90,7 @@ refusals! {
     #[error("{field} is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
     NameTooLong { field: Field, actual: u64, allowed: u64 }
         => NAME_TOO_LONG, InvalidArgument, Request;
-    /// A value is too large. For an append, that depends on the stored value.
+    /// A value is too large. For an append, the size includes the stored value.
     #[error("value is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
     ValueTooLarge { actual: u64, allowed: u64 } of "value"
         => VALUE_TOO_LARGE, InvalidArgument, Outcome;
@@ -112,42 +112,42 @@ refusals! {
     /// There is no change source with this id in the namespace.
     #[error("change source {id} does not exist; get its id by name first")]
     UnknownChangeSource { id: i64 as changesource_id } => UNKNOWN_CHANGE_SOURCE, NotFound, Outcome;
-    /// The lease has ended; it never comes back.
+    /// The lease has ended permanently.
     #[error("lease {lease} has ended; open a new one")]
     LeaseLost { lease: u64 as lease_id } => LEASE_LOST, FailedPrecondition, Outcome;
-    /// The claim that the writer relied on has moved on.
+    /// The writer no longer holds the claim that it relied on.
     #[error("token {token} no longer holds change source {changesource}; claim it again")]
     StaleFence { changesource: i64 as changesource_id, token: u64 }
         => STALE_FENCE, FailedPrecondition, Outcome;
-    /// The master owns as many change sources as it may, or would own too many with the whole group.
+    /// The master has reached its limit of change sources, or a grant of the whole group would exceed the limit.
     #[error(
         "master {master} would own {} change sources; the limit is {}",
         grouped(.actual), grouped(.allowed)
     )]
     TooManyClaims { master: i64 as master_id, actual: u64, allowed: u64 }
         => TOO_MANY_CLAIMS, ResourceExhausted, Outcome;
-    /// As many wait for the change source as may.
+    /// The change source has reached its limit of waiters.
     #[error(
         "change source {changesource} already has {} waiting leases; the limit is {}",
         grouped(.actual), grouped(.allowed)
     )]
     TooManyWaiters { changesource: i64 as changesource_id, actual: u64, allowed: u64 }
         => TOO_MANY_WAITERS, ResourceExhausted, Outcome;
-    /// The lease waits for as many change sources as it may.
+    /// The lease already waits for the maximum number of change sources.
     #[error(
         "lease {lease} already waits for {} change sources; the limit is {}",
         grouped(.actual), grouped(.allowed)
     )]
     TooManyPlaces { lease: u64 as lease_id, actual: u64, allowed: u64 }
         => TOO_MANY_PLACES, ResourceExhausted, Outcome;
-    /// The change source is owned, and only a free one changes its group or lets others into its own.
+    /// The change source is owned. A change source must be free to change its group, or to let others join its group.
     #[error(
         "change source {changesource} is owned, or leases wait for it; its group can only change \
          while it is free"
     )]
     ChangeSourceInUse { changesource: i64 as changesource_id }
         => CHANGE_SOURCE_IN_USE, FailedPrecondition, Outcome;
-    /// The group has as many change sources as it may.
+    /// The group has reached its size limit.
     #[error(
         "with change source {changesource} the group would have {actual} members; the limit is \
          {allowed}"
@@ -158,54 +158,54 @@ refusals! {
     #[error("{field} is {actual}; it must be {min} to {max}")]
     OutOfBounds { field: Field, actual: u64, min: u64, max: u64 }
         => OUT_OF_BOUNDS, InvalidArgument, Request;
-    /// As many stand in line to create the value as may.
+    /// The queue to create the value is full.
     #[error(
         "the value already has {} callers in line to create it; the limit is {}",
         grouped(.actual), grouped(.allowed)
     )]
     TooManyCreators { actual: u64, allowed: u64 } => TOO_MANY_CREATORS, ResourceExhausted, Outcome;
-    /// The caller does not have the right to create the value, nor waits for it.
+    /// The caller does not have the right to create the value, and is not waiting for that right.
     #[error("token {token} no longer has the right to create the value; ask for it again")]
     CreationLost { token: u64 } => CREATION_LOST, FailedPrecondition, Outcome;
-    /// The lease was opened without a connection grace.
+    /// The lease was opened without a grace period for broken connections.
     #[error("lease {lease} was opened without a connection grace")]
     NoGrace { lease: u64 as lease_id } => NO_GRACE, FailedPrecondition, Outcome;
-    /// The lease has been renewed since, or not yet as often.
+    /// The given renewal is not the lease's latest.
     #[error("renewal {renewal} is not the latest renewal of lease {lease}")]
     LeaseRenewed { lease: u64 as lease_id, renewal: u64 }
         => LEASE_RENEWED, FailedPrecondition, Outcome;
-    /// A row of an import contradicts one that is here.
+    /// A row of an import contradicts an existing row.
     #[error("row {nth} of the import, {row}, conflicts with {found}")]
     ImportConflict { nth: u64, row: String, found: String }
         => IMPORT_CONFLICT, FailedPrecondition, Outcome;
-    /// An object is to be saved under an id that was never given out.
+    /// An object would be saved under an id that was never issued.
     #[error("id {id} was never issued; lease ids first")]
     UnissuedId { id: u64 as object_id } => UNISSUED_ID, InvalidArgument, Outcome;
-    /// An object comes twice in one request.
+    /// An object appears twice in one request.
     #[error("id {id} is listed twice; list each object once")]
     RepeatedId { id: u64 as object_id } => REPEATED_ID, InvalidArgument, Request;
     /// An object's body is too large.
     #[error("object {id} is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
     ObjectTooLarge { id: u64 as object_id, actual: u64, allowed: u64 }
         => OBJECT_TOO_LARGE, InvalidArgument, Request;
-    /// There is no open upload with this id in the namespace: it is over, or never was.
+    /// There is no open upload with this id in the namespace. It has ended, or never existed.
     #[error("upload {upload} is not open; open a new one and stage everything again")]
     UnknownUpload { upload: u64 as upload_id } => UNKNOWN_UPLOAD, NotFound, Outcome;
-    /// An object names a chunk that its upload has not staged.
+    /// An object refers to a chunk that its upload has not staged.
     #[error("chunk {hash} of object {id} is not staged; stage it first")]
     MissingChunk { id: u64 as object_id, hash: String }
         => MISSING_CHUNK, FailedPrecondition, Outcome;
-    /// The upload has not as many objects as its client says.
+    /// The upload does not have the number of objects that its client expects.
     #[error("upload {upload} has {actual} staged objects, but the commit expects {expected}")]
     IncompleteUpload { upload: u64 as upload_id, actual: u64, expected: u64 }
         => INCOMPLETE_UPLOAD, FailedPrecondition, Outcome;
-    /// The cluster has as many uploads as it may.
+    /// The cluster has reached its upload limit.
     #[error(
         "the cluster has {} uploads (limit {}); commit or abandon some",
         grouped(.actual), grouped(.allowed)
     )]
     TooManyUploads { actual: u64, allowed: u64 } => TOO_MANY_UPLOADS, ResourceExhausted, Outcome;
-    /// A transaction compares, or writes, a variable twice.
+    /// A transaction compares a variable twice, or writes it twice.
     #[error("{field} {first} and {again} have the same key")]
     DuplicateKey { field: Field, first: u64, again: u64 }
         => DUPLICATE_KEY, InvalidArgument, Request;
@@ -216,37 +216,37 @@ refusals! {
     )]
     TransactionTooLarge { field: Field, actual: u64, allowed: u64 }
         => TRANSACTION_TOO_LARGE, ResourceExhausted, Request;
-    /// A comparison names what its variable has never had.
+    /// A comparison expects a state that the compared variable never had.
     #[error(
         "comparison {nth} expects {field} {actual}, which its variable never had (it has \
          {found}); read it again"
     )]
     VersionFromFuture { nth: u64, field: Field, actual: u64, found: u64 }
         => VERSION_FROM_FUTURE, FailedPrecondition, Outcome;
-    /// A client sent what only nodes may send.
+    /// A client sent a command that only nodes may send.
     #[error("only nodes may send this request")]
     NodesOnly => NODES_ONLY, InvalidArgument, Request;
-    /// The feature level rises by one at a time, and never falls.
+    /// The feature level can only increase, and only by one at a time.
     #[error("feature level {level} does not follow the current level {present}")]
     LevelOutOfOrder { present: u32, level: u32 } => LEVEL_OUT_OF_ORDER, FailedPrecondition, Outcome;
-    /// A value is to be added to, and is no number.
+    /// The value to add to is not a number.
     #[error("the value is not a whole number of 64 bits; only such a number can be added to")]
     NotANumber => NOT_A_NUMBER, FailedPrecondition, Outcome;
-    /// A sum is too large, or too small.
+    /// A sum is out of range.
     #[error("adding {added} to {number} exceeds the range of 64-bit numbers")]
     NumberTooLarge { number: i64, added: i64 } => NUMBER_TOO_LARGE, FailedPrecondition, Outcome;
-    /// As many wait for the lock as may.
+    /// The lock has reached its limit of waiters.
     #[error(
         "lock {lock} already has {} waiting leases; the limit is {}",
         grouped(.actual), grouped(.allowed)
     )]
     TooManyAtLock { lock: String, actual: u64, allowed: u64 }
         => TOO_MANY_AT_LOCK, ResourceExhausted, Outcome;
-    /// The lease holds, or waits for, as many locks as it may.
+    /// The lease already holds or waits for the maximum number of locks.
     #[error("lease {lease} already has {} locks; the limit is {}", grouped(.actual), grouped(.allowed))]
     TooManyLocks { lease: u64 as lease_id, actual: u64, allowed: u64 }
         => TOO_MANY_LOCKS, ResourceExhausted, Outcome;
-    /// Those who hold the lock, or wait for it, see it with other slots or another capacity.
+    /// The lock's holders or waiters use different slots or a different capacity.
     #[error(
         "lock {lock} has {present} while it is in use, not {asked}; use the same slots or \
          capacity everywhere, or wait until it is free"
@@ -256,24 +256,24 @@ refusals! {
     /// Two slots of a lock have the same name.
     #[error("two slots of the lock have the same name; give each another one")]
     RepeatedSlot => REPEATED_SLOT, InvalidArgument, Request;
-    /// The grant that the writer relied on holds the lock no more.
+    /// The grant that the writer relied on no longer holds the lock.
     #[error("token {token} no longer holds lock {lock}; acquire it again")]
     LockLost { lock: String, token: u64 } => LOCK_LOST, FailedPrecondition, Outcome;
     /// Only a master can own change sources.
     #[error("lease {lease} is for locks only; claim change sources under the lease of a master")]
     LeaseWithoutMaster { lease: u64 as lease_id }
         => LEASE_WITHOUT_MASTER, FailedPrecondition, Outcome;
-    /// The lease holds or awaits the lock with another weight.
+    /// The lease holds or waits for the lock with a different weight.
     #[error(
         "lease {lease} already holds or awaits lock {lock} {present}, not {asked}; release it or \
          stop waiting first"
     )]
     OtherWeight { lease: u64 as lease_id, lock: String, present: String, asked: String }
         => OTHER_WEIGHT, FailedPrecondition, Outcome;
-    /// The key of a write is remembered for another write.
+    /// The write's key is already stored for a different write.
     #[error("this idempotency key was used for another request")]
     KeyReused => KEY_REUSED, FailedPrecondition, Copy;
-    /// The caller's credential has as many keys as it may.
+    /// The caller's credential has reached its limit of keys.
     #[error(
         "the cluster keeps {} idempotency keys for this caller; the limit is {}",
         grouped(.actual), grouped(.allowed)
@@ -284,29 +284,29 @@ refusals! {
     CredentialRemoved => CREDENTIAL_REMOVED, FailedPrecondition, Copy;
 }
 
-/// What the refusal of one copy of a write says about its other copies, which a client may have lost.
+/// What the refusal of one copy of a write implies for the other copies. A client may have lost their answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// It follows from the request alone: every copy is refused.
+    /// The refusal follows from the request alone, so every copy is refused.
     Request,
-    /// The session stores it as the outcome of the write: every copy that goes through the log gets it.
+    /// The session stores the refusal as the write's outcome, so every copy that goes through the log is refused.
     Outcome,
-    /// The cluster has forgotten the session or the seq: no copy will be answered again.
+    /// The cluster has forgotten the session or the write's number, so no copy will be answered again.
     Forgotten,
-    /// Nothing: another copy may be applied.
+    /// The refusal applies only to this copy. Another copy may be applied.
     Copy,
 }
 
-/// What kind of no a refusal is; decides the status that a caller sees.
+/// The category of a refusal, which decides the status that a caller sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalKind {
-    /// The request is wrong whatever the state is.
+    /// The request is invalid regardless of the state.
     InvalidArgument,
-    /// The request names something that is not there.
+    /// The request refers to something that does not exist.
     NotFound,
-    /// The state does not allow it, now or any more.
+    /// The state does not allow the request, either for now or permanently.
     FailedPrecondition,
-    /// A limit on how much there may be.
+    /// A limit was reached.
     ResourceExhausted,
 }
 
@@ -331,7 +331,7 @@ pub enum Field {
     TtlMs,
     /// How long a caller waits.
     WaitMs,
-    /// The connection grace of a lease.
+    /// The grace period of a lease after a broken connection.
     GraceMs,
     /// How many rows an import has.
     Rows,
@@ -353,9 +353,9 @@ pub enum Field {
     MetadataBytes,
     /// How many chunks an object has.
     Chunks,
-    /// How many bytes a chunk, or a body that is one, takes.
+    /// The size of a chunk, or of a body that is a single chunk.
     ChunkBytes,
-    /// How long an upload lives after something was staged.
+    /// How long an upload lives after something was last staged.
     IdleMs,
     /// The key of a variable.
     Key,
@@ -373,7 +373,7 @@ pub enum Field {
     ModRevision,
     /// The feature level of the state.
     Level,
-    /// The number that session ids begin behind.
+    /// The base of the session ids.
     SessionsFrom,
     /// How many slots a lock has.
     Slots,
@@ -383,16 +383,16 @@ pub enum Field {
     Lock,
     /// How many units a lock has.
     Capacity,
-    /// How many of them a lease takes.
+    /// How many of a lock's units a lease takes.
     Weight,
-    /// The machine that asks for a lock.
+    /// The host name of a lock's requester.
     Host,
-    /// What it says about itself.
+    /// The label of a lock's requester.
     Label,
 }
 
 impl Field {
-    /// Its name in the API.
+    /// The field's name in the API.
     pub fn name(self) -> &'static str {
         match self {
             Field::Namespace => "namespace",
@@ -443,13 +443,13 @@ impl std::fmt::Display for Field {
     }
 }
 
-/// Refuses a value of so many bytes if that is too much.
+/// Refuses a value that is too large.
 pub(crate) fn check_value(bytes: usize) -> Result<(), Refusal> {
     let (actual, allowed) = (bytes as u64, limits::VALUE_BYTES_MAX as u64);
     if actual > allowed { Err(Refusal::ValueTooLarge { actual, allowed }) } else { Ok(()) }
 }
 
-/// Refuses an empty or a too long name.
+/// Refuses a name that is empty or too long.
 pub(crate) fn check_name(field: Field, name: &(impl AsRef<[u8]> + ?Sized)) -> Result<(), Refusal> {
     let (actual, allowed) = (name.as_ref().len() as u64, limits::NAME_BYTES_MAX as u64);
     match actual {
@@ -459,7 +459,7 @@ pub(crate) fn check_name(field: Field, name: &(impl AsRef<[u8]> + ?Sized)) -> Re
     }
 }
 
-/// Refuses an id that no counter gives out.
+/// Refuses an id that no counter could issue.
 pub(crate) fn check_id(field: Field, value: i64) -> Result<(), Refusal> {
     if value > 0 { Ok(()) } else { Err(Refusal::BadId { field, value }) }
 }

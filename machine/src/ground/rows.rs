@@ -2,10 +2,10 @@
 //!
 //! # Invariants
 //!
-//! - The header's digest and the size are those of the rows, after every step.
-//! - A step is kept whole or not at all, and raises the revision by one if it changed rows, unless it is mere
-//!   bookkeeping.
-//! - The header row is not among the changes: whoever stores the changes stores [`State::header_row`] too.
+//! - After every step, the header's digest and the size match the rows.
+//! - A step is atomic. It raises the revision by one if it changed rows, unless it is only bookkeeping.
+//! - The header row is not listed among the changes. A caller that stores the changes must also store
+//!   [`State::header_row`].
 
 use crate::ground::Bytes;
 use crate::ground::chunks::{self, BodyChange};
@@ -16,7 +16,7 @@ use crate::ground::plant;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Rows, Touched, Txn, View};
 
-/// The replicated state. A clone is a snapshot: it costs nothing and shares all rows.
+/// The replicated state. A clone is a cheap snapshot that shares all rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     pub(crate) rows: Rows,
@@ -27,13 +27,13 @@ pub struct State {
 /// One row that an entry changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The revision that changed it; for bookkeeping, the one at which it was done.
+    /// The revision that changed the row. A bookkeeping change has the revision that was current at the time.
     pub revision: u64,
     /// The row's key.
     pub key: Bytes,
-    /// The row's new value, or none if it was removed.
+    /// The row's new value, or `None` if it was removed.
     pub value: Option<Bytes>,
-    /// Whether there was no such row before.
+    /// Whether the row did not exist before.
     pub is_new: bool,
 }
 
@@ -46,9 +46,9 @@ pub(crate) struct Made<'a> {
 /// Whether a step that changed rows raises the revision.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It does.
+    /// The step raises the revision.
     Write,
-    /// It does not: only what sessions need changed.
+    /// The step does not raise the revision, because only bookkeeping rows changed.
     Bookkeeping,
 }
 
@@ -64,10 +64,10 @@ impl State {
         State { rows: Rows::new(), size: Size::default(), header: Header::first() }
     }
 
-    /// The state that these rows, with their header row, are all of.
+    /// Builds a state from all its rows, including the header row.
     ///
-    /// The digest is computed anew. A fault if it is not the header's, if there is no header, or if the
-    /// header is of a level that this build does not know.
+    /// Recomputes the digest. Faults if there is no header, if the digest differs from the header's digest, or if this
+    /// build does not support the header's level.
     pub fn from_rows(rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<State, Fault> {
         let mut stored = None;
         let mut state = State::new();
@@ -95,22 +95,22 @@ impl State {
         Ok(state)
     }
 
-    /// What the state knows about itself.
+    /// The state's metadata.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// The row that keeps the header, to be stored together with the changes that led to it.
+    /// The row that holds the header. Store this row together with the changes that produced the header.
     pub fn header_row(&self) -> (Bytes, Bytes) {
         (header::KEY.as_slice().into(), self.header.encode())
     }
 
-    /// All rows in order of their keys, without the header's.
+    /// All rows in key order, excluding the header row.
     pub fn rows(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.rows.iter()
     }
 
-    /// How many rows there are, without the header's.
+    /// The number of rows, excluding the header row.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
@@ -120,12 +120,12 @@ impl State {
         self.rows.is_empty()
     }
 
-    /// How many bytes the keys and values of all rows take, without the header's, and the bodies that rows name.
+    /// The total size of all keys and values, and of the bodies that rows refer to. The header row does not count.
     pub fn bytes(&self) -> u64 {
         self.size.rows + self.size.bodies
     }
 
-    /// How many of them are in bodies.
+    /// The total size of the bodies that rows refer to.
     pub fn body_bytes(&self) -> u64 {
         self.size.bodies
     }
@@ -134,7 +134,7 @@ impl State {
         View { rows: &self.rows, clock_ms: self.header.clock_ms }
     }
 
-    /// Carries out one step that cannot be refused.
+    /// Runs one step that cannot be refused.
     pub(crate) fn unrefused_step(
         &mut self,
         wall_ms: u64,
@@ -142,11 +142,11 @@ impl State {
         made: &mut Made<'_>,
         run: impl FnOnce(&mut Txn<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        // The closure cannot refuse, so there is no refusal to look at.
+        // The closure cannot refuse, so there is no refusal to handle.
         self.step(wall_ms, kind, made, |txn| Ok(run(txn)?)).map(|_| ())
     }
 
-    /// Carries out one step: keeps all it writes, or nothing.
+    /// Runs one step atomically.
     pub(crate) fn step<T>(
         &mut self,
         wall_ms: u64,
@@ -193,12 +193,12 @@ impl State {
     }
 }
 
-/// What rows take, in bytes.
+/// The size of rows, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Size {
-    /// Their keys and values.
+    /// The size of the rows' keys and values.
     rows: u64,
-    /// The bodies that they name.
+    /// The size of the bodies that the rows refer to.
     bodies: u64,
 }
 

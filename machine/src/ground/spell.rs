@@ -1,13 +1,11 @@
-//! Things in few words, for people: in refusals, and wherever rows are shown.
-//!
-//! The texts of a [`Clash`] are stored with the refusal: nodes of two releases must spell alike, so they never
-//! change.
+//! Short human-readable descriptions, for refusals and for displaying rows.
 
-/// A row that is here and contradicts one from elsewhere, for people. The text is stored with the refusal, as is
-/// that of [`Row`]: nodes of two releases must spell it alike, so it never changes.
+/// A description of an existing row that contradicts an imported one. Like the text of an
+/// `import::Row`, it is stored with the refusal.
+/// Nodes of different releases must produce the same text, so it must never change.
 pub(crate) struct Clash(pub(crate) String);
 
-/// The beginning of a value, for people.
+/// A human-readable prefix of a value.
 pub(crate) fn spell_value(value: &[u8]) -> String {
     const SHOWN_BYTES: usize = 40;
     match value.get(..SHOWN_BYTES) {
@@ -16,12 +14,12 @@ pub(crate) fn spell_value(value: &[u8]) -> String {
     }
 }
 
-/// Spells a thing that has an id and a name.
+/// Describes something that has an id and a name.
 pub(crate) fn spell_named(kind: &str, id: i64, name: &str) -> String {
     format!("{kind} {id} {}", shorten(name))
 }
 
-/// Spells a change source.
+/// Describes a change source.
 pub(crate) fn spell_source(id: i64, name: &str, group: Option<&str>) -> String {
     let named = spell_named("change source", id, name);
     match group {
@@ -30,17 +28,17 @@ pub(crate) fn spell_source(id: i64, name: &str, group: Option<&str>) -> String {
     }
 }
 
-/// Spells an object.
+/// Describes an object.
 pub(crate) fn spell_object(id: i64, name: &str, class_name: &str) -> String {
     format!("object {id} {}/{}", shorten(class_name), shorten(name))
 }
 
-/// Spells an item.
+/// Describes an item.
 pub(crate) fn spell_item(object: i64, name: &str, value: &[u8]) -> String {
     format!("{} of object {object} = {}", shorten(name), spell_value(value))
 }
 
-/// The beginning of a text, so that a refusal that names several fits into an outcome.
+/// Truncates a text, so that a refusal with several such texts fits in an outcome.
 fn shorten(text: &str) -> String {
     const SHOWN_CHARS: usize = 60;
     match text.char_indices().nth(SHOWN_CHARS) {

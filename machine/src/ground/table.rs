@@ -1,17 +1,18 @@
-//! Typed tables over the one ordered map of bytes, and the writes of one step.
+//! Typed tables on top of the single ordered byte map, and the writes of one step.
 //!
 //! # Model
 //!
-//! [`Rows`] is the map. A [`Table`] is a prefix byte and the types of its keys and values; it reads from a
-//! [`View`] and writes to a [`Txn`]. A transaction writes into the map at once, so that it reads its own
-//! writes in every lookup and scan, and remembers what each row was before: [`Txn::finish`] hands out the net
-//! difference, [`Txn::undo`] puts everything back. Both cost what was touched, not what is stored.
+//! [`Rows`] is the map. A [`Table`] has a prefix byte and the types of its keys and values. A table reads from a
+//! [`View`] and writes to a [`Txn`]. A transaction writes directly to the map, so every lookup and scan sees the
+//! transaction's own writes. A transaction also remembers each row's previous value: [`Txn::finish`] returns the net
+//! changes, and [`Txn::undo`] reverts them. The cost of both calls depends on the touched rows, not on the size of the
+//! map.
 //!
 //! # Invariants
 //!
-//! - A row that ends up with the value it had is no change.
-//! - Changes come in the order of their keys.
-//! - Prefixes are never given to another table; `docs/formats.md` lists them.
+//! - A row that ends up with its previous value is not a change.
+//! - Changes are returned in key order.
+//! - A prefix is never reused for another table. `docs/formats.md` lists the prefixes.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -27,19 +28,19 @@ use crate::ground::encoding::{self, CodecError, DecodeKey, EncodeKey};
 use crate::ground::fault::{Fault, spell_key};
 use crate::ground::limits::ROW_BYTES_MAX;
 
-/// All rows but the header. A clone shares everything with the original.
+/// All rows except the header. A clone shares everything with the original.
 pub(crate) type Rows = imbl::OrdMap<Bytes, Bytes>;
 
-/// A row, spelt for people; `None` if it belongs to another table.
+/// A human-readable description of a row; `None` if the row belongs to another table.
 pub(crate) type Described = Option<Result<String, Fault>>;
 
 /// A kind of value that rows can hold.
 pub(crate) trait Value {
-    /// The version byte that it is stored with.
+    /// The version byte that is stored with the value.
     const VERSION: u8;
-    /// The most that its stored form may take, in bytes.
+    /// The maximum size of a stored value, in bytes.
     const BYTES_MAX: usize = ROW_BYTES_MAX;
-    /// What is written, and what reading gives back; it may borrow from the row.
+    /// The type that is written and read. It may borrow from the row.
     type At<'a>: Serialize + Deserialize<'a> + Debug;
 }
 
@@ -58,21 +59,21 @@ impl Value for u64 {
     type At<'a> = u64;
 }
 
-/// The rows at one moment, and the time it is then.
+/// The rows at one moment, and the cluster time at that moment.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     /// The rows.
     pub(crate) rows: &'a Rows,
-    /// The cluster clock, in milliseconds. What has a deadline at or before it has lapsed.
+    /// The cluster clock, in milliseconds. Anything with a deadline at or before this time has lapsed.
     pub(crate) clock_ms: u64,
 }
 
-/// The writes of one step: all are kept, or none.
+/// The writes of one step, which are kept or undone together.
 pub(crate) struct Txn<'a> {
     rows: &'a mut Rows,
-    /// What each touched row was before, and what it is now.
+    /// The previous and current value of each touched row.
     touched: BTreeMap<Bytes, Touched>,
-    /// The bytes of chunks that came in with this step, needed or not.
+    /// The bytes of the chunks that arrived with this step, even if they are already stored.
     bodies: BTreeMap<Hash, Bytes>,
     /// The cluster clock, in milliseconds.
     pub(crate) clock_ms: u64,
@@ -80,7 +81,7 @@ pub(crate) struct Txn<'a> {
     pub(crate) wall_ms: u64,
     /// The revision that this step gets if it changes rows.
     pub(crate) revision: u64,
-    /// The session of the request that this step carries out; 0 if there is none.
+    /// The session of the request that this step applies; 0 if there is none.
     pub(crate) session: u64,
 }
 
@@ -99,23 +100,23 @@ impl<'a> Txn<'a> {
         Txn { rows, touched, bodies, clock_ms, wall_ms, revision, session: 0 }
     }
 
-    /// The rows as this step has left them so far.
+    /// The rows, including this step's writes so far.
     pub(crate) fn view(&self) -> View<'_> {
         View { rows: self.rows, clock_ms: self.clock_ms }
     }
 
-    /// Holds the bytes of a chunk ready, in case that its row is new.
+    /// Keeps the bytes of a chunk, in case its row is new.
     pub(crate) fn keep_body(&mut self, hash: Hash, bytes: &Bytes) {
         self.bodies.insert(hash, Bytes::clone(bytes));
     }
 
-    /// Ends the step and says which rows it changed, by their keys, and which chunks came in.
+    /// Ends the step, and returns the changed rows in key order and the chunks that arrived.
     pub(crate) fn finish(self) -> (impl Iterator<Item = (Bytes, Touched)>, BTreeMap<Hash, Bytes>) {
         let changed = self.touched.into_iter().filter(|(_, row)| row.before != row.after);
         (changed, self.bodies)
     }
 
-    /// Ends the step as if it had never been.
+    /// Ends the step and reverts all its writes.
     pub(crate) fn undo(self) {
         for (key, row) in self.touched {
             match row.before {
@@ -150,27 +151,27 @@ impl<'a> Txn<'a> {
     }
 }
 
-/// What a row takes beside its names and its value, in bytes at most: prefix, version, numbers, lengths.
+/// Maximum overhead of a row beyond its names and value, in bytes: prefix, version, numbers and lengths.
 const ROW_EXTRA_BYTES: usize = 64;
 
-/// The growth by rows with so many bytes of names and values.
+/// The growth from `rows` rows with `text_bytes` bytes of names and values.
 pub(crate) fn of_rows(rows: usize, text_bytes: usize) -> u64 {
     (rows * ROW_EXTRA_BYTES + text_bytes) as u64
 }
 
-/// One table: the rows whose keys begin with its prefix, and what they mean.
+/// One table: the rows whose keys begin with one prefix, and the types of their keys and values.
 pub(crate) struct Table<K, V> {
-    /// What one of its rows is, for people.
+    /// A human-readable name for a row of the table.
     name: &'static str,
     prefix: u8,
     types: PhantomData<fn() -> (K, V)>,
 }
 
-/// The key of a row, and its value; none if the row was removed.
+/// The key and the value of a row. The value is `None` if the row was removed.
 type Row<'a, K, V> = (K, Option<<V as Value>::At<'a>>);
 
 impl<K: DecodeKey, V: Value> Table<K, V> {
-    /// Declares a table. The prefix belongs into the list at the top of this file.
+    /// Declares a table. Add its prefix to the list in `docs/formats.md`.
     pub(crate) const fn new(prefix: u8, name: &'static str) -> Self {
         Table { name, prefix, types: PhantomData }
     }
@@ -211,7 +212,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         Ok(())
     }
 
-    /// Removes a row; false if there is none.
+    /// Removes a row. Returns false if it does not exist.
     pub(crate) fn delete(&self, txn: &mut Txn<'_>, key: impl EncodeKey<Owned = K>) -> bool {
         txn.delete(&self.bytes(&key))
     }
@@ -227,7 +228,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         rows_between::<K, V>(view, Bound::Included(&leading), end)
     }
 
-    /// The rows whose keys begin with these leading parts and come behind `after`, in order.
+    /// The rows whose keys begin with these leading parts and sort after `after`, in order.
     pub(crate) fn scan_after<'a>(
         &self,
         view: View<'a>,
@@ -264,12 +265,12 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         between(view, Bound::Included(&leading), end).map(|(key, _)| decode_key(key))
     }
 
-    /// Whether a key is of this table.
+    /// Whether a key belongs to this table.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         key.first() == Some(&self.prefix)
     }
 
-    /// The parts of a row, or of its removal; None if it is another table's.
+    /// Decodes a row or its removal; `None` if the key belongs to another table.
     pub(crate) fn row<'a>(
         &self,
         key: &[u8],
@@ -281,7 +282,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         })
     }
 
-    /// Spells a row, or its removal, for people; None if it is another table's.
+    /// Describes a row or its removal; `None` if the key belongs to another table.
     pub(crate) fn describe(&self, key: &[u8], value: Option<&[u8]>) -> Described
     where
         K: Debug,
@@ -304,7 +305,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
 }
 
 impl<R: DecodeKey, V: Value> Table<(String, R), V> {
-    /// The distinct first parts of the keys, in order. Each costs one lookup, however many rows it has.
+    /// The distinct namespaces (first key parts), in order. Each namespace costs one lookup, regardless of its size.
     pub(crate) fn namespaces(&self, view: View<'_>) -> impl Iterator<Item = Result<String, Fault>> {
         let mut from = Some(vec![self.prefix]);
         std::iter::from_fn(move || {
@@ -366,30 +367,30 @@ fn corrupt(key: &[u8], source: CodecError) -> Fault {
     Fault::CorruptRow { key: spell_key(key), source }
 }
 
-/// Numbers that only rise, how many sessions and uploads there are, and where session ids begin.
+/// Counters: increasing ids, the numbers of sessions and uploads, and the base of the session ids.
 const COUNTERS: Table<u8, u64> = Table::new(0x01, "counter");
 
-/// Spells a row of this file's table.
+/// Describes a row of this file's table.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     COUNTERS.describe(key, value)
 }
 
-/// One of the counters. The number is its key and never changes.
+/// One of the counters. Its discriminant is its key, and must never change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Counter {
-    /// The last object id given out.
+    /// The last issued object id.
     Objects = 1,
-    /// The last master id given out.
+    /// The last issued master id.
     Masters = 2,
-    /// The last change source id given out.
+    /// The last issued change source id.
     ChangeSources = 3,
     /// How many sessions there are.
     Sessions = 4,
-    /// How many ids of stored objects were given out.
+    /// How many ids of stored objects were issued.
     StoredObjects = 5,
     /// How many uploads there are.
     Uploads = 6,
-    /// The number that session ids begin behind; there is none, which reads as 0, before feature level 2.
+    /// The base of the session ids. Below feature level 2 the counter is absent, and reads as 0.
     SessionsFrom = 7,
     /// The wall-clock time of the last backup, in milliseconds since 1970.
     BackupWallMs = 8,
@@ -400,17 +401,17 @@ pub(crate) enum Counter {
 }
 
 impl Counter {
-    /// Its present value; 0 at first.
+    /// The counter's current value, initially 0.
     pub(crate) fn get(self, view: View<'_>) -> Result<u64, Fault> {
         Ok(COUNTERS.get(view, self as u8)?.unwrap_or(0))
     }
 
-    /// Sets it.
+    /// Sets the counter.
     pub(crate) fn set(self, txn: &mut Txn<'_>, value: u64) -> Result<(), Fault> {
         COUNTERS.put(txn, self as u8, &value)
     }
 
-    /// Raises it by one and gives the new value as an id: positive, and never given before.
+    /// Increments the counter, and returns the new value as a positive id that was never issued before.
     pub(crate) fn next_id(self, txn: &mut Txn<'_>) -> Result<i64, Fault> {
         let exhausted = || Fault::CounterExhausted { counter: self.name() };
         let next = self.get(txn.view())?.checked_add(1).ok_or_else(exhausted)?;
@@ -419,7 +420,7 @@ impl Counter {
         Ok(id)
     }
 
-    /// Sees to it that no id up to this one is given any more.
+    /// Ensures that all ids issued from now on are above `id`.
     pub(crate) fn raise(self, txn: &mut Txn<'_>, id: i64) -> Result<(), Fault> {
         match id.unsigned_abs() {
             id if id > self.get(txn.view())? => self.set(txn, id),
@@ -507,13 +508,14 @@ mod tests {
     fn differences_are_net_and_in_order() {
         let mut rows = rows(&[("a", 1, 10), ("a", 2, 20), ("a", 3, 30)]);
         let mut txn = Txn::new(&mut rows, 0, 0, 1);
-        // Written and written back, the same again, put and removed: no change.
+        // Three cases that are not changes: a reverted write, a write of the same value, and a put followed by a
+        // delete.
         NUMBERS.put(&mut txn, ("a", 1u64), &99).expect("it is short");
         NUMBERS.put(&mut txn, ("a", 1u64), &10).expect("it is short");
         NUMBERS.put(&mut txn, ("a", 2u64), &20).expect("it is short");
         NUMBERS.put(&mut txn, ("a", 5u64), &50).expect("it is short");
         NUMBERS.delete(&mut txn, ("a", 5u64));
-        // Two changes, made in the other order.
+        // Two changes, made in reverse key order.
         NUMBERS.put(&mut txn, ("b", 1u64), &11).expect("it is short");
         NUMBERS.delete(&mut txn, ("a", 3u64));
         let changed: Vec<_> = txn.finish().0.map(|(key, row)| (key, row.after.is_some())).collect();

@@ -1,10 +1,10 @@
-//! Takes the place of the crate `base2histogram`, and records nothing.
+//! A stub for the crate `base2histogram` that records nothing.
 //!
-//! openraft always fills histograms of its own work, but only its feature `runtime-stats` can read them, and we do
-//! not use it. The real crate builds 25 MiB of tables for its first histogram, up to 0.2.4 at least. Once it builds
-//! only the table that it needs, delete this crate and its `[patch]`.
+//! openraft always fills histograms, but they can only be read with its feature `runtime-stats`, which we do not use.
+//! The real crate (up to 0.2.4 at least) builds 25 MiB of tables for its first histogram. Delete this stub and its
+//! `[patch]` once the real crate builds only the table that it needs.
 //!
-//! This is only the part of the interface that openraft names without that feature.
+//! The stub has only the items that openraft uses without `runtime-stats`.
 
 #![expect(missing_docs, reason = "the items are those of the real crate")]
 

@@ -14,7 +14,7 @@ use super::header;
 use crate::request::node::Node;
 use crate::runtime::Instant;
 
-/// The namespace of a call that names none.
+/// The default namespace.
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
 /// Largest response of a call in a pipeline, in bytes. Several of the longest values fit.
 const PIPED_RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -23,7 +23,7 @@ pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
 /// The first field of every response.
 pub(crate) type Header = Option<v1::ResponseHeader>;
 
-/// Everything about a call except its request.
+/// The context of a call: everything except the request message.
 pub(crate) struct Call {
     pub(crate) node: Arc<Node>,
     pub(super) metadata: MetadataMap,
@@ -36,7 +36,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// A call without a caller, with the default time-out.
+    /// Creates a call that has the default timeout and no caller.
     pub(crate) fn new(node: &Arc<Node>) -> Call {
         let (node, metadata) = (Arc::clone(node), MetadataMap::new());
         Call { node, metadata, caller: None, link: None, is_piped: false }
@@ -93,7 +93,7 @@ impl Call {
         self.typed(self.carry_out(None, command.wrap()).await?)
     }
 
-    /// Carries out a write under the lock that its fence names, if it names one.
+    /// Executes a write. If the write's fence names a lock, the write runs under that lock.
     pub(super) async fn write_fenced<R: ConnectorReply>(
         &self,
         context: Option<v1::WriteContext>,
@@ -139,9 +139,9 @@ impl Call {
         submit(&self.node, request, deadline).await
     }
 
-    /// Refuses a call that nodes of an older release could not carry out, while there may be some.
+    /// Refuses a call that older releases cannot execute, as long as any node may still run such a release.
     pub(super) async fn check_level(&self, level: u32) -> Result<()> {
-        // This node may only be behind.
+        // This node may just be lagging.
         if level == level::FIRST
             || self.node.applied.state().header().level >= level
             || self.read(None).await?.header().level >= level
@@ -151,8 +151,8 @@ impl Call {
         Err(self.node.upgrade_pending())
     }
 
-    /// Refuses a response that is too large for a pipeline. A short request can ask for many large values, so
-    /// their service checks this before it copies them.
+    /// Refuses a response that is too large for a pipeline. A short request can ask for many large values, so the
+    /// service checks the size before it copies the values.
     pub(super) fn check_response(&self, bytes: usize) -> Result<()> {
         if self.is_piped { check_piped_response(bytes) } else { Ok(()) }
     }
@@ -179,7 +179,7 @@ impl Call {
     }
 }
 
-/// Writes a request without a check of its level. Returns its reply and its revision.
+/// Submits a write without checking its feature level. Returns the reply and the revision.
 pub(super) async fn submit(
     node: &Node,
     request: Request,
@@ -196,7 +196,7 @@ pub(super) fn check_piped_response(bytes: usize) -> Result<()> {
     fits.then_some(()).ok_or_else(|| Status::resource_exhausted(message))
 }
 
-/// The namespace that a request means by `name`.
+/// Resolves the namespace `name` that a request gives.
 pub(super) fn namespace(name: String) -> String {
     if name.is_empty() { NAMESPACE_DEFAULT.to_owned() } else { name }
 }

@@ -1,4 +1,4 @@
-//! Forwards a call that only the leader can carry out, such as a change of the members, to its client port.
+//! Forwards leader-only calls, such as membership changes, to the leader's client port.
 
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -10,7 +10,7 @@ use crate::raft::types::Member;
 use crate::request::leadership::Leader;
 use crate::tasks::members;
 
-/// Marks a call that another node has forwarded. It is not forwarded again.
+/// Marks a call that another node has forwarded. Such a call is not forwarded again.
 const FORWARDED: &str = "holdfast-forwarded";
 
 impl Call {
@@ -35,7 +35,7 @@ impl Call {
         })
     }
 
-    /// The request for the leader. It carries the caller's token.
+    /// Builds the request for the leader, including the caller's token.
     pub(super) fn forwarded<Q>(mut self, message: Q) -> Request<Q> {
         self.metadata.insert(FORWARDED, MetadataValue::from_static("1"));
         Request::from_parts(self.metadata, Default::default(), message)

@@ -1,4 +1,4 @@
-//! What comes with every call: the deadline on the way in, the response header on the way out.
+//! Metadata common to all calls: the request's deadline and the response header.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
-/// How long a call may take that names no deadline.
+/// Timeout for a call without a deadline.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-/// How long a call may take, whatever it names.
+/// Upper limit on any call's timeout.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
-/// Part of the caller's time that is kept for the answer's way back, so that the caller learns
-/// what the node knows instead of running into its own deadline.
+/// The caller's timeout divided by this number is reserved for sending the response. The caller then gets the node's
+/// answer before the caller's own deadline expires.
 const RETURN_SHARE: u32 = 20;
 
-/// Whether a request with these headers is a call of gRPC.
+/// Whether a request with these headers is a gRPC call.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Until when the node works on a call.
+/// The node's deadline for a call.
 pub(crate) fn deadline(metadata: &MetadataMap) -> Instant {
     let named = metadata
         .get("grpc-timeout")
@@ -36,14 +36,14 @@ pub(crate) fn deadline(metadata: &MetadataMap) -> Instant {
     runtime::now() + (named - named / RETURN_SHARE)
 }
 
-/// Names the time that a caller gives a call.
+/// Sets a call's timeout in its metadata.
 pub(crate) fn set_timeout(metadata: &mut MetadataMap, timeout_ms: u64) {
-    // At most eight digits: more than a day.
+    // The format allows eight digits. In milliseconds, that is more than a day.
     let timeout = format!("{}m", timeout_ms.min(99_999_999));
     metadata.insert("grpc-timeout", timeout.parse().expect("digits and a letter"));
 }
 
-/// The gRPC wire format of time-outs: at most eight digits and a unit (gRPC over HTTP/2, "Requests").
+/// Parses a gRPC timeout: at most eight digits and a unit (gRPC over HTTP/2, "Requests").
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 {
@@ -62,7 +62,7 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 }
 
 impl Node {
-    /// The header of a response that is true at `revision`.
+    /// The header of a response that reflects `revision`.
     pub(crate) fn header(&self, revision: u64) -> v1::ResponseHeader {
         let lead = self.lead.borrow().clone();
         let own = self.peers.own();

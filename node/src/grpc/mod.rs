@@ -1,9 +1,9 @@
 //! The gRPC services of both ports, and who may call them.
 //!
-//! A client's call enters at `routes`, passes `screen` and `access`, and reaches its function in `services`.
-//! That function reads and writes through `call`, and `status` maps each failure. `peer` answers other nodes.
+//! A client's call enters at `routes`, passes `screen` and `access`, and reaches its function in `services`. That
+//! function reads and writes through `call`, and `status` maps each failure. `peer` answers other nodes.
 //!
-//! The API and the log are separate formats. They meet only here.
+//! The API and the log use separate formats. Only this module converts between them.
 
 pub(crate) mod access;
 pub(crate) mod call;

@@ -13,7 +13,7 @@ use super::screen;
 use super::services::{Services, health, reflection};
 use crate::request::node::Node;
 
-/// Everything that clients may call.
+/// The routes of all client services.
 pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
     screen::prepare();
     let services = || Services(Arc::clone(node));
@@ -36,7 +36,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
     Routes::from(routes.into_axum_router().layer(check))
 }
 
-/// The checks around all services, before any of them reads a request.
+/// Middleware that runs for all services, before a request is read.
 async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
     let own = own_cluster::check(&node, request.headers());
     match own.and_then(|()| screen::client_call(node, request)) {

@@ -1,9 +1,9 @@
-//! The one map from what can go wrong to gRPC statuses.
+//! The single mapping from errors to gRPC statuses.
 //!
-//! Every status carries an `ErrorInfo`: a stable reason, and metadata with `applied` (`no`, or
-//! `unknown` for a write that may have been carried out), `reach` (what a `no` says about other copies
-//! of the call), the response header's fields, and the fields of the refusal. Clients decide by
-//! `applied` and `reach`, never by text; `common.proto` has the contract.
+//! Every status carries an `ErrorInfo` with a stable reason and metadata. The metadata contains `applied`, `reach`, the
+//! fields of the response header, and the fields of the refusal. `applied` is `no`, or `unknown` for a write that may
+//! have been applied. `reach` says what a `no` implies for other attempts of the call. Clients decide by `applied` and
+//! `reach`, never by the text. See `common.proto` for the contract.
 
 use std::collections::HashMap;
 
@@ -23,16 +23,16 @@ const DOMAIN: &str = "holdfast";
 /// Whether the call may have changed anything.
 #[derive(Clone, Copy)]
 enum Applied {
-    /// No: it was refused.
+    /// No: the call was refused.
     No(Reach),
-    /// No: this node cannot carry it out now. Another node may, or this one later.
+    /// No: this node cannot execute the call now. The call may succeed on another node, or later.
     NotHere,
     Unknown,
 }
 
 /// Why the node ended a watch.
 pub(super) enum WatchEnded {
-    /// Changes are forgotten that the watch is to begin with; they are remembered from `oldest` on.
+    /// The watch would start with changes that were compacted. History is available from `oldest`.
     Compacted {
         oldest: u64,
     },
@@ -40,11 +40,11 @@ pub(super) enum WatchEnded {
     SlowReader {
         last: u64,
     },
-    /// The connection has too many.
+    /// The connection has too many watches.
     TooMany {
         allowed: usize,
     },
-    /// No leader was heard for so long that others may know more.
+    /// This node has not heard from a leader for so long that other nodes may be ahead.
     OutOfTouch,
     Stopping,
 }
@@ -58,7 +58,7 @@ struct Failure {
 }
 
 impl Failure {
-    /// A call outside a session that was not carried out, so no outcome is stored for it.
+    /// The failure of a call that was not carried out. No session is involved, so no outcome is stored.
     fn new(code: Code, reason: &'static str, message: impl Into<String>) -> Failure {
         let reach = if code == Code::InvalidArgument { Reach::Request } else { Reach::Copy };
         let applied = if code == Code::Unavailable { Applied::NotHere } else { Applied::No(reach) };
@@ -67,7 +67,7 @@ impl Failure {
 }
 
 impl Node {
-    /// A query's result. A fault means that the state is damaged: the node stops.
+    /// Unwraps a query's result. A fault means that the state is damaged, and stops the node.
     pub(crate) fn checked<T>(&self, result: Result<T, Fault>) -> Result<T, Status> {
         result.map_err(|fault| {
             self.stop_for(format!("read the state: {fault}"));
@@ -113,8 +113,8 @@ impl Node {
         self.status_here(Failure::new(code, reason, message))
     }
 
-    /// The status of a write in the session of another credential. A client whose credential file was replaced
-    /// then opens a new session.
+    /// The status of a write in another credential's session. If a client's credential file was replaced, this status
+    /// makes the client open a new session.
     pub(super) fn foreign_session(&self, message: String) -> Status {
         let failure = Failure::new(Code::PermissionDenied, "UNKNOWN_SESSION", message);
         self.status_here(Failure { applied: Applied::No(Reach::Forgotten), ..failure })
@@ -149,14 +149,14 @@ impl Node {
         self.status_here(Failure { applied: Applied::NotHere, ..failure })
     }
 
-    /// The status of a call that some node may not know yet.
+    /// The status of a call that some nodes may not support yet.
     pub(super) fn upgrade_pending(&self) -> Status {
         let message = "some node runs an older release, which does not know this call; upgrade all \
                        nodes first";
         self.rejected(Code::FailedPrecondition, "UPGRADE_PENDING", message)
     }
 
-    /// The status of a lookup by a name that nothing has.
+    /// The status of a lookup of a name that does not exist.
     pub(crate) fn unknown_name(&self, class_name: &str, name: &str, revision: u64) -> Status {
         let message = format!("object {class_name}/{name} does not exist");
         let failure = Failure::new(Code::NotFound, "UNKNOWN_OBJECT", message);
@@ -219,7 +219,7 @@ impl Node {
         };
         let mut failure = Failure::new(code, reason, refused.to_string());
         if matches!(refused, members::Refused::Failed(_)) {
-            // Repeating a change of the membership is safe.
+            // A membership change is safe to retry.
             failure.applied = Applied::Unknown;
         }
         self.status_here(failure)
@@ -262,8 +262,7 @@ impl Node {
         self.status_here(Failure { fields, ..Failure::new(code, reason, message) })
     }
 
-    /// The status of a load that needs a body whose copy on this node is damaged. Clients ask
-    /// another node.
+    /// The status of a load that needs a body that is damaged on this node. Clients try another node.
     pub(super) fn copy_damaged(&self, object: u64, cause: &std::io::Error) -> Status {
         let node = self.peers.own().node_id;
         let message = format!("object {object} cannot be read on n{node}: {cause}");
@@ -320,7 +319,7 @@ impl Node {
     }
 }
 
-/// The status for a caller that has not proved who it is. It tells nothing about the cluster.
+/// The status for an unauthenticated caller. It reveals nothing about the cluster.
 pub(super) fn to_stranger(code: Code, reason: &str, message: &str) -> Status {
     let reach = if code == Code::Unavailable { "node" } else { "copy" };
     let metadata = [("applied", "no"), ("reach", reach)]
@@ -334,7 +333,7 @@ fn overloaded(message: impl Into<String>) -> Failure {
     Failure { applied: Applied::NotHere, ..failure }
 }
 
-/// The failure of a write that the quota or a disk cannot take, with the numbers.
+/// The failure of a write that does not fit in the quota or on a disk. Includes the measured numbers.
 fn full(no_room: &NoRoom, message: String) -> Failure {
     let (reason, numbers) = match *no_room {
         NoRoom::Quota { actual, asked, allowed } => {

@@ -1,4 +1,4 @@
-//! What is wrong with this node, for status and for admission.
+//! This node's alarms, used for its status and for admitting writes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,25 +11,25 @@ pub(crate) struct Alarms {
     raised: Arc<Mutex<BTreeMap<&'static str, String>>>,
 }
 
-/// A stored object cannot be read from this node's disk as it was written.
+/// A stored object on this node's disk is damaged or unreadable.
 pub(crate) const COPY_DAMAGED: &str = "copy-damaged";
-/// The states of two nodes differ, and no majority says which is right.
+/// The states of two nodes differ, and no majority shows which is right.
 pub(crate) const DIVERGED: &str = "diverged";
-/// This node has less disk left than it keeps free.
+/// Free space on this node's disk is below the floor.
 pub(crate) const DISK_LOW: &str = "disk-low";
 /// A write has waited for this node's disk for a second or more.
 pub(crate) const DISK_SLOW: &str = "disk-slow";
-/// Growth of the state is refused for its quota; raised by the leader.
+/// The quota is reached, so writes that grow the state are refused. Raised by the leader.
 pub(crate) const QUOTA_FULL: &str = "quota-full";
-/// The state has come near its quota; raised by the leader.
+/// The state is close to its quota. Raised by the leader.
 pub(crate) const QUOTA_NEAR: &str = "quota-near";
 
-/// Every alarm there is.
+/// The names of all alarms.
 pub(crate) const ALL: [&str; 6] =
     [COPY_DAMAGED, DIVERGED, DISK_LOW, DISK_SLOW, QUOTA_FULL, QUOTA_NEAR];
 
 impl Alarms {
-    /// Raises an alarm, or changes its text; logs the first time.
+    /// Raises an alarm or updates its text. Logs only when it is first raised.
     pub(crate) fn raise(&self, name: &'static str, text: String) {
         if locked(&self.raised).insert(name, text.clone()).is_none() {
             tracing::error!("alarm {name}: {text}");
@@ -47,17 +47,17 @@ impl Alarms {
         locked(&self.raised).contains_key(name)
     }
 
-    /// What an alarm says, if it is raised.
+    /// The text of an alarm, if it is raised.
     pub(crate) fn text(&self, name: &str) -> Option<String> {
         locked(&self.raised).get(name).cloned()
     }
 
-    /// One line each, in order of their names.
+    /// One line per raised alarm, sorted by name.
     pub(crate) fn lines(&self) -> Vec<String> {
         locked(&self.raised).iter().map(|(name, text)| format!("{name}: {text}")).collect()
     }
 
-    /// Why writes are refused, if they are.
+    /// Why writes are refused; `None` if writes are accepted.
     pub(crate) fn refuses_writes(&self) -> Option<String> {
         locked(&self.raised).get(DIVERGED).map(|text| format!("writes are refused: {text}"))
     }

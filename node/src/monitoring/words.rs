@@ -1,13 +1,13 @@
-//! Durations, sizes and counts for people. The command and the status page spell them alike.
+//! Human-readable durations, sizes and counts, shared by the command line and the status page.
 
 use std::time::Duration;
 
-/// A node id as people read it.
+/// The display name of a node id.
 pub fn node_name(id: u64) -> String {
     format!("n{id}")
 }
 
-/// A duration for people, to about two digits.
+/// A human-readable duration with about two significant digits.
 pub fn human(duration: Duration) -> String {
     let ms = duration.as_millis();
     match ms {
@@ -21,12 +21,12 @@ pub fn human(duration: Duration) -> String {
     }
 }
 
-/// "12 s ago", for two wall-clock times since 1970. A time in the future was a moment ago.
+/// Text such as "12 s ago", from two wall-clock times since 1970. A time in the future counts as a moment ago.
 pub fn ago(unix_ms: u64, now: Duration) -> String {
     format!("{} ago", human(now.saturating_sub(Duration::from_millis(unix_ms))))
 }
 
-/// A round trip or a sync, which may take less than a millisecond: `0.3 ms`, `160 ms`.
+/// Formats a round trip or a sync, which may take less than a millisecond: `0.3 ms`, `160 ms`.
 pub fn fine(duration: Duration) -> String {
     match fine_millis(duration) {
         ms if ms < 9.95 => format!("{ms:.1} ms"),
@@ -34,12 +34,12 @@ pub fn fine(duration: Duration) -> String {
     }
 }
 
-/// The same for JSON, to the microsecond.
+/// A duration in milliseconds for JSON, with microsecond precision.
 pub fn fine_millis(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1000.0
 }
 
-/// Milliseconds of a measured duration, as JSON shows them.
+/// A measured duration in whole milliseconds, for JSON.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -55,7 +55,7 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// What a member is: `leader`, `follower` or `learner`.
+/// A member's role: `leader`, `follower` or `learner`.
 pub const fn role(is_leader: bool, is_voter: bool) -> &'static str {
     match (is_leader, is_voter) {
         (true, _) => "leader",
@@ -64,7 +64,7 @@ pub const fn role(is_leader: bool, is_voter: bool) -> &'static str {
     }
 }
 
-/// "One node can fail." or, with `more` = " more", "One more node can fail."
+/// Text such as "One node can fail." If `more` is " more", the text is "One more node can fail."
 pub fn can_fail(count: usize, more: &str) -> String {
     let number = match count {
         0 => return "No spare: one failure can stop writes.".to_owned(),
@@ -78,12 +78,12 @@ pub fn can_fail(count: usize, more: &str) -> String {
     format!("{number}{more} {nodes} can fail.")
 }
 
-/// A count and what is counted: "1 node", "3 nodes".
+/// A count with its noun: "1 node", "3 nodes".
 pub fn counted(count: usize, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
-/// "n2", "n2 or n3", "n2, n3 or n4".
+/// Joins names as "n2", "n2 or n3" or "n2, n3 or n4".
 pub fn listed(names: &[String], last: &str) -> String {
     match names {
         [] => String::new(),
@@ -94,7 +94,7 @@ pub fn listed(names: &[String], last: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    //! Words for numbers.
+    //! Tests the formatting of numbers.
     use super::*;
 
     #[test]

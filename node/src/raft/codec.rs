@@ -1,8 +1,8 @@
-//! How raft's own values are written to disk and to the wire.
+//! Encodes Raft's own values for disk and wire.
 //!
-//! A log record is `version, kind, term` and then the payload as it came; the index is the key it
-//! is stored under. Everything else is bincode behind a version byte. Records are written by the
-//! newest version and every older one stays readable.
+//! A log record is `version, kind, term` followed by the unchanged payload. The record's index is its storage key.
+//! Everything else is a version byte followed by bincode. Records are written in the newest version, and all older
+//! versions stay readable.
 
 use std::io;
 
@@ -15,9 +15,9 @@ use super::types::{Batch, Entry, LogId, Membership};
 
 /// The version byte of everything written here.
 const VERSION: u8 = 1;
-/// What precedes the payload of a log record: version, kind, term.
+/// The size of a log record's header: version, kind and term.
 const RECORD_HEADER_BYTES: usize = 10;
-/// No value here comes near it; a corrupt length must not allocate the memory of the machine.
+/// A size limit far above any real value. Keeps a corrupt length from exhausting memory.
 const VALUE_BYTES_MAX: usize = 16 << 20;
 
 const BLANK: u8 = 0;
@@ -54,7 +54,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Resul
     Ok(value)
 }
 
-/// Encodes a log entry as it is stored.
+/// Encodes a log entry for storage.
 pub(crate) fn encode_record(entry: &Entry) -> Bytes {
     let membership;
     let (kind, payload): (u8, &[u8]) = match &entry.payload {

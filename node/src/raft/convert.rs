@@ -1,6 +1,6 @@
-//! Between openraft's types and the peer protocol.
+//! Converts between openraft's types and the peer protocol.
 //!
-//! Whatever arrives is checked: a missing field is an error that names it, never a default.
+//! All input is validated. A missing field causes an error that names it, and never gets a default.
 
 use holdfast_proto::peer;
 use openraft::EntryPayload;
@@ -11,7 +11,7 @@ use openraft::raft::{
 use super::codec;
 use super::types::{Batch, Entry, LogId, TypeConfig, Vote};
 
-/// A message that does not have what the protocol demands.
+/// A message that lacks something that the protocol requires.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed peer message: {0}")]
 pub(crate) struct Malformed(String);

@@ -1,4 +1,4 @@
-//! Consensus: the only place that knows openraft's traits.
+//! The Raft layer, and the only module that uses openraft's traits.
 
 pub(crate) mod codec;
 pub(crate) mod convert;

@@ -1,25 +1,25 @@
-//! Who a node is to its peers, and how calls between them end; whatever carries the calls.
+//! A node's identity towards its peers, and the errors of calls between them, independent of the transport.
 
 use std::sync::atomic::AtomicU64;
 
 use super::replication::transfers::Transfers;
 use crate::store::boot_count::Fork;
 
-/// Who this process is, as it tells its peers.
+/// The identity that this process gives its peers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Own {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,
     pub(crate) incarnation: u64,
-    /// Drawn at each start.
+    /// Random for each start.
     pub(crate) nonce: u64,
-    /// Which start of the data directory this is, counted from 1.
+    /// The boot count of the data directory, starting at 1.
     pub(crate) starts: u64,
-    /// Where other nodes reach it, host:port.
+    /// Where other nodes reach this node, as host:port.
     pub(crate) peer_endpoint: String,
-    /// Tells the data directory from every copy of it.
+    /// Distinguishes the data directory from all its copies.
     pub(crate) ticket: u64,
-    /// The fork that began its cluster.
+    /// The fork that created this node's cluster.
     pub(crate) fork: Option<Fork>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) enum PeerError {
     Failed { node: u64, cause: String },
 }
 
-/// Counts of snapshots, for status and metrics, and those under way.
+/// Snapshot counters for status and metrics, and the transfers in progress.
 #[derive(Default)]
 pub(crate) struct SnapshotCounters {
     pub(crate) sent: AtomicU64,

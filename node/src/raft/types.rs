@@ -1,8 +1,7 @@
-//! The types that openraft is instantiated with, and the short names the rest of the node uses.
+//! The types that openraft is instantiated with, and their aliases for the rest of the node.
 //!
-//! A log entry carries a batch of client requests, encoded once by the proposer: the same bytes go
-//! to disk and over the wire. One leader a term (as in the Raft paper), so that a term names its
-//! leader.
+//! A log entry carries a batch of client requests. The proposer encodes it once, and the same bytes are stored and
+//! replicated. As in the Raft paper, each term has one leader, so a term identifies its leader.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -41,30 +40,32 @@ impl fmt::Display for Batch {
     }
 }
 
-/// The answers to a batch, one a request, in order; empty for entries that carry no requests.
+/// The answers to a batch, one per request and in order. Empty for entries without requests.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Replies(pub(crate) Vec<Response>);
 
-/// What the cluster knows of one of its nodes; part of the replicated membership.
+/// A node's record in the replicated membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredMember", into = "StoredMember")]
 pub(crate) struct Member {
-    /// Where other nodes reach it, host:port.
+    /// Where other nodes reach this node, as host:port.
     pub(crate) peer_endpoint: String,
-    /// Where clients reach it, host:port.
+    /// Where clients reach the member, as host:port.
     pub(crate) client_endpoint: String,
-    /// Drawn when its data directory was made: tells a wiped directory from the old one.
+    /// A random number chosen when the member's data directory was created. Distinguishes a wiped directory from the
+    /// old one.
     pub(crate) incarnation: u64,
-    /// Whether it is to become a voter once it has caught up.
+    /// Whether to promote the member to voter once it has caught up.
     pub(crate) promote: bool,
-    /// Ids of nodes that were removed from the cluster, so that none is given out again. Kept with
-    /// one member or another; the union over all members counts.
+    /// The ids of removed nodes, kept so that no id is reused. Any member's record may hold some of the ids; the full
+    /// set is the union over all members.
     pub(crate) removed: BTreeSet<u64>,
-    /// The fingerprint of its key, by which a secured cluster knows it; empty in other clusters.
+    /// The fingerprint of the key that identifies the member in a secured cluster. Empty in other clusters.
     pub(crate) key: String,
 }
 
-/// A member as commit ea948bb encodes it. bincode cannot add a field, so a key follows the peer endpoint and a `#`.
+/// A member as encoded by commit ea948bb. bincode cannot add a field, so the key is appended to the peer endpoint after
+/// a `#`.
 type StoredMember = (String, String, u64, bool, BTreeSet<u64>);
 
 impl From<Member> for StoredMember {

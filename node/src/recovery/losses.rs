@@ -1,4 +1,4 @@
-//! What damage has taken from the directory of a stopped node.
+//! Finds the data that a stopped node's directory has lost to damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,13 +10,13 @@ use holdfast_machine::{Fault, State, objects};
 use crate::serve::ServeError;
 use crate::store::Hash;
 
-/// How many objects a refusal names. `--salvage` lists all of them.
+/// Maximum number of objects named in a refusal. `--salvage` lists all of them.
 const NAMED_MAX: usize = 10;
 
-/// The acknowledged data that a directory may have had, and cannot return.
+/// Possibly acknowledged data that can no longer be read from a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Losses {
-    /// The end of its log, if that cannot be applied.
+    /// The tail of the log, if that tail cannot be applied.
     pub entries: Option<LostEntries>,
     /// The stored objects whose bodies are damaged, by namespace and id.
     pub objects: Vec<LostObject>,
@@ -24,12 +24,12 @@ pub struct Losses {
     pub(super) bodies: BTreeSet<Hash>,
 }
 
-/// The entries from the first unreadable one on. The later ones depend on it.
+/// The first unreadable entry and all later entries. The later entries depend on the unreadable one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostEntries {
-    /// The index of the first.
+    /// The index of the first lost entry.
     pub first: u64,
-    /// The index of the last; `None` if it is unknown.
+    /// The index of the last lost entry, if known.
     pub last: Option<u64>,
     /// What is damaged.
     pub cause: String,
@@ -38,27 +38,27 @@ pub struct LostEntries {
 /// A stored object with a damaged body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostObject {
-    /// Its namespace.
+    /// The object's namespace.
     pub namespace: String,
-    /// Its id.
+    /// The object's id.
     pub id: u64,
-    /// Its class.
+    /// The object's class.
     pub class_name: String,
-    /// The damaged parts of its body.
+    /// The damaged parts of the object's body.
     bodies: Vec<Hash>,
 }
 
 /// What to do about damage.
 #[derive(Clone, Debug, Default)]
 pub struct Salvage {
-    /// Whether to go on without the data that is lost.
+    /// Whether to continue without the lost data.
     allows_loss: bool,
     /// Intact bodies from other directories.
     pub(super) spares: BTreeMap<Hash, Arc<[u8]>>,
 }
 
 impl Salvage {
-    /// Without bodies from other directories yet.
+    /// Creates a salvage that has no bodies from other directories yet.
     pub fn new(allows_loss: bool) -> Salvage {
         Salvage { allows_loss, spares: BTreeMap::new() }
     }
@@ -93,10 +93,10 @@ impl Losses {
         self.entries.is_none() && self.objects.is_empty()
     }
 
-    /// What is still lost with the bodies from other directories.
+    /// The losses that remain after using the bodies from other directories.
     ///
     /// # Errors
-    /// `store-damaged` if that is anything, and `salvage` does not allow it. The error names `path`.
+    /// `store-damaged` if anything is still lost and `salvage` does not allow losses. The error names `path`.
     pub fn accept(&self, path: &Path, salvage: &Salvage) -> Result<Losses, ServeError> {
         let (mut left, is_lost) = (self.clone(), |hash: &Hash| !salvage.spares.contains_key(hash));
         left.bodies.retain(is_lost);
@@ -117,7 +117,7 @@ impl Losses {
         ))
     }
 
-    /// Takes everything out of a state that needs a damaged body; returns the objects.
+    /// Removes everything that needs a damaged body from a state, and returns the removed objects.
     pub(super) fn remove_from(&self, state: &mut State) -> Result<Vec<LostObject>, Fault> {
         let lost = self.bodies.iter().copied().map(holdfast_machine::Hash).collect();
         let object = |(namespace, found): (String, objects::Found)| {

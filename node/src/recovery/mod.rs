@@ -1,9 +1,9 @@
-//! Work on data directories whose node does not run: backup, restore and recovery.
+//! Backup, restore and recovery of data directories whose node is not running.
 //!
-//! Restore and recovery both found a new cluster of one node in an empty directory (`successor.rs`). The first
-//! takes its state from a backup, and the second from a directory that has survived (`survivor.rs`).
-//! `replay.rs` applies its log, `losses.rs` has what damage has taken from it, and `owner.rs` keeps both kinds of
-//! directory usable when root runs the command. All functions block.
+//! Restore and recovery both create a new single-node cluster in an empty directory (`successor.rs`). Restore takes its
+//! state from a backup, and recovery from a surviving directory (`offline.rs`). `replay.rs` applies that directory's
+//! log, and `losses.rs` finds the data lost to damage. `owner.rs` keeps both directories usable when root runs the
+//! command. All functions block.
 
 mod losses;
 mod offline;
@@ -34,20 +34,20 @@ pub fn check(file: &Path) -> Result<Head, ServeError> {
     File::open(file).and_then(backup::check).map_err(|error| unreadable(file, &error))
 }
 
-/// Founds a new cluster from a backup, in an empty directory. It takes as much memory as a node does.
+/// Creates a new cluster from a backup, in an empty directory. Needs as much memory as a running node.
 ///
 /// # Errors
-/// As [`check`]; `not-empty`, `clock-behind`, or whatever keeps the directory from being written. The
-/// directory is then as empty as it was.
+/// The errors of [`check`], `not-empty`, `clock-behind`, or any error from writing the directory. On failure, the
+/// directory is left empty.
 pub fn restore(file: &Path, data_dir: &Path, clock: Clock) -> Result<(Head, Founded), ServeError> {
     let opened = File::open(file).map_err(|error| unreadable(file, &error))?;
     restore_from(opened, file, data_dir, clock)
 }
 
-/// As [`restore`]. `file` is read once, so it may be a pipe; errors call it `name`.
+/// Like [`restore`], but reads `file` only once, so `file` may be a pipe. Errors call the file `name`.
 ///
 /// # Errors
-/// As [`restore`].
+/// The same as [`restore`].
 pub fn restore_from(
     file: File,
     name: &Path,

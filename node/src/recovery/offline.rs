@@ -1,10 +1,10 @@
-//! Everything that the directory of a stopped node has.
+//! Reads the data directory of a stopped node.
 //!
-//! Its state is the stored one with the *whole* log applied, in memory only. A node does not know which of its
-//! last entries a majority had, and each of them may have been acknowledged.
+//! The resulting state is the stored state with the *whole* log applied, in memory only. A node does not know which of
+//! its last entries reached a majority, so any of them may have been acknowledged.
 //!
-//! Invariant: damage in the log or in a body is recorded in the survey, and nothing is given up for it unless the
-//! caller's [`Salvage`] allows that.
+//! Invariant: damage in the log or in a body is recorded in the survey, and no data is dropped unless the caller's
+//! [`Salvage`] allows it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,34 +25,34 @@ use crate::serve::{RECOVERED_AS, ServeError};
 use crate::store::backup::{self, Head};
 use crate::store::{DataDir, DirError, Hash, Network, StateStore};
 
-/// How far a directory goes.
+/// A summary of what a directory contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Survey {
-    /// Where it is, absolute.
+    /// The directory's absolute path.
     pub data_dir: PathBuf,
-    /// Its cluster.
+    /// The id of the directory's cluster.
     pub cluster_id: String,
-    /// Its node.
+    /// The id of the directory's node.
     pub node_id: u64,
-    /// The term of its last entry. Of two directories, the one with the higher term has more, and in one
-    /// term the one with the higher index (Raft, section 5.4.1).
+    /// The term of the last entry. Of two directories, the one with the higher term is more up to date. If the terms
+    /// are equal, the higher index decides (Raft, section 5.4.1).
     pub term: u64,
-    /// The index of its last entry.
+    /// The index of the last entry.
     pub index: u64,
-    /// The revision after that entry.
+    /// The revision after the last entry.
     pub revision: u64,
-    /// The time of its last dated entry, in milliseconds since 1970; `None` if its log has none.
+    /// The time of the last entry that has a timestamp, in milliseconds since 1970; `None` if no entry has one.
     pub unix_ms: Option<u64>,
     /// The client endpoints of the members, by node id.
     pub members: BTreeMap<u64, String>,
     /// The cluster that was recovered from this directory, if there is one.
     pub recovered_as: Option<String>,
-    /// What damage has taken from it.
+    /// The data lost to damage.
     pub losses: Losses,
 }
 
 impl Survey {
-    /// Whether that cluster was recovered from this one.
+    /// Whether the cluster `cluster_id` was recovered from this directory's cluster.
     pub fn is_replaced_by(&self, cluster_id: &str) -> bool {
         holdfast_proto::succeeds(cluster_id, &self.cluster_id)
     }
@@ -68,12 +68,12 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Opens a directory, or a copy of one, for `work`. It reads every body once. A directory of an older release
-    /// is migrated, as at a start.
+    /// Opens a directory, or a copy of one, and runs `work` on it. Reads every body once. A directory from an older
+    /// release is migrated, as at startup.
     ///
     /// # Errors
-    /// `data-dir-in-use` while its node runs, `no-cluster-here`, `store-damaged` if its stored state cannot be
-    /// read, or those of `work`.
+    /// `data-dir-in-use` while its node runs, `no-cluster-here`, `store-damaged` if its stored state cannot be read, or
+    /// the errors of `work`.
     pub fn open<T>(
         path: &Path,
         work: impl FnOnce(Survivor) -> Result<T, ServeError>,
@@ -81,11 +81,11 @@ impl Survivor {
         keep_owner(path, || work(Survivor::of(lock(path)?, path)?))
     }
 
-    /// As [`Survivor::open`], but a directory of an older release stays usable by that release: it is copied to
-    /// the new path that `scratch` returns, and the copy is migrated.
+    /// Like [`Survivor::open`], but leaves a directory from an older release usable by that release. The directory is
+    /// copied to the new path that `scratch` returns, and the copy is migrated.
     ///
     /// # Errors
-    /// As [`Survivor::open`]; `local-files` if the copy cannot be made.
+    /// The errors of [`Survivor::open`], or `local-files` if the copy fails.
     pub fn read<T>(
         path: &Path,
         scratch: impl FnOnce() -> io::Result<PathBuf>,
@@ -113,7 +113,7 @@ impl Survivor {
         Ok(survivor)
     }
 
-    /// Errors name `path`.
+    /// Reads an opened directory. Errors refer to the directory as `path`.
     fn of(dir: DataDir, path: &Path) -> Result<Survivor, ServeError> {
         let empty = || empty(path);
         let identity = dir.identity().ok_or_else(empty)?;
@@ -142,23 +142,22 @@ impl Survivor {
         Ok(Survivor { dir, cluster_id, store, replayed, survey })
     }
 
-    /// How far it goes.
+    /// A summary of the directory.
     pub fn survey(&self) -> &Survey {
         &self.survey
     }
 
-    /// Adds its intact copies of the bodies that another directory has lost.
+    /// Adds this directory's intact copies of the bodies that another directory has lost.
     pub fn lend(&self, losses: &Losses, salvage: &mut Salvage) {
-        // It may have lost the body too, or never have had it.
+        // This directory may have lost the body too, or may never have had it.
         let copy = |hash: &Hash| Some((*hash, self.body(hash).ok()?));
         salvage.spares.extend(losses.bodies.iter().filter_map(copy));
     }
 
-    /// Takes the bodies that other directories have lent, and gives up what is still damaged. Returns what was
-    /// given up.
+    /// Uses the bodies from other directories, and drops the data that is still damaged. Returns what was dropped.
     ///
     /// # Errors
-    /// `store-damaged` if something is lost and `salvage` does not allow that.
+    /// `store-damaged` if data is lost and `salvage` does not allow losses.
     pub fn salvage(&mut self, salvage: Salvage) -> Result<Losses, ServeError> {
         let (path, state) = (&self.survey.data_dir, &mut self.replayed.state);
         let losses = self.survey.losses.accept(path, &salvage)?;
@@ -169,11 +168,11 @@ impl Survivor {
         Ok(losses)
     }
 
-    /// Writes a backup, after [`Survivor::salvage`]. `emit` gets the next bytes of the file, and how many bytes of
-    /// how many are done.
+    /// Writes a backup. Call [`Survivor::salvage`] first. `emit` receives the next bytes of the file, the number of
+    /// bytes done, and the total.
     ///
     /// # Errors
-    /// Those of `emit`; `InvalidData` if a body has been damaged since the survey.
+    /// The errors of `emit`, or `InvalidData` if a body has been damaged since the survey.
     pub fn backup(
         &self,
         mut emit: impl FnMut(&[u8], u64, u64) -> io::Result<()>,
@@ -185,18 +184,18 @@ impl Survivor {
         backup::write(&head, state, |hash| self.body(hash), &mut emit)
     }
 
-    /// Founds the cluster that replaces this one in an empty directory, after [`Survivor::salvage`]. No node starts
-    /// in the old directory again, but its data stays.
+    /// Creates the replacement cluster in an empty directory. Call [`Survivor::salvage`] first. The old directory keeps
+    /// its data, but no node can start in it again.
     ///
     /// # Errors
-    /// As [`restore`](super::restore).
+    /// The same as [`restore`](super::restore).
     pub fn recover(self, into: &Path, clock: Clock) -> Result<Founded, ServeError> {
         let state = &self.replayed.state;
-        // A damaged key must not prevent the recovery; the new node then gets a new one.
+        // A damaged key must not prevent the recovery. In that case the new node gets a new key.
         let trust = self.dir.trust().ok();
         let origin = Origin {
             unix_ms: self.survey.unix_ms.unwrap_or(0),
-            // Older releases have no TRUST, and no protection.
+            // Older releases have no TRUST file, and do not protect their connections.
             is_insecure: trust.as_ref().is_some_and(|trust| {
                 trust.as_ref().is_none_or(|trust| trust.network == Network::Insecure)
             }),
@@ -220,7 +219,7 @@ impl Survivor {
     }
 }
 
-/// Opening a directory writes to it, and its node must be able to start there afterwards.
+/// Preserves file ownership. Opening a directory writes files, and the node must still be able to start there.
 fn keep_owner<T>(
     path: &Path,
     work: impl FnOnce() -> Result<T, ServeError>,
@@ -231,13 +230,14 @@ fn keep_owner<T>(
     done.and_then(|done| given.map(|()| done))
 }
 
-/// The user of a directory's node. The directory itself may be the root of a volume, and belong to another.
+/// The user that a directory's node runs as. The directory itself may be the root of a volume, and belong to another
+/// user.
 fn owner(path: &Path) -> Option<Owner> {
     Owner::of(&path.join("IDENTITY"))
 }
 
 fn lock(path: &Path) -> Result<DataDir, ServeError> {
-    // Opening would create it.
+    // Check first, because opening would create the directory.
     if path.join("IDENTITY").try_exists().is_ok_and(|exists| !exists) {
         return Err(empty(path));
     }

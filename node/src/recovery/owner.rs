@@ -1,4 +1,4 @@
-//! Gives the files that root has written in a data directory to the user of its node.
+//! Hands files that root wrote in a data directory back to the node's user.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::{MetadataExt as _, lchown};
@@ -10,7 +10,7 @@ use crate::store::is_of_node;
 
 const ROOT: u32 = 0;
 
-/// An ordinary user, with a group, for whom root does the work.
+/// The unprivileged user and group on whose behalf root works.
 #[derive(Clone, Copy)]
 pub(super) struct Owner {
     user: u32,
@@ -18,7 +18,7 @@ pub(super) struct Owner {
 }
 
 impl Owner {
-    /// The owner of `path`, if it exists, this process is root, and the owner is not.
+    /// The owner of `path`, if the path exists, this process runs as root, and the owner is not root.
     pub(super) fn of(path: &Path) -> Option<Owner> {
         let found = fs::metadata(path).ok().filter(|found| found.uid() != ROOT)?;
         let owner = Owner { user: found.uid(), group: found.gid() };
@@ -29,13 +29,13 @@ impl Owner {
         self.user
     }
 
-    /// Gives away a directory without its content, if root owns it.
+    /// If root owns a directory, changes the directory's owner. Its contents are left alone.
     pub(super) fn give_dir(self, dir: &Path) -> Result<(), ServeError> {
-        // The dot follows a link to the directory.
+        // If the path is a symlink, the trailing dot makes the call follow it to the directory.
         self.give(&dir.join(".")).map_err(|error| self.failed(dir, &error))
     }
 
-    /// Gives away what root owns of a node's files. Other files in the directory stay as they are.
+    /// Changes the owner of the node's files that root owns. Other files in the directory are left alone.
     pub(super) fn give_files(self, dir: &Path) -> Result<(), ServeError> {
         self.give_below(dir, is_of_node).map_err(|error| self.failed(dir, &error))
     }
@@ -54,7 +54,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Follows no link.
+    /// Does not follow symlinks.
     fn give(self, path: &Path) -> io::Result<()> {
         match fs::symlink_metadata(path)?.uid() {
             ROOT => lchown(path, Some(self.user), Some(self.group)),

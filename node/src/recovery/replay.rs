@@ -10,7 +10,8 @@ use crate::raft::storage::replay::Replayed;
 use crate::serve::ServeError;
 use crate::store::{DataDir, LogStore, StoreError};
 
-/// Also returns the entries that damage has taken. `unusable` explains an entry that cannot be applied.
+/// Replays the log, and also returns the entries lost to damage. `unusable` builds the error for an entry that cannot
+/// be applied.
 pub(super) fn replay(
     state: State,
     dir: &DataDir,

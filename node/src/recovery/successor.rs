@@ -1,9 +1,9 @@
-//! Founding a cluster of one node that continues the state of another cluster.
+//! Creates a single-node cluster that continues the state of another cluster.
 //!
-//! The node gets the state as if from a snapshot, and a log that is purged up to it. Its addresses are
-//! unknown; it records them at its first start, as a node does that has moved.
+//! The node gets the state as if from a snapshot, and a log that is purged up to that state. The node's addresses are
+//! not known yet, so the node records them at its first start, like a node that has moved.
 //!
-//! Numbers go on from the microseconds since 1970 (decision 21).
+//! Numbering continues from the current time in microseconds since 1970 (decision 21).
 //!
 //! Invariant: IDENTITY is written last, so no node starts in a directory that a crash left unfinished.
 
@@ -23,9 +23,9 @@ use crate::serve::{ServeError, found};
 use crate::store::{Building, DataDir, Identity, LogStore, Network, StateStore, TrustFile};
 
 const NODE_ID: u64 = 1;
-/// A directory with only these names is empty: a file system's own, and those that a refused start leaves.
+/// A directory with only these entries counts as empty. The file system or a refused start creates them.
 const NOTHING: [&str; 3] = ["lost+found", "LOCK", "CURRENT"];
-/// By how much the clock of another machine may be ahead, in milliseconds.
+/// How far the clock of another machine may be ahead, in milliseconds.
 const SKEW_MS_MAX: u64 = 60_000;
 
 /// The first node of a restored or recovered cluster.
@@ -33,53 +33,54 @@ const SKEW_MS_MAX: u64 = 60_000;
 pub struct Founded {
     /// The id of the new cluster.
     pub cluster_id: String,
-    /// Its first revision.
+    /// The first revision of the new cluster.
     pub revision: u64,
-    /// The data directory, absolute.
+    /// The absolute path of the data directory.
     pub data_dir: PathBuf,
-    /// Whether it has the CA and the credentials of the old cluster.
+    /// Whether the new cluster has the CA and the credentials of the old cluster.
     pub is_secured: bool,
-    /// The names of those credentials.
+    /// The names of the credentials taken over from the old cluster.
     pub credentials: Vec<String>,
-    /// The id of the user who owns its files.
+    /// The id of the user who owns the node's files.
     pub user: u32,
 }
 
-/// What to do if the data was written at a later time than the clock of this machine shows.
+/// What to do if the data's timestamp is later than this machine's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clock {
-    /// Refuse: this clock may be behind.
+    /// Refuse, because this machine's clock may be behind.
     Checked,
-    /// Continue: the other clock was ahead.
+    /// Continue, assuming that the clock that wrote the data was ahead.
     Trusted,
 }
 
 /// Where a state comes from.
 pub(super) struct Origin {
-    /// The latest time that it knows of, in milliseconds since 1970.
+    /// The latest timestamp in the source, in milliseconds since 1970.
     pub(super) unix_ms: u64,
-    /// Whether its cluster was allowed plain text beyond loopback. A backup does not say.
+    /// Whether the old cluster allowed plain text beyond loopback. Backups do not record this setting.
     pub(super) is_insecure: bool,
-    /// The cluster that nodes and clients are to refuse once they meet the new one.
+    /// The old cluster. Nodes and clients must refuse the old cluster once they meet the new one.
     pub(super) replaces: Option<Uuid>,
-    /// The key of the survivor. Old nodes of a secured cluster believe only a key that they know.
+    /// The key of the surviving node. Old nodes of a secured cluster only trust a key that they know.
     pub(super) key: Option<Vec<u8>>,
 }
 
-/// Takes a body of the old state.
+/// Receives a body of the old state.
 pub(super) type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
-/// A locked directory that was empty. It is emptied again if it is dropped without an identity.
+/// A locked directory that was empty. If this value is dropped before an identity is written, the directory is emptied
+/// again.
 pub(super) struct Target(DataDir);
 
 impl Target {
-    /// Takes the directory for `work`, and then gives it to `owner`, also if `work` fails.
+    /// Locks the directory and runs `work`, then hands the directory to `owner` even if `work` fails.
     pub(super) fn fill(
         path: &Path,
         owner: Option<Owner>,
         work: impl FnOnce(Target) -> Result<Founded, ServeError>,
     ) -> Result<Founded, ServeError> {
-        // Before opening, which writes there; and again under its lock.
+        // Check before opening, because opening writes to the directory. Then check again under the lock.
         check_empty(path)?;
         let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
         let parents: Vec<&Path> = path.ancestors().skip(1).take_while(is_missing).collect();
@@ -93,7 +94,7 @@ impl Target {
         founded.and_then(|founded| given.map(|()| Founded { user: owner.user(), ..founded }))
     }
 
-    /// Founds the cluster. `bodies` has to put every body of the old state.
+    /// Creates the cluster. `bodies` must supply every body of the old state.
     pub(super) fn found(
         self,
         old: State,
@@ -139,8 +140,8 @@ impl Target {
         })
     }
 
-    /// Writes TRUST, and returns the fingerprint for the member's row. The admin's file may be lost with the old
-    /// disks, so the first start of a secured cluster adds an admin.
+    /// Writes TRUST, and returns the fingerprint for the member's row. The admin's credential file may have been lost
+    /// with the old disks, so the first start of a secured cluster adds an admin.
     fn protect(&self, network: Network, key: Option<Vec<u8>>) -> Result<String, ServeError> {
         let (key, is_secured) =
             (key.unwrap_or_else(certificates::new_key), network == Network::Secured);
@@ -150,7 +151,7 @@ impl Target {
         Ok(if is_secured { security.key } else { String::new() })
     }
 
-    /// Keeps the bodies that the new state names; those of unfinished uploads are gone.
+    /// Keeps the bodies that the new state refers to. Bodies of unfinished uploads are dropped.
     fn take_bodies(
         &self,
         state: &State,
@@ -160,7 +161,7 @@ impl Target {
         let named = objects::chunks(state).map(|chunk| chunk.map(|(hash, _)| hash.0));
         let named: BTreeSet<_> =
             named.collect::<Result<_, _>>().map_err(|fault| inconsistent(&fault))?;
-        // An error of this disk must not be blamed on the source.
+        // An error of the target disk must not be blamed on the source.
         let mut own_error = None;
         let read = bodies(&mut |body| {
             if named.contains(blake3::hash(body).as_bytes()) {
@@ -181,13 +182,13 @@ impl Target {
 impl Drop for Target {
     fn drop(&mut self) {
         if self.0.identity().is_none() {
-            // What cannot be removed stays; the next attempt names it, and no node starts there.
+            // If removal fails, the next attempt reports the leftovers, and no node starts there.
             let _ = self.0.remove_stores();
         }
     }
 }
 
-/// The number from which the new cluster counts.
+/// The number at which the new cluster starts counting.
 fn floor(now_ms: u64, origin_ms: u64, revision: u64) -> Result<u64, ServeError> {
     let floor = now_ms.saturating_mul(1000);
     if now_ms + SKEW_MS_MAX < origin_ms || floor <= revision {

@@ -1,7 +1,7 @@
-//! The admission queue: a bounded number of places for calls that wait, and for the bytes that they hold.
+//! The admission queue, which limits the number of waiting calls and the bytes that they hold.
 //!
-//! Invariant: what was let in is never turned out; what is turned away learns how much is there and
-//! how much may be, and a place is free again when it is dropped.
+//! Invariant: an admitted call is never evicted. A rejected call is told the current usage and the limit. Dropping a
+//! place frees it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use holdfast_machine::grouped;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// See the head of this file; clones share the places.
+/// An admission queue. Clones share the same places.
 #[derive(Clone)]
 pub(crate) struct AdmissionQueue {
     limits: Limits,
@@ -18,24 +18,24 @@ pub(crate) struct AdmissionQueue {
     turned_away: Arc<AtomicU64>,
 }
 
-/// How much may wait.
+/// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    /// What the calls wait for, to follow the word "waiting".
+    /// What the calls wait for. In messages, this text follows the word "waiting".
     pub(crate) waiting: &'static str,
     pub(crate) calls_max: usize,
-    /// Bytes of all calls together; a single call takes less.
+    /// Limit on the total bytes of all calls. Any single call is smaller.
     pub(crate) bytes_max: usize,
 }
 
-/// A place, until it is dropped.
+/// A place in the queue, freed on drop.
 #[derive(Debug)]
 pub(crate) struct Place {
     _call: OwnedSemaphorePermit,
     _bytes: OwnedSemaphorePermit,
 }
 
-/// There is no place left.
+/// The queue is full.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Crowded {
     #[error("overloaded: {} calls are already waiting {waiting} (the limit)", grouped(.allowed))]
@@ -58,7 +58,7 @@ impl AdmissionQueue {
         }
     }
 
-    /// Takes a place for a call of so many bytes, at once or not at all.
+    /// Takes a place for a call of `bytes` bytes. Fails immediately if the queue is full.
     pub(crate) fn take(&self, bytes: usize) -> Result<Place, Crowded> {
         self.try_take(bytes).inspect_err(|_| {
             self.turned_away.fetch_add(1, Ordering::Relaxed);
@@ -78,17 +78,17 @@ impl AdmissionQueue {
         Ok(Place { _call: call, _bytes: bytes.map_err(|_| crowded())? })
     }
 
-    /// How many calls wait.
+    /// The number of waiting calls.
     pub(crate) fn taken(&self) -> usize {
         self.limits.calls_max - self.calls.available_permits()
     }
 
-    /// How many bytes they hold.
+    /// The bytes held by waiting calls.
     pub(crate) fn taken_bytes(&self) -> usize {
         self.limits.bytes_max - self.bytes.available_permits()
     }
 
-    /// How many calls found no place since the start.
+    /// The number of calls rejected since startup.
     pub(crate) fn turned_away(&self) -> u64 {
         self.turned_away.load(Ordering::Relaxed)
     }

@@ -1,11 +1,11 @@
-//! Turns at a value that many want to change.
+//! Reduces contention on a value that many clients want to change.
 //!
-//! Who changes a value reads it, and writes it unless somebody else has written meanwhile. Of many who do so
-//! at once, one succeeds, and all others have worked in vain. So the leader lets them write one after the
-//! other. Whoever has lost and comes back finds the newest value in the answer and the turn kept for the next
-//! write, which then succeeds. Nobody waits for a caller that asks only once.
+//! A client reads a value and writes it back only if the value is unchanged. If many clients do this at once, one
+//! succeeds and the others waste their work. So the leader makes the clients take turns. If a client's comparison fails
+//! twice in a row, the client gets the newest value in the answer and keeps its turn. Its next write then succeeds. No
+//! request waits for a caller that tries only once.
 //!
-//! This decides who is first and nothing else: every write is still compared with the value.
+//! The turns only decide the order. Every write is still compared with the stored value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,37 +16,38 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::runtime::{self, Instant, locked};
 
-/// For how long a turn is kept for who has lost: it reads the answer, and perhaps the value, and writes again.
+/// How long a client keeps its turn after a failed comparison. In that time it must read the answer and perhaps the
+/// value, and write again.
 const KEPT_MAX: Duration = Duration::from_millis(5);
-/// How long a request waits for its turn at most. The shortest time-out of a client is longer.
+/// The longest that a request waits for its turn. This is below the shortest client timeout.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// For how long it is remembered who has lost.
+/// How long a session is remembered after its comparison failed.
 const LOST_MAX: Duration = Duration::from_secs(1);
-/// How many sessions are remembered for one value; most of them may be gone.
+/// Maximum number of sessions remembered per value. Most of those sessions may have ended.
 const LOST_SESSIONS_MAX: usize = 4096;
 
-/// The values that were lost at lately; clones share them.
+/// The values with recent contention. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Contention(Arc<Mutex<Values>>);
 
 #[derive(Default)]
 struct Values {
     values: BTreeMap<Vec<u8>, Value>,
-    /// When those were last looked for that nobody wants any more.
+    /// When uncontended values were last swept.
     swept: Option<Instant>,
     kept: u64,
 }
 
 struct Value {
-    /// One permit; who waits for it gets it in order.
+    /// A single permit, granted to waiters in order.
     turn: Arc<Semaphore>,
-    /// The sessions that have lost and not won since.
+    /// The sessions whose comparison has failed, and that have not written the value since.
     lost: BTreeSet<u64>,
     lost_at: Instant,
     kept: Option<Kept>,
 }
 
-/// A turn that its owner is expected to use.
+/// A turn that is reserved for one session.
 struct Kept {
     number: u64,
     session: u64,
@@ -58,12 +59,12 @@ pub(crate) struct Turn {
     contention: Contention,
     key: Vec<u8>,
     session: u64,
-    /// None if nobody has lost at this value.
+    /// `None` if the value is not contended.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Contention {
-    /// Waits until a request may try to change the value that it has read; none if it does not do that.
+    /// Waits for a request's turn to change the value that it has read. Returns `None` for other kinds of request.
     pub(crate) async fn take(&self, request: &Request) -> Option<Turn> {
         let key = request.contends_for()?;
         let session = request.origin?.session;
@@ -86,7 +87,7 @@ impl Contention {
 }
 
 impl Turn {
-    /// Somebody else had changed the value.
+    /// Records that another writer changed the value first.
     pub(crate) fn lost(self) {
         let Turn { contention, key, session, permit } = self;
         let mut all = locked(&contention.0);
@@ -111,7 +112,7 @@ impl Turn {
         }
     }
 
-    /// The value was changed.
+    /// Records that this request changed the value.
     pub(crate) fn won(self) {
         if let Some(value) = locked(&self.contention.0).values.get_mut(&self.key) {
             value.lost.remove(&self.session);
@@ -127,7 +128,7 @@ impl Value {
 }
 
 impl Values {
-    /// Forgets, now and then, the values that nobody has lost at for long.
+    /// Periodically drops the values that have had no contention for a while.
     fn sweep(&mut self) {
         let now = runtime::now();
         if self.swept.is_none_or(|swept| now >= swept + LOST_MAX) {
@@ -144,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    /// Session `session` wants to replace what it has read.
+    /// Takes a turn for `session` to replace the value that it has read.
     async fn take(contention: &Contention, session: u64) -> Turn {
         let command = values::Command::Set {
             namespace: "default".to_owned(),
@@ -186,7 +187,7 @@ mod tests {
         comes(&contention, 2).expect("1 has not come back").lost();
         take(&contention, 1).await.lost();
         assert!(comes(&contention, 2).is_none(), "the turn is kept for 1");
-        // The timer of the kept turn starts first, so it fires no later than this one.
+        // The timer of the reserved turn starts first, so it fires no later than the test's own timer.
         tokio::task::yield_now().await;
         runtime::sleep(KEPT_MAX).await;
         tokio::task::yield_now().await;

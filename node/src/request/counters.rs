@@ -1,5 +1,4 @@
-//! What is counted where it happens; everything else that metrics show is read when they are asked
-//! for.
+//! Counters that are updated when an event happens. All other metrics are read at scrape time.
 
 use std::time::Duration;
 
@@ -14,20 +13,20 @@ use super::read::ReadFailed;
 /// The label `outcome`.
 pub(crate) type Outcome = [(&'static str, &'static str); 1];
 
-/// The label `reason`. Its values are constants of the program, so their number is bounded.
+/// The label `reason`. Its values are constants, so their number is bounded.
 pub(crate) type Reason = [(&'static str, &'static str); 1];
 
-/// Writes, by what their callers were told.
+/// The outcomes of writes, as reported to their callers.
 const APPLIED: Outcome = [("outcome", "applied")];
 const REFUSED: Outcome = [("outcome", "refused")];
 const NOT_APPLIED: Outcome = [("outcome", "not_applied")];
 const UNKNOWN: Outcome = [("outcome", "unknown")];
-/// Reads, by how they ended.
+/// The outcomes of reads.
 const LINEARIZABLE: Outcome = [("outcome", "linearizable")];
 const LOCAL: Outcome = [("outcome", "local")];
 const FAILED: Outcome = [("outcome", "failed")];
 
-/// The counts of one node; clones share them.
+/// The counters of one node. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Counters {
     pub(crate) writes: Family<Outcome, Counter>,
@@ -45,7 +44,7 @@ impl Default for Counters {
             reads: Family::default(),
             refusals: Family::default(),
         };
-        // Shown from the start, so that the first one of a kind is a step from 0.
+        // Create each series up front, so that its first event shows as an increase from 0.
         for outcome in [APPLIED, REFUSED, NOT_APPLIED, UNKNOWN] {
             drop(counters.writes.get_or_create(&outcome));
         }
@@ -71,7 +70,7 @@ impl Counters {
         self.write_seconds.observe(took.as_secs_f64());
     }
 
-    /// Counts a call that was refused, by the reason that its caller is told.
+    /// Counts a refused call under the reason given to its caller.
     pub(crate) fn refused(&self, reason: &'static str) {
         self.refusals.get_or_create(&[("reason", reason)]).inc();
     }

@@ -1,7 +1,7 @@
-//! Client writes on their way from a follower to the leader: one hop, one stream, many at a time.
+//! Forwards client writes from a follower to the leader, in one hop and pipelined on one stream.
 //!
-//! Invariant: a request whose stream broke after it was handed over is *unknown*, whatever the
-//! reason; only one that was never handed over is *not proposed*.
+//! Invariant: if the stream breaks for any reason after a request was passed to it, the outcome is *unknown*. Only a
+//! request that never reached the stream is *not proposed*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,16 +21,16 @@ use crate::raft::peer::PeerError;
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::runtime::{self, Instant};
 
-/// How many requests are on their way to the leader, from their arrival to their answer; one more
-/// is refused as overloaded. Bytes: 256 of the longest values.
+/// Limits on forwarded requests, counted from arrival to answer. Further requests are refused as overloaded. The byte
+/// limit fits 256 values of maximum length.
 const IN_FLIGHT: Limits =
     Limits { waiting: "for the leader's answer", calls_max: 16_384, bytes_max: 256 << 20 };
-/// How many requests wait for the connection to take them.
+/// Maximum number of requests queued for the connection.
 const ON_STREAM_MAX: usize = 1024;
-/// How long opening the stream to a near leader may take before the attempt is given up.
+/// Timeout for opening the stream to a nearby leader.
 const OPEN_MAX: Duration = Duration::from_millis(500);
 
-/// The way to the leader.
+/// Forwards requests to the leader.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     queue: mpsc::Sender<Outgoing>,
@@ -44,7 +44,7 @@ struct Outgoing {
     owed: Owed,
 }
 
-/// An answer that is owed to a caller; it keeps its place until then, also when the caller has
+/// A pending answer. The request keeps its place in the admission queue until the answer is sent, even if the caller is
 /// gone.
 struct Owed {
     answer: oneshot::Sender<Attempt>,
@@ -58,7 +58,7 @@ impl Forwarder {
         Forwarder { queue, admission: AdmissionQueue::new(IN_FLIGHT) }
     }
 
-    /// Sends a request to the leader and waits for its answer, at most until the deadline.
+    /// Sends a request to the leader and waits for the answer until the deadline.
     pub(crate) async fn forward(
         &self,
         leader: u64,
@@ -78,7 +78,7 @@ impl Forwarder {
         let request = Bytes::from(encoded);
         let outgoing =
             Outgoing { leader, request, timeout_ms, owed: Owed { answer, _place: place } };
-        // It has room for all places, so this fails only when the node stops.
+        // The channel is as large as the admission queue, so this fails only when the node stops.
         self.queue
             .try_send(outgoing)
             .map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
@@ -86,7 +86,7 @@ impl Forwarder {
     }
 }
 
-/// An open stream with what it owes.
+/// An open stream and its pending answers.
 struct OpenStream {
     leader: u64,
     requests: mpsc::Sender<peer::ForwardRequest>,
@@ -129,7 +129,8 @@ enum Step {
 }
 
 async fn send(peers: &Peers, stream: &mut Option<OpenStream>, id: u64, outgoing: Outgoing) {
-    // Whoever has gone has perhaps found another leader; nobody is to wait for the one it asked for.
+    // Skip the request if its caller is gone. The caller may have found another leader, and other requests must not
+    // wait for the old leader.
     if outgoing.owed.answer.is_closed() {
         return;
     }
@@ -141,7 +142,7 @@ async fn send(peers: &Peers, stream: &mut Option<OpenStream>, id: u64, outgoing:
             Ok(opened) => *stream = Some(opened),
             Err(message) => {
                 let failed = Failed::NotProposed { reason: NotProposed::NotLeader, message };
-                // Nobody waits any more: nothing was sent.
+                // It is fine if the caller is gone: nothing was sent.
                 let _ = outgoing.owed.answer.send(Err(failed));
                 return;
             }
@@ -167,7 +168,7 @@ async fn open(peers: &Peers, leader: u64) -> Result<OpenStream, String> {
 
 fn deliver(stream: &mut OpenStream, response: peer::ForwardResponse) {
     let Some(owed) = stream.owed.remove(&response.id) else { return };
-    // Nobody waits any more: the outcome stays stored for a retry.
+    // It is fine if the caller is gone: the outcome stays stored for a retry.
     let _ = owed.answer.send(attempt(response.outcome));
 }
 
@@ -186,12 +187,12 @@ fn attempt(outcome: Option<Outcome>) -> Attempt {
 
 fn break_off(stream: OpenStream, cause: &str) {
     for owed in stream.owed.into_values() {
-        // Nobody waits any more: the caller knows that the outcome is open.
+        // It is fine if the caller is gone: it knows that the outcome is unknown.
         let _ = owed.answer.send(Err(Failed::Unknown(cause.to_owned())));
     }
 }
 
-/// What a leader answers to a forwarded request.
+/// The leader's answer to a forwarded request.
 pub(crate) fn outcome_to_wire(attempt: Attempt) -> Outcome {
     match attempt {
         Ok(response) => match response.encode() {
@@ -205,7 +206,7 @@ pub(crate) fn outcome_to_wire(attempt: Attempt) -> Outcome {
     }
 }
 
-/// A request that was not proposed, as that travels between nodes.
+/// Encodes the reason why a request was not proposed.
 fn not_proposed_to_wire(reason: NotProposed, message: String) -> peer::NotProposed {
     let mut not = peer::NotProposed { message, ..Default::default() };
     let word = match reason {
@@ -230,8 +231,7 @@ fn not_proposed_to_wire(reason: NotProposed, message: String) -> peer::NotPropos
     not
 }
 
-/// An unknown word comes from a newer node; what it shares with all others is that another try
-/// is free.
+/// Decodes the reason. An unknown reason comes from a newer node, and a retry is safe, as for all other reasons.
 fn reason_from_wire(not: &peer::NotProposed) -> NotProposed {
     let (actual, asked, allowed) = (not.actual_bytes, not.asked_bytes, not.allowed_bytes);
     match not.reason.as_str() {
@@ -246,7 +246,7 @@ fn reason_from_wire(not: &peer::NotProposed) -> NotProposed {
     }
 }
 
-/// The stable words for why a request was not proposed.
+/// Stable names of the reasons why a request was not proposed.
 const NOT_LEADER: &str = "NOT_LEADER";
 const OVERLOADED: &str = "OVERLOADED";
 const STOPPING: &str = "STOPPING";

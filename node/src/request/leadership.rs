@@ -1,16 +1,16 @@
-//! Who leads, as this node knows it.
+//! Tracks which node is the leader, as far as this node knows.
 //!
-//! The model: a term has at most one leader. A node that leads takes calls only after the entry
-//! that opened its term is applied here (the *epoch* exists from then on): before that its state
-//! may lack writes that the previous leader acknowledged. The epoch carries the cluster clock:
-//! the state's clock at that moment plus the monotonic time since. A leader that falls silent is
-//! not known any more after one election time-out, so that calls are held, not sent into the void.
+//! A term has at most one leader. A leader accepts calls only after it has applied the first entry of its term. That
+//! moment starts the leader's *epoch*. Before its epoch, the leader's state may lack writes that the previous leader
+//! acknowledged. The epoch provides the cluster clock: the state's clock at the start of the epoch, plus the monotonic
+//! time since then. A silent leader is forgotten after one election timeout, so that calls are held instead of being
+//! sent to that leader.
 //!
-//! The core of openraft stands still while it saves a vote. On a disk that hangs it would go on saying who
-//! led before, so a leader of a later term that was heard counts for more, and a lead that this node has
-//! given up for nothing (see [`Aside`]).
+//! openraft's core blocks while it saves a vote, so on a hung disk the core keeps reporting the previous leader.
+//! Therefore a leader heard in a later term overrides openraft's view. openraft's view is also ignored if it shows this
+//! node leading a term in which the node has resigned (see [`Aside`]).
 //!
-//! Invariant: an epoch is used for proposals of its own term only; each proposal names the term.
+//! Invariant: an epoch is used only for proposals of its own term, and each proposal names the term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,31 +21,31 @@ use crate::raft::replication::inbox::Inbox;
 use crate::raft::storage::machine::Applied;
 use crate::runtime::{self, Aside, Instant, watch};
 
-/// For how many round trips a far leader may be silent, if that is longer than the election timeout.
+/// How many round trips a distant leader may stay silent. Applies only if longer than the election timeout.
 pub(crate) const SILENT_TRIPS: u32 = 3;
-/// How often a node whose leader is silent looks whether it was heard again: a heartbeat.
+/// How often a node checks whether its silent leader is back: one heartbeat interval.
 const SILENT_LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Timers are no finer: a look that is to come after a time comes this much later.
+/// Timer resolution. A check that must run after a given time is scheduled this much later.
 const FINEST: Duration = Duration::from_millis(1);
 
-/// What one node knows of the lead.
+/// What one node knows about the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Lead {
-    /// The term that this node is in.
+    /// This node's current term.
     pub(crate) term: u64,
     pub(crate) leader: Leader,
     /// When the term or the leader last changed.
     pub(crate) since: Instant,
-    /// In how many terms this process has known a leader, and the last of them.
+    /// The number of terms in which this process has known a leader. The next field is the last such term.
     pub(crate) changes: u64,
     led_term: u64,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Leader {
-    /// Nobody, or nobody heard of lately; also this node between winning and being ready.
+    /// No leader, or none heard from recently. Also used while this node has won but is not ready yet.
     None,
-    /// This node, ready to take calls.
+    /// This node, ready to accept calls.
     Me(Arc<Epoch>),
     /// Another node.
     Other(u64),
@@ -57,7 +57,7 @@ pub(crate) struct Epoch {
     pub(crate) term: u64,
     clock_base_ms: u64,
     pub(crate) since: Instant,
-    /// Wall-clock time at which it began, milliseconds since 1970; display only.
+    /// When the epoch began, in milliseconds since 1970. For display only.
     pub(crate) since_unix_ms: u64,
 }
 
@@ -68,16 +68,16 @@ impl Epoch {
         self.clock_base_ms + u64::try_from(elapsed).expect("an epoch lasts less than 2^64 ms")
     }
 
-    /// How long until the cluster clock shows `clock_ms`; zero if it does already.
+    /// The time until the cluster clock reaches `clock_ms`; zero if it already has.
     pub(crate) fn until(&self, clock_ms: u64) -> std::time::Duration {
         std::time::Duration::from_millis(clock_ms.saturating_sub(self.clock_ms()))
     }
 }
 
-/// Starts following raft; the receiver always holds the newest knowledge.
+/// Starts tracking the leader. The receiver always holds the latest information.
 ///
-/// A leader that was not heard for `silence_max_ms` is not known any more: without a quorum that would
-/// elect another one, raft itself would name it for ever.
+/// A leader that has been silent for `silence_max_ms` is forgotten. Without a quorum to elect a new leader, Raft itself
+/// would report the old leader forever.
 pub(crate) fn follow(
     inbox: &Inbox,
     silence_max_ms: u64,
@@ -127,7 +127,7 @@ pub(crate) fn follow(
                     Learned::Me(_) | Learned::Nobody => std::future::pending().await,
                     Learned::Other { left, .. } => runtime::sleep(left + FINEST).await,
                     Learned::Silent => runtime::sleep(SILENT_LOOK_EVERY).await,
-                    // An error means that the node stops, and this task with it.
+                    // An error means that the node is stopping, which ends this task too.
                     Learned::NotReady => drop(applied_index.changed().await),
                 }
             };
@@ -141,23 +141,22 @@ pub(crate) fn follow(
     receiver
 }
 
-/// What a look at raft has shown.
+/// The result of checking Raft's state.
 enum Learned {
     Me(Arc<Epoch>),
-    /// This node has won its term, and has not applied the entry that opens it.
+    /// This node has won the election, but has not applied the first entry of its term.
     NotReady,
-    /// Another node leads, and was heard; without another word it is silent once this has passed.
+    /// Another node leads and was heard from. Without further messages, that leader counts as silent after this time.
     Other {
         leader: u64,
         left: Duration,
     },
-    /// Raft names another node that was not heard for too long.
+    /// Raft reports another node as leader, but that node has been silent for too long.
     Silent,
     Nobody,
 }
 
-/// The newest term that this node knows of, and its leader, from what consensus says and what was heard
-/// besides.
+/// The newest known term and its leader, from Raft's view and from messages heard outside Raft.
 fn latest(besides: Aside, term: u64, leader: Option<u64>) -> (u64, Option<u64>) {
     match besides.heard {
         Some(heard) if heard.term > term || (heard.term == term && leader.is_none()) => {
@@ -185,7 +184,7 @@ fn lead_myself(before: &Lead, term: u64, applied: &Applied) -> Learned {
     }))
 }
 
-/// Publishes what changed, and logs one line for each change of the leader.
+/// Publishes any change, and logs one line for each leader change.
 fn announce(sender: &watch::Sender<Lead>, id: u64, term: u64, leader: Leader) {
     let before = sender.borrow().clone();
     let same_leader = match (&before.leader, &leader) {
@@ -201,7 +200,7 @@ fn announce(sender: &watch::Sender<Lead>, id: u64, term: u64, leader: Leader) {
     let led_term = if matches!(leader, Leader::None) { before.led_term } else { term };
     let changes = before.changes + u64::from(led_term != before.led_term);
     sender.send_replace(Lead { term, leader, since: runtime::now(), changes, led_term });
-    // Behind that: a log on a disk that hangs would hold it up.
+    // Log after publishing, because logging to a hung disk would block.
     match changed {
         Some(Leader::Me(epoch)) => tracing::info!(term = epoch.term, "n{id} leads"),
         Some(Leader::Other(other)) => tracing::info!(term, "n{other} leads"),

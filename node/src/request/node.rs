@@ -1,9 +1,9 @@
-//! One node, put together: every call of every connector comes through here.
+//! The assembled node, which handles every call of every connector.
 //!
-//! The model: a write is tried until its deadline, here or at the leader; a read waits for a
-//! quorum to confirm the lead. While there is no leader, calls are held: a client sees the length
-//! of the election and nothing more. Repeating a write is safe because it carries its session and
-//! seq; what the node cannot find out before the deadline, it reports as unknown.
+//! A write is retried until its deadline, locally or on the leader. A read waits for a quorum to confirm the leader.
+//! While there is no leader, calls are held, so a client notices an election only as a delay. Retrying a write is safe
+//! because it carries its session and seq. If the node cannot determine the outcome before the deadline, it reports the
+//! outcome as unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,15 +30,14 @@ use crate::raft::storage::machine::{Applied, applied_index};
 use crate::runtime::{self, Instant, Pace, watch};
 use crate::store::{DataDir, LogStore, StateStore};
 
-/// How many calls are held at most while there is no leader; one more is refused as overloaded.
-/// Enough for 64 connections with their 256 requests each, or for 64 of the longest values.
+/// Limits on the calls held while there is no leader. Further calls are refused as overloaded. Enough for 64
+/// connections with 256 requests each, or for 64 values of maximum length.
 const HELD: Limits = Limits { waiting: "for a leader", calls_max: 16_384, bytes_max: 64 << 20 };
-/// How many leases are attached to one node at most: each has a task.
+/// Maximum number of leases attached to one node. Each needs a task.
 const ATTACHED_MAX: usize = 4096;
-/// A forwarded request of more bytes is decoded on another thread, so that heartbeats do not wait for it.
+/// Larger forwarded requests are decoded on another thread, so that they do not delay heartbeats.
 const DECODED_IN_PLACE_MAX: usize = 256 << 10;
-/// Pause before another try, such as at a leader that is not ready yet; a change of the lead ends
-/// it.
+/// Pause before a retry, for example when the leader is not ready yet. A leader change ends the pause early.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Everything that serves calls.
@@ -55,24 +54,24 @@ pub(crate) struct Node {
     pub(crate) reads: Reads,
     pub(crate) snapshots: Arc<SnapshotCounters>,
     pub(crate) log: LogStore,
-    /// Where the bodies of stored objects are read from.
+    /// The store that holds the bodies of stored objects.
     pub(crate) store: StateStore,
     pub(crate) held: AdmissionQueue,
     pub(crate) quota: Arc<Quota>,
-    /// One permit for each further lease that may be attached to this node.
+    /// One permit for each lease that may still be attached to this node.
     pub(crate) attachable: Arc<Semaphore>,
-    /// True from when the node closes its clients' connections: that they break means nothing then.
+    /// Set when the node starts closing client connections. After that, a broken connection says nothing about the
+    /// client.
     pub(crate) closing: watch::Sender<bool>,
     pub(crate) counters: Counters,
-    /// Held while the membership changes, also while the change waits for a quorum: that is what
-    /// makes it one change at a time.
+    /// Held during a membership change, even while it waits for a quorum, so that changes happen one at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) pace: Arc<Pace>,
     pub(crate) alarms: Alarms,
-    /// Set once, by whatever makes the node stop by itself.
+    /// Set once, when the node decides to stop itself.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
     pub(crate) tasks: runtime::Tasks,
-    /// Locked for as long as the node lives.
+    /// Stays locked until the node is dropped.
     pub(crate) dir: DataDir,
 }
 
@@ -90,7 +89,7 @@ impl Node {
         matches!(self.lead.borrow().leader, Leader::Me(_))
     }
 
-    /// Makes the node stop, saying why; the first reason stands.
+    /// Stops the node with a reason. Only the first reason is kept.
     pub(crate) fn stop_for(&self, reason: String) {
         self.stop_reason.send_if_modified(|current| {
             let first = current.is_none();
@@ -102,16 +101,15 @@ impl Node {
         });
     }
 
-    /// Makes the node stop for good: others know that its directory lacks something which it had
-    /// promised.
+    /// Stops the node permanently, because other nodes know that its directory lacks data that it promised to keep.
     pub(crate) fn has_forgotten(&self, what: String) {
-        // It takes a moment to stop, and is not to vote or acknowledge anything in it.
+        // Stopping takes a moment, during which the node must not vote or acknowledge anything.
         self.raft.runtime_config().elect(false);
         self.peers.roster().forget(&what);
         self.stop_for(what);
     }
 
-    /// Carries a write out exactly once, wherever the leader is.
+    /// Executes a write exactly once, on whichever node is the leader.
     pub(crate) async fn write(
         &self,
         request: Request,
@@ -154,11 +152,11 @@ impl Node {
                         lead.mark_unchanged();
                         let changed = async {
                             if lead.changed().await.is_err() {
-                                // The node stops: nothing changes any more, and the pause is to be one.
+                                // The node is stopping and the leader will not change again, so wait out the pause.
                                 std::future::pending().await
                             }
                         };
-                        // Either way it is time for another try.
+                        // Retry after either a leader change or the pause.
                         let _ = runtime::until(resume, changed).await;
                     }
                     resume >= deadline
@@ -183,7 +181,7 @@ impl Node {
         }
     }
 
-    /// A state at least as new as every acknowledged write, or with `local` whatever is here.
+    /// Returns a state that includes every acknowledged write. If `local` is set, returns the local state as it is.
     pub(crate) async fn read(&self, local: bool, deadline: Instant) -> Result<State, ReadFailed> {
         let state = match local {
             true => Ok(self.applied.state()),
@@ -193,11 +191,10 @@ impl Node {
         state
     }
 
-    /// The term and index that a linearizable read at another node must see, or why this node cannot
-    /// tell.
+    /// The term and index that a linearizable read on another node must see. The error says why this node cannot
+    /// provide them.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Result<(u64, u64), &'static str> {
-        // Only a ready leader: before its first entry is applied it does not know what was
-        // committed before it.
+        // The leader must be ready. Before it applies its first entry, it does not know what earlier leaders committed.
         let Leader::Me(epoch) = self.lead.borrow().leader.clone() else {
             return Err("this node is not the leader");
         };
@@ -207,7 +204,7 @@ impl Node {
         Ok((epoch.term, index))
     }
 
-    /// One transmission, at most until the deadline.
+    /// Makes one attempt, which ends by the deadline.
     async fn attempt(&self, request: &Request, deadline: Instant) -> Attempt {
         let mut lead = self.lead.clone();
         let Lead { term, leader, .. } = lead.borrow_and_update().clone();
@@ -226,7 +223,7 @@ impl Node {
         };
         match runtime::until(deadline, attempt).await {
             Some(attempt) => attempt,
-            // Holding ends by itself a moment before; what is left may be on its way.
+            // A call that waits for a leader gives up slightly before the deadline, so this request may be in flight.
             None => Err(Failed::Unknown("no answer before the deadline".to_owned())),
         }
     }
@@ -255,19 +252,19 @@ fn left_behind() -> Failed {
     Failed::Unknown("the leader changed during the call".to_owned())
 }
 
-/// Returns once this node is in a later term, or does not lead its own any more.
+/// Returns once this node is in a later term, or no longer leads in its term.
 async fn moved_on(lead: &mut watch::Receiver<Lead>, term: u64) {
     let led = matches!(lead.borrow().leader, Leader::Me(_));
     let moved =
         lead.wait_for(|lead| lead.term > term || (led && !matches!(lead.leader, Leader::Me(_))));
     if moved.await.is_err() {
-        // The node stops; the attempt itself then ends.
+        // The node is stopping, and the stop ends the attempt anyway.
         std::future::pending().await
     }
 }
 
 impl Node {
-    /// The leader's side: proposes a forwarded request, if this node leads: one hop and no further.
+    /// Proposes a forwarded request if this node is the leader. A request is never forwarded twice.
     pub(crate) async fn take_forwarded(
         &self,
         request: peer::ForwardRequest,
@@ -292,7 +289,7 @@ impl Node {
             )),
         };
         if attempt.is_ok() {
-            // Who has written there may read there next.
+            // A client that wrote through the forwarding node may read from that node next.
             self.peers.roster().notices.hurry(applied_index(&self.applied.state()));
         }
         peer::ForwardResponse { id: request.id, outcome: Some(forward::outcome_to_wire(attempt)) }

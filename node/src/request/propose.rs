@@ -1,16 +1,15 @@
-//! From client requests to log entries, on the leader.
+//! Turns client requests into log entries, on the leader.
 //!
-//! The model: requests wait in one queue; the proposer takes what is there, admits each request
-//! against the applied state, packs the admitted ones into one entry, and hands it to raft under
-//! the term it was admitted in. While a few entries are on their way, later requests gather, so
-//! entries grow with the load: that, not a timer, is what batches.
+//! Requests wait in one queue. The proposer takes all waiting requests, checks each against the applied state, and
+//! packs the admitted requests into one entry. It proposes the entry in the term in which the requests were admitted.
+//! Later requests accumulate while a few entries are in flight, so entries grow with the load and no timer is needed.
 //!
 //! Invariants:
-//! - Nothing is admitted before the epoch exists (see [`crate::request::leadership`]), and a proposal that
-//!   finds another term is dead: it was not and never will be applied.
-//! - A request that needs no entry (a value equal to the present one, a commit that conflicts) is
-//!   answered only behind a read barrier and with no write on its way that it relies on.
-//! - No acknowledgement leaves after a sync has failed on this node.
+//! - Nothing is admitted before the epoch exists (see [`crate::request::leadership`]). If Raft is in another term when
+//!   a proposal arrives, the proposal was not applied, and never will be.
+//! - A request that needs no entry (an unchanged value, a commit that conflicts) is answered only after a read barrier,
+//!   and only if no write that it depends on is in flight.
+//! - No acknowledgement is sent after a sync has failed on this node.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,19 +32,19 @@ use crate::raft::types::Batch;
 use crate::runtime::{self, locked, watch};
 use crate::store::sync;
 
-/// How many requests wait for the proposer at most; one more is refused as overloaded. Enough for
-/// 64 connections with their 256 requests each, or for 256 of the longest values.
+/// Limits on the requests waiting for the proposer. Further requests are refused as overloaded. Enough for 64
+/// connections with 256 requests each, or for 256 values of maximum length.
 const QUEUE: Limits = Limits { waiting: "to be proposed", calls_max: 16_384, bytes_max: 256 << 20 };
-/// How many entries are on their way at most. More would make entries smaller, not calls faster:
-/// the log writer syncs whatever is there, and these are there while it syncs.
+/// Maximum number of entries in flight. A higher limit would make entries smaller without making calls faster. The log
+/// writer syncs everything that is queued, and this many entries keep the writer busy.
 const ENTRIES_IN_FLIGHT_MAX: usize = 4;
 
-/// Why one transmission of a request has no answer.
+/// Why one attempt at a request got no answer.
 #[derive(Clone, Debug)]
 pub(crate) enum Failed {
-    /// It was not proposed and never will be: another try is free.
+    /// The request was not proposed and never will be, so a retry is safe.
     NotProposed { reason: NotProposed, message: String },
-    /// It may have been proposed; only the same seq can find out.
+    /// The request may have been proposed. Only a retry with the same seq can find out.
     Unknown(String),
 }
 
@@ -61,31 +60,31 @@ pub(crate) enum NotProposed {
     NotLeader,
     Overloaded,
     Stopping,
-    /// The quota or a disk has no room for it.
+    /// The request would exceed the quota, or a disk is low on space.
     NoRoom(NoRoom),
 }
 
 /// Why a write has no answer.
 #[derive(Clone, Debug)]
 pub(crate) enum WriteFailed {
-    /// It was not applied and never will be.
+    /// The write was not applied and never will be.
     NotApplied { reason: NotProposed, message: String },
-    /// It may have been applied.
+    /// The write may have been applied.
     Unknown(String),
 }
 
 pub(crate) type Attempt = Result<Response, Failed>;
 
-/// Counts for status and metrics.
+/// Counters for status and metrics.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) entries: AtomicU64,
-    /// The last of the entries that a quorum has.
+    /// The number of the last proposed entry that was committed.
     committed: AtomicU64,
     pub(crate) requests: AtomicU64,
 }
 
-/// The way into the log.
+/// Proposes requests to the log.
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Pending>,
@@ -96,11 +95,11 @@ pub(crate) struct Proposer {
 
 struct Pending {
     request: Request,
-    /// Until it is part of an entry.
+    /// Held until the request is part of an entry.
     _place: Place,
-    /// How many entries had been proposed when it came.
+    /// How many entries had been proposed when the request arrived.
     entries_before: u64,
-    /// Skip the answer that needs no entry: it was tried, and something was in the way.
+    /// Whether the request must get an entry, because an attempt to answer without an entry has failed.
     through_log: bool,
     answer: oneshot::Sender<Attempt>,
 }
@@ -136,7 +135,7 @@ impl Proposer {
         }
     }
 
-    /// Proposes a request on this node, which leads, and waits for its answer.
+    /// Proposes a request on this node, which must be the leader, and waits for the answer.
     pub(crate) async fn propose(&self, request: Request) -> Attempt {
         let (answer, wait) = oneshot::channel();
         let place = self.admission.take(request.encoded_len_hint());
@@ -146,7 +145,7 @@ impl Proposer {
         let turn = self.contention.take(&request).await;
         let pending =
             Pending { request, _place: place, entries_before, through_log: false, answer };
-        // It has room for all places, so this fails only when the node stops.
+        // The channel has capacity for every admitted request, so this fails only when the node stops.
         let sent = self.queue.try_send(pending);
         sent.map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
         let attempt =
@@ -159,7 +158,7 @@ impl Proposer {
         attempt
     }
 
-    /// Proposes an entry without requests: time passes, what is due ends.
+    /// Proposes an entry without requests, which advances the clock and expires anything that is due.
     pub(crate) async fn tick(raft: &Raft, epoch: &Epoch) {
         let entry =
             Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests: Vec::new() };
@@ -167,7 +166,7 @@ impl Proposer {
         let (responder, outcome) = ProgressResponder::complete_only();
         let sent = raft.write(Batch(bytes)).with_leader(epoch.term).responder(responder).await;
         if sent.is_ok() {
-            // Whatever the outcome: the next tick follows from the state.
+            // The outcome does not matter, because the next tick is computed from the state.
             let _ = outcome.await;
         }
     }
@@ -187,7 +186,7 @@ struct Worker {
     counters: Arc<Counters>,
 }
 
-/// An entry in the making, with what its answers need.
+/// An entry being built, and the data needed to answer its requests.
 #[derive(Default)]
 struct Open {
     requests: Vec<Request>,
@@ -210,7 +209,7 @@ impl Worker {
             };
             let permit = Arc::clone(&self.in_flight).acquire_owned().await;
             let permit = permit.expect("this semaphore is never closed");
-            // Requests that have reached the node, but not this queue, join the entry.
+            // Yield, so that requests that have reached the node but not this queue can join the entry.
             runtime::yield_now().await;
             let Leader::Me(epoch) = self.lead.borrow().leader.clone() else {
                 reject_all(first, &mut queue);
@@ -222,7 +221,7 @@ impl Worker {
                 && open.bytes < limits::BATCH_BYTES_MAX
             {
                 let Ok(pending) = queue.try_recv() else { break };
-                // Only one request of an entry may be large: a second one opens the next entry.
+                // An entry may hold only one large request. A second one starts the next entry.
                 let bytes = pending.request.encoded_len_hint();
                 if !open.requests.is_empty() && open.bytes + bytes > limits::BATCH_BYTES_MAX {
                     next = Some(pending);
@@ -238,22 +237,22 @@ impl Worker {
 
     fn admit(&self, mut pending: Pending, open: &mut Open) {
         if pending.answer.is_closed() {
-            // The caller has gone; whether it retries is its own affair.
+            // The caller is gone, and may retry if it wants to.
             return;
         }
-        // A quorum has followed this leader since the request came, and what it relies on was not on its way before
-        // the state was looked at.
+        // Confirmed means two things. A quorum has followed this leader since the request arrived. And no write that
+        // the request depends on was in flight before the state was read.
         let is_confirmed = self.counters.committed.load(Ordering::Relaxed) > pending.entries_before
             && is_quiet(&self.keys_in_flight, &pending.request);
         let state = self.applied.state();
         match state.admit(&mut pending.request) {
             Admission::Refuse(refusal) => self.answer(pending.answer, Err(refusal)),
             Admission::AnswerNow(response) => {
-                // Nobody waits any more: the outcome stays stored for a retry.
+                // It is fine if the caller is gone: the outcome stays stored for a retry.
                 let _ = pending.answer.send(Ok(response));
             }
             Admission::Answer(response) if is_confirmed => {
-                // Nobody waits any more: nothing was written.
+                // It is fine if the caller is gone: nothing was written.
                 let _ = pending.answer.send(Ok(response));
             }
             Admission::Answer(_) if !pending.through_log => self.answer_behind_barrier(pending),
@@ -287,12 +286,13 @@ impl Worker {
         outcome: Result<holdfast_machine::Reply, Refusal>,
     ) {
         let revision = self.applied.state().header().revision;
-        // Nobody waits any more: a refusal changed nothing.
+        // It is fine if the caller is gone: a refusal changes nothing.
         let _ = answer.send(Ok(Response { revision, outcome }));
     }
 
-    /// Answers without an entry if the state still says so after a quorum has confirmed the lead
-    /// and nothing is on its way that the answer relies on; else the request goes through the log.
+    /// Waits for a quorum to confirm the leader, and then tries to answer without an entry. This works if the state
+    /// still gives the same answer, and no write that the answer depends on is in flight. Otherwise the request goes
+    /// through the log.
     fn answer_behind_barrier(&self, mut pending: Pending) {
         let reads = self.reads.clone();
         let applied = Arc::clone(&self.applied);
@@ -303,13 +303,13 @@ impl Worker {
                 && is_quiet(&keys_in_flight, &pending.request)
                 && let Admission::Answer(response) = applied.state().admit(&mut pending.request)
             {
-                // Nobody waits any more: nothing was written.
+                // It is fine if the caller is gone: nothing was written.
                 let _ = pending.answer.send(Ok(response));
                 return;
             }
             pending.through_log = true;
             if let Some(queue) = requeue.upgrade() {
-                // Gone only when the node stops; the caller then learns that nothing was proposed.
+                // This fails only when the node stops. The caller then learns that nothing was proposed.
                 let _ = queue.send(pending).await;
             }
         });
@@ -362,7 +362,7 @@ fn acknowledge(answers: Vec<oneshot::Sender<Attempt>>, replies: Vec<Response>) {
     }
     assert_eq!(answers.len(), replies.len(), "apply answers each request of an entry");
     for (answer, response) in answers.into_iter().zip(replies) {
-        // Nobody waits any more: the outcome stays stored for a retry.
+        // It is fine if the caller is gone: the outcome stays stored for a retry.
         let _ = answer.send(Ok(response));
     }
 }
@@ -378,7 +378,7 @@ fn failed(error: &ClientWriteError<crate::raft::types::TypeConfig>) -> Failed {
     }
 }
 
-/// Turns away everything that waits: this node does not lead.
+/// Rejects all waiting requests, because this node is not the leader.
 fn reject_all(first: Pending, queue: &mut mpsc::Receiver<Pending>) {
     let failed = Failed::not_proposed(NotProposed::NotLeader, "this node is not the leader");
     let mut rejected = vec![first.answer];
@@ -390,12 +390,12 @@ fn reject_all(first: Pending, queue: &mut mpsc::Receiver<Pending>) {
 
 fn fail_all(answers: Vec<oneshot::Sender<Attempt>>, failed: &Failed) {
     for answer in answers {
-        // Nobody waits any more: the caller has given up and knows that the outcome is open.
+        // It is fine if the caller has given up: it knows that the outcome is unknown.
         let _ = answer.send(Err(failed.clone()));
     }
 }
 
-/// Whether no write is on its way that an answer without an entry relies on.
+/// Whether none of the writes in flight affects an answer that is given without an entry.
 fn is_quiet(keys_in_flight: &KeysInFlight, request: &Request) -> bool {
     let keys_in_flight = locked(keys_in_flight);
     let relies_on = request.relies_on();

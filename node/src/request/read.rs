@@ -1,11 +1,11 @@
-//! Linearizable reads: ReadIndex (Raft dissertation, section 6.4), one for all reads that wait.
+//! Linearizable reads, using one ReadIndex round for all waiting reads (Raft dissertation, section 6.4).
 //!
-//! The model: a read joins the waiting ones; a task takes all that wait, asks the leader (itself,
-//! or over the wire) up to which index a quorum-confirmed leader has committed, waits until this
-//! node has applied that much, and lets them go. Whoever arrives meanwhile takes part in the next
-//! round: a round never serves a read that began after it.
+//! Reads wait in a queue. A task takes all waiting reads and asks the leader, locally or over the network, for its
+//! commit index as confirmed by a quorum. The task waits until this node has applied that index, and then releases the
+//! reads. Reads that arrive in the meantime join the next round, so a round never serves a read that began after the
+//! round.
 //!
-//! There is no lease read: a restarted voter votes at once, so a leader's lease promises nothing.
+//! There are no lease reads: a restarted voter votes immediately, so a leader lease guarantees nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,36 +24,36 @@ use crate::raft::roster::Roster;
 use crate::raft::storage::machine::Applied;
 use crate::runtime::{self, Instant, watch};
 
-/// How many reads wait at most; one more is refused as overloaded.
+/// Maximum number of waiting reads. Further reads are refused as overloaded.
 const WAITING_MAX: usize = 16_384;
-/// The round trips of a round at a follower: to the leader, from there to a quorum, and the entries that were on
-/// their way. One more for a connection.
+/// The round trips of one round on a follower: one to the leader, one from the leader to a quorum, one for the entries
+/// in flight, and one to connect.
 const ROUND_TRIPS: u32 = 4;
-/// How long one round between near nodes may take before it is tried again; a leader that lost its quorum never
-/// answers. Longer than an election, so that a round is not repeated for nothing.
+/// Timeout for one round between nearby nodes. A timeout is needed because a leader that has lost its quorum never
+/// answers. It is longer than an election, to avoid needless retries.
 const ROUND_MAX: Duration = Duration::from_millis(1000);
-/// Pause between rounds that failed at once, such as against a leader that has just stepped down.
+/// Pause after a round that failed immediately, for example because the leader has just stepped down.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// A node whose consensus has not come to the leader's term for so long waits for its disk, and what is
-/// committed does not arrive in its state. A disk in order takes milliseconds to save a term.
+/// If a node's Raft has not reached the leader's term after this long, it is blocked on its disk and cannot apply
+/// committed entries. A healthy disk saves a term in milliseconds.
 const BEHIND_MAX: Duration = Duration::from_millis(200);
 
-/// Why a linearizable read has no answer. It changed nothing.
+/// Why a linearizable read failed. A failed read changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadFailed {
     /// No quorum confirmed a leader before the deadline.
     NoLeader,
-    /// This node cannot follow the leader; others may.
+    /// This node cannot follow the leader, but other nodes may be able to.
     Behind,
     Overloaded,
     Stopping,
 }
 
-/// Waits for a round, and learns how it ended.
+/// A read that waits for the result of a round.
 type Waiting = oneshot::Sender<Result<(), ReadFailed>>;
 
-/// The way to a linearizable state.
+/// Serves linearizable reads.
 #[derive(Clone)]
 pub(crate) struct Reads {
     confirmer: Confirmer,
@@ -79,7 +79,7 @@ impl Reads {
         self.queue.max_capacity() - self.queue.capacity()
     }
 
-    /// A state at least as new as every write acknowledged before this call, anywhere.
+    /// A state that includes every write that any node acknowledged before this call.
     pub(crate) async fn linearizable(&self, deadline: Instant) -> Result<State, ReadFailed> {
         let (done, confirmed) = oneshot::channel();
         self.queue.try_send(done).map_err(|error| match error {
@@ -93,7 +93,7 @@ impl Reads {
         }
     }
 
-    /// Confirms that this node leads and has applied whatever was acknowledged before the call.
+    /// Confirms that this node is the leader and has applied every write acknowledged before the call.
     pub(crate) async fn barrier_here(&self) -> bool {
         self.confirmer.confirm_here(runtime::now() + self.round_max()).await
     }
@@ -109,7 +109,7 @@ impl Reads {
     }
 }
 
-/// What a round needs; holds no sender of the queue it drains, so that the queue can close.
+/// The context for a round. It holds no sender for the queue of reads, so that the queue can close.
 #[derive(Clone)]
 struct Confirmer {
     raft: Raft,
@@ -126,7 +126,7 @@ async fn rounds(
     let mut waiting = Vec::new();
     while queue.recv_many(&mut waiting, WAITING_MAX).await > 0 {
         let outcome = loop {
-            // Those whose deadline has passed are gone.
+            // Drop the reads whose deadline has passed.
             waiting.retain(|done| !done.is_closed());
             if waiting.is_empty() {
                 break Ok(());
@@ -142,12 +142,12 @@ async fn rounds(
             runtime::select! {
                 is_confirmed = round => if is_confirmed { break Ok(()) },
                 () = confirmer.stays_behind(term) => break Err(ReadFailed::Behind),
-                // The leader that was asked may never answer; the next one does.
+                // Retry when the leader changes, because the old one may never answer.
                 changed = lead.changed() => if changed.is_err() { return },
             }
         };
         for done in waiting.drain(..) {
-            // Gone at its deadline: a read leaves nothing behind.
+            // The reader may have given up at its deadline. Nothing needs cleaning up then.
             let _ = done.send(outcome);
         }
     }
@@ -167,7 +167,7 @@ impl Confirmer {
         let confirmed = async {
             let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
             let (read, _applied) = read.ok()?;
-            // The term in which the index was taken: being followed in a later one proves nothing about it.
+            // Use the term in which the index was taken. A quorum in a later term proves nothing about that index.
             let term = read.committed_leader_id().term;
             let membership =
                 Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
@@ -178,7 +178,7 @@ impl Confirmer {
         runtime::until(deadline, confirmed).await?
     }
 
-    /// Returns if consensus on this node does not come to a term in which it has heard a leader.
+    /// Returns if Raft on this node fails to reach `term`, although the node has heard from that term's leader.
     async fn stays_behind(&self, term: u64) {
         let metrics = self.raft.server_metrics();
         let is_behind = || metrics.borrow_watched().vote.leader_id.term < term;

@@ -1,10 +1,10 @@
-//! Ticks: entries without requests, which let time pass where no client writes.
+//! Ticks: entries without requests that advance the cluster clock when no client writes.
 //!
-//! The leader proposes one when the next deadline falls due, and whenever too much of its time is in
-//! no entry yet, because a new leader does not know of that time. While anything has a deadline, an
-//! eighth of what is in entries may be missing there, at least 50 ms; while a lease exists, never
-//! more than a second. So ticks come often after an election and rarely later, and deadlines come
-//! however often the lead moves.
+//! The leader proposes a tick when the next deadline is due. The leader also ticks when too much of its time in office
+//! is not yet recorded in an entry, because a new leader would lose that time. While anything has a deadline, the
+//! unrecorded time may be an eighth of the recorded time, or 50 ms, whichever is more. While a lease exists, the
+//! unrecorded time never exceeds a second. So ticks are frequent after an election and rare later, and deadlines expire
+//! no matter how often the leader changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +17,18 @@ use crate::runtime::{self, watch};
 
 /// The longest time without an entry while a lease exists.
 const UNSTAMPED_MS_MAX: u64 = 1000;
-/// The longest time without an entry after an election: a heartbeat, and more than most disks need.
+/// The longest time without an entry right after an election. This is one heartbeat interval, longer than most disks
+/// need to store an entry.
 const UNSTAMPED_MS_MIN: u64 = 50;
-/// A leader's time is in entries but for one part in so many.
+/// The ratio of a leader's recorded time to the time that may be unrecorded.
 const STAMPED_PARTS: u64 = 8;
-/// The shortest pause between two ticks: what is due beyond one entry's bound goes in steps.
+/// The shortest pause between two ticks. If more deadlines are due than one entry can handle, they expire over several
+/// ticks.
 const TICK_PAUSE: Duration = Duration::from_millis(2);
-/// The shortest pause between two searches for the next deadline, however fast entries come.
+/// The shortest pause between two searches for the next deadline, however fast entries arrive.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs for the node's life; idle unless this node leads.
+/// Runs until the node stops. Idle unless this node is the leader.
 pub(crate) async fn run(raft: Raft, applied: Arc<Applied>, mut lead: watch::Receiver<Lead>) {
     loop {
         let leader = lead.borrow_and_update().leader.clone();
@@ -46,7 +48,7 @@ pub(crate) async fn run(raft: Raft, applied: Arc<Applied>, mut lead: watch::Rece
     }
 }
 
-/// Ticks for as long as the node leads in this epoch.
+/// Proposes ticks until this epoch ends.
 async fn tick(raft: &Raft, applied: &Applied, epoch: &Epoch) {
     let mut applied_index = applied.watch();
     let began_ms = applied.state().header().clock_ms;
@@ -62,13 +64,13 @@ async fn tick(raft: &Raft, applied: &Applied, epoch: &Epoch) {
                 Proposer::tick(raft, epoch).await;
                 runtime::sleep(TICK_PAUSE).await;
             }
-            // A new entry may have set an earlier deadline, and has carried the clock itself.
+            // A new entry advances the clock, and may have set an earlier deadline.
             changed = next_entry => if changed.is_err() { return },
         }
     }
 }
 
-/// How long until a tick is due; none if nothing has a deadline. The epoch began at `began_ms`.
+/// The time until the next tick; `None` if nothing has a deadline. The epoch began at `began_ms`.
 fn time_to_tick(applied: &Applied, epoch: &Epoch, began_ms: u64) -> Option<Duration> {
     let state = applied.state();
     let deadline_ms = state.next_deadline_ms()?;
@@ -77,7 +79,7 @@ fn time_to_tick(applied: &Applied, epoch: &Epoch, began_ms: u64) -> Option<Durat
     Some(epoch.until(deadline_ms.min(stamped_ms + unstamped_ms)))
 }
 
-/// How much of its time a leader may keep to itself that has put so much into entries.
+/// How much time a leader may leave unrecorded after it has recorded `stamped_ms` in entries.
 fn unstamped_ms_max(stamped_ms: u64, has_lease: bool) -> u64 {
     let most = if has_lease { UNSTAMPED_MS_MAX } else { u64::MAX };
     (stamped_ms / STAMPED_PARTS).clamp(UNSTAMPED_MS_MIN, most)
@@ -94,14 +96,15 @@ async fn wait_for(wait: Option<Duration>) {
 mod tests {
     use super::*;
 
-    /// The times of the ticks in an epoch that lasts so long and has no other entries.
+    /// The times of the ticks in an epoch that lasts `lasts_ms` and has no other entries.
     fn ticks(lasts_ms: u64, has_lease: bool) -> Vec<u64> {
         let next = |stamped: &u64| Some(stamped + unstamped_ms_max(*stamped, has_lease));
         let ticks = std::iter::successors(Some(0), next).skip(1);
         ticks.take_while(|at| *at <= lasts_ms).collect()
     }
 
-    // M7: a lead that moved every 0.9 s forgot all of them, and a dead holder kept its claims.
+    // M7: when the leader changed every 0.9 s, the cluster clock lost all of that time, and a dead holder kept its
+    // claims.
     #[test]
     fn a_short_epoch_is_in_the_log_but_for_a_ninth() {
         for lasts_ms in [450, 900, 1500, 5000] {

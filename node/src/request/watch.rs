@@ -1,9 +1,9 @@
-//! Watching: a cursor into what was applied lately, and the wait for more.
+//! A watch: a cursor into the recent history. A watch can wait for more changes.
 //!
 //! Invariants:
-//! - A watch hands out every revision behind its cursor that concerns it, whole, in order and once. It may
-//!   hand out others, too. Its cursor never falls.
-//! - It waits for nobody and keeps nothing: whoever is slower than the history is told so.
+//! - A watch returns every relevant revision after its cursor, whole, in order and once. The watch may return other
+//!   revisions too. The cursor never moves back.
+//! - A watch blocks nothing and buffers nothing. A reader that falls behind the history is told that it has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,33 +15,32 @@ use crate::raft::history::watchers::{Filter, Watcher};
 use crate::raft::storage::machine::Applied;
 use crate::runtime;
 
-/// About how much one step hands out, in bytes: enough to make good use of a frame, and little
-/// enough that a thousand watchers that all are behind fit into memory.
+/// Approximate bytes per step: enough to use frames efficiently, and small enough that a thousand lagging watchers fit
+/// in memory.
 const STEP_BYTES_MAX: usize = 256 << 10;
 
-/// Where one reader is.
+/// One reader's position in the history.
 pub(crate) struct Watch {
     applied: Arc<Applied>,
     watcher: Arc<Watcher>,
-    /// Everything up to here was handed out.
+    /// Everything up to this revision has been returned.
     cursor: u64,
 }
 
-/// What a watch comes upon next.
+/// The next result of a watch.
 pub(crate) enum Step {
     /// More changes.
     Changes(Run),
-    /// None within the time asked for; everything up to the watch's cursor was handed out.
+    /// No changes arrived in the given time. Everything up to the watch's cursor has been returned.
     Idle,
-    /// Changes behind the cursor are forgotten; `oldest` is the first revision from which all are
-    /// remembered.
+    /// Changes after the cursor were compacted. The history is complete from `oldest` on.
     Compacted { oldest: u64 },
-    /// The node stops.
+    /// The node is stopping.
     Stopping,
 }
 
 impl Watch {
-    /// Begins behind `cursor`, with the events that pass any of the filters. There must be at least one.
+    /// Starts after `cursor`, with the events that match any of the filters. There must be at least one filter.
     pub(crate) fn new(applied: &Arc<Applied>, filters: Vec<Filter>, cursor: u64) -> Watch {
         let watcher = applied.history_mut().watch(filters, cursor);
         Watch { applied: Arc::clone(applied), watcher, cursor }
@@ -51,12 +50,12 @@ impl Watch {
         self.cursor
     }
 
-    /// Whether an event concerns it.
+    /// Whether an event matches the watch's filters.
     pub(crate) fn passes(&self, event: &Event) -> bool {
         self.watcher.passes(event)
     }
 
-    /// The next changes, as soon as there are any.
+    /// Waits for the next changes.
     pub(crate) async fn next(&mut self, idle: Duration) -> Step {
         let deadline = runtime::now() + idle;
         loop {
@@ -64,13 +63,13 @@ impl Watch {
                 return step;
             }
             if runtime::until(deadline, self.watcher.woken()).await.is_none() {
-                // Moves the cursor over the revisions that did not wake it.
+                // Advance the cursor past the revisions that did not wake this watch.
                 return self.look().unwrap_or(Step::Idle);
             }
         }
     }
 
-    /// The next step, unless it has to wait for one.
+    /// The next step, or `None` if no step is available without waiting.
     fn look(&mut self) -> Option<Step> {
         let history = self.applied.history();
         let run = match history.read(&self.watcher, self.cursor, STEP_BYTES_MAX) {

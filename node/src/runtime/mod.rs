@@ -1,9 +1,9 @@
-//! The async runtime, named once.
+//! The only module that names the async runtime.
 //!
-//! Node logic spawns, sleeps, selects and reads clocks only through this module, so that another
-//! runtime can drive a whole cluster from a seed: with the cargo feature `sim` it is `simulated`
-//! (one thread, virtual time), else `real` (tokio). Most channels come from tokio::sync directly:
-//! they need no runtime. `watch` comes from here: tokio's wakes its receivers in a random order.
+//! Node logic spawns, sleeps, selects and reads clocks only through this module, so that a simulated runtime can drive
+//! a whole cluster from a seed. The cargo feature `sim` selects `simulated` (one thread, virtual time) instead of
+//! `real` (tokio). Most channels come directly from tokio::sync, because they need no runtime. `watch` comes from here,
+//! because tokio's version wakes its receivers in random order.
 
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard};
@@ -19,16 +19,15 @@ pub(crate) use pace::{Aside, LATE_VOTE_MAX, Pace};
 #[cfg(not(feature = "sim"))]
 pub(crate) use real::*;
 
-/// The runtime that consensus runs on.
+/// The runtime that Raft runs on.
 pub(crate) type Runtime = pace::Paced;
 
-/// Locks a mutex for a short section, which neither waits nor panics.
+/// Locks a mutex for a short critical section. The section must neither wait nor panic.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no code panics while it holds this lock")
 }
 
-/// The long-lived tasks of one node: each is aborted when the owner is dropped, so that none
-/// outlives its node.
+/// The long-lived tasks of one node. Dropping this aborts them, so that no task outlives its node.
 #[derive(Default)]
 pub(crate) struct Tasks {
     handles: Mutex<Vec<JoinHandle<()>>>,

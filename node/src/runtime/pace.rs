@@ -1,18 +1,17 @@
-//! openraft on the runtime, without looking at its timers for nothing.
+//! Runs openraft on the runtime without needless timer wake-ups.
 //!
-//! openraft wakes its core five times in a heartbeat, to see whether a heartbeat is due or an
-//! election. Those 100 wakes a second were most of what an idle node used. But a leader that has
-//! just sent heartbeats has nothing to do until the next ones, and a follower that hears its leader
-//! cannot come to elect before the shortest election time-out has passed from there. So the ticker's
-//! sleep is made longer by what is certain when it begins; else openraft's own rhythm stays.
+//! openraft wakes its core five times per heartbeat interval to check whether a heartbeat or an election is due. Those
+//! 100 wake-ups per second were most of an idle node's CPU use. But a leader that has just sent heartbeats has nothing
+//! to do until the next ones are due. And a follower that has just heard from its leader cannot start an election
+//! before the minimum election timeout. So the sleep of openraft's ticker task is extended by the time in which nothing
+//! can be due. At all other times, openraft's timing is unchanged.
 //!
-//! openraft names its runtime as a type and hands it no configuration: the [`Pace`] of a node
-//! travels with the tasks that openraft spawns. Only the ticker sleeps to an instant that is more
-//! than a moment away.
+//! openraft takes its runtime as a type and passes no configuration to the runtime, so a node's [`Pace`] is attached to
+//! the tasks that openraft spawns. The ticker is the only task that sleeps until an instant more than a moment away.
 //!
-//! The core of openraft waits for the disk when it saves a vote, and says nothing meanwhile. So the
-//! pace also knows what the core may not know yet: who was heard to lead, and which lead this node has
-//! given up ([`Aside`]).
+//! openraft's core blocks on the disk while it saves a vote, and reports nothing in the meantime. So the pace also
+//! tracks what the core may not know yet: the last leader heard from, and the term in which this node has resigned
+//! ([`Aside`]).
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -24,18 +23,18 @@ use super::{Base, Instant, locked, now, watch};
 
 type RaftInstant = <Base as AsyncRuntime>::Instant;
 
-/// Timers are no finer; whoever sleeps for less is not the ticker.
+/// Timer resolution. A shorter sleep does not come from the ticker.
 const FINEST: Duration = Duration::from_millis(1);
 
-/// How much later than the shortest election timeout the answer to a vote still counts: enough for a new connection
-/// at the longest distance. Nothing waits for a vote that does not come.
+/// How long after the minimum election timeout the answer to a vote request still counts. This time is enough to open a
+/// new connection at the maximum distance. A vote that never arrives blocks nothing.
 pub(crate) const LATE_VOTE_MAX: Duration = Duration::from_secs(3);
 
 tokio::task_local! {
     static PACE: Arc<Pace>;
 }
 
-/// The rhythm of one node: what it sent and heard last.
+/// The timing of one node: when it last sent and received heartbeats.
 #[derive(Debug)]
 pub(crate) struct Pace {
     heartbeat: Duration,
@@ -44,18 +43,18 @@ pub(crate) struct Pace {
     aside: watch::Sender<Aside>,
 }
 
-/// What is known of the lead whether or not the core of openraft knows it.
+/// Leadership information that openraft's core may not have yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Aside {
-    /// The latest leader that was heard, if any was.
+    /// The latest leader heard from, if any.
     pub(crate) heard: Option<Heard>,
-    /// This node has given up the lead of this term, and will not have it back; 0 for none.
+    /// The term whose leadership this node has permanently resigned; 0 if none.
     pub(crate) resigned: u64,
-    /// As leader of this term the node sends nothing any more; 0 for none.
+    /// The term in which this node has stopped sending as leader; 0 if none.
     pub(crate) silent: u64,
 }
 
-/// A leader that was heard.
+/// A leader that this node has heard from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Heard {
     pub(crate) term: u64,
@@ -71,14 +70,13 @@ struct Last {
 }
 
 impl Pace {
-    /// `heartbeat`: how often a leader shows life; `election_min`: for how long no follower that
-    /// heard it elects.
+    /// `heartbeat` is the heartbeat interval, and `election_min` the minimum election timeout.
     pub(crate) fn new(heartbeat: Duration, election_min: Duration) -> Arc<Pace> {
         let aside = watch::channel(Aside::default()).0;
         Arc::new(Pace { heartbeat, election_min, last: Mutex::default(), aside })
     }
 
-    /// Runs what starts openraft, so that its ticker keeps this pace.
+    /// Runs the future that starts openraft, so that its ticker uses this pace.
     pub(crate) async fn drive<F: Future>(self: &Arc<Pace>, start: F) -> F::Output {
         PACE.scope(Arc::clone(self), start).await
     }
@@ -95,7 +93,7 @@ impl Pace {
         locked(&self.last).heard = Some(now());
     }
 
-    /// Notes who leads in a term, as its own appends say.
+    /// Records the leader of a term, as seen in its appends.
     pub(crate) fn heard_leader(&self, term: u64, leader: u64) {
         self.aside.send_if_modified(|aside| {
             let is_news = aside.heard.is_none_or(|before| before.term < term);
@@ -106,12 +104,12 @@ impl Pace {
         });
     }
 
-    /// Gives up the lead of a term, whatever the core of openraft says from now on.
+    /// Resigns as leader of a term, regardless of what openraft's core reports later.
     pub(crate) fn resign(&self, term: u64) {
         self.aside.send_if_modified(|aside| std::mem::replace(&mut aside.resigned, term) != term);
     }
 
-    /// Sends no appends of a term any more, so that others elect.
+    /// Stops sending appends for a term, so that the other nodes hold an election.
     pub(crate) fn fall_silent(&self, term: u64) {
         self.aside.send_if_modified(|aside| std::mem::replace(&mut aside.silent, term) != term);
     }
@@ -121,34 +119,34 @@ impl Pace {
         self.aside.borrow().silent != term
     }
 
-    /// Follows what is known besides the core of openraft.
+    /// Subscribes to the leadership information that is kept outside openraft's core.
     pub(crate) fn aside(&self) -> watch::Receiver<Aside> {
         self.aside.subscribe()
     }
 
-    /// How long ago a leader was heard; none if that was never.
+    /// The time since a leader was last heard from; `None` if never.
     pub(crate) fn silence(&self) -> Option<Duration> {
         locked(&self.last).heard.map(|heard| heard.elapsed())
     }
 
-    /// For how long from `now` on it is certain that no timer is due.
+    /// For how long after `now` it is certain that no timer is due.
     fn quiet_for(&self, now: Instant) -> Duration {
         let last = locked(&self.last);
         let since = |at: Instant| now.saturating_duration_since(at);
         let until_heartbeat = last.sent.map(|sent| match since(sent) {
             early if early < self.heartbeat => self.heartbeat + FINEST - early,
-            // The tick that sends the next one comes by here before it is sent.
+            // The tick that sends the next heartbeat reaches this code before the heartbeat is sent.
             due if due < 2 * self.heartbeat => self.heartbeat + FINEST,
             _ => Duration::ZERO,
         });
-        // A follower can be handed the lead at any moment, and must then begin to send heartbeats.
+        // Leadership can be transferred to a follower at any moment, and the follower must then send heartbeats.
         let longest = self.election_min.min(3 * self.heartbeat);
         let until_election = last.heard.map(|heard| longest.saturating_sub(since(heard)));
         until_heartbeat.max(until_election).unwrap_or_default()
     }
 }
 
-/// The runtime, except for the ticker's sleep and the timeout of votes under a [`Pace`].
+/// The base runtime, with the ticker's sleep and the vote timeout adjusted by a [`Pace`].
 #[derive(Debug)]
 pub(crate) struct Paced(Base);
 
@@ -193,7 +191,7 @@ impl AsyncRuntime for Paced {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        // openraft gives the calls of an election, and no others, exactly the shortest election timeout.
+        // openraft uses exactly the minimum election timeout for vote requests, and for no other call.
         let is_for_a_vote = PACE.try_with(|pace| pace.election_min == duration).unwrap_or(false);
         Base::timeout(if is_for_a_vote { duration + LATE_VOTE_MAX } else { duration }, future)
     }
@@ -248,7 +246,7 @@ mod tests {
         assert_eq!(pace.quiet_for(begin + ms(500)), ms(0), "its leader is silent");
     }
 
-    // A new leader sent no heartbeat for the rest of the election timeout that it had begun as a follower.
+    // Regression test: a new leader sent no heartbeat until its old election timer, started as a follower, had expired.
     #[test]
     fn follower_with_long_timeouts_is_quiet_for_three_heartbeats_only() {
         let (pace, begin) = (Pace::new(ms(50), ms(20_000)), now());
@@ -292,7 +290,7 @@ mod tests {
     }
 
     async fn sleep_under(pace: &Arc<Pace>, wanted: Duration) {
-        // In a task of its own, as openraft starts it.
+        // Run the ticker in its own task, as openraft does.
         let ticker = async { Paced::spawn(Paced::sleep_until(RaftInstant::now() + wanted)).await };
         pace.drive(ticker).await.expect("a sleep does not panic");
     }

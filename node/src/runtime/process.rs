@@ -1,4 +1,4 @@
-//! What the program that runs a node does for it: count dropped log lines, and start again.
+//! Process-level helpers for the program that runs a node: counting dropped log lines, and restarting.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -17,9 +17,10 @@ pub fn log_lines_dropped() -> u64 {
     LOG_LINES_DROPPED.load(Ordering::Relaxed)
 }
 
-/// Replaces this process by a new start with the same arguments and the same pid. Returns only if that fails.
+/// Restarts this process in place, with the same arguments and pid. Returns only on failure.
 pub fn restart() -> io::Error {
-    // The path gives the process its name. It does not exist if the program was replaced meanwhile.
+    // Prefer the executable's path, because the path determines the process name. The path does not exist if the
+    // program was replaced since it started.
     let program = env::current_exe().ok().filter(|path| path.exists());
     let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut args = env::args_os();

@@ -13,11 +13,10 @@ use tokio::task::JoinError;
 pub(crate) use tokio::task::{JoinHandle, yield_now};
 pub(crate) use tokio::time::Instant;
 
-/// The niceness of background work: a tenth of the weight of other threads; see sched(7).
+/// The niceness of background work. It gives a tenth of the scheduling weight of other threads; see sched(7).
 const BACKGROUND_NICE: i32 = 10;
 
-/// Starts a task; its owner keeps the handle or the task ends with the node (see
-/// [`Tasks`](super::Tasks)).
+/// Spawns a task. Either the owner keeps the handle, or the task ends with the node (see [`Tasks`](super::Tasks)).
 pub(crate) fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -31,36 +30,36 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
         Ok(done) => done,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // Only a runtime that shuts down cancels the work, and it drops this task next.
+        // The work is only cancelled when the runtime shuts down, and the runtime then drops this task too.
         Err(Err(_cancelled)) => std::future::pending().await,
     }
 }
 
-/// Runs long work that nobody waits for by the millisecond, such as taking in a snapshot, on a
-/// thread of its own that steps back behind all others: where cores are few, writes go on.
+/// Runs long work that is not latency-sensitive, such as receiving a snapshot, on a separate low-priority thread. This
+/// lets writes continue on machines with few cores.
 pub(crate) async fn background<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (done, wait) = oneshot::channel();
     std::thread::Builder::new().name("background".to_owned()).spawn(move || {
-        // On Linux this is about the calling thread.
+        // On Linux this affects only the calling thread.
         if let Err(error) = rustix::process::setpriority_process(None, BACKGROUND_NICE) {
             tracing::debug!(%error, "background work runs like any other");
         }
-        // Whoever waited may be gone, with the call that asked for it.
+        // The caller may have been cancelled.
         let _ = done.send(work());
     })?;
     wait.await.map_err(|_| io::Error::other("background work has panicked"))?
 }
 
-/// Runs work that seldom blocks where it is, letting other tasks move to another thread meanwhile.
+/// Runs work on the current thread, and lets other tasks move to another thread. Meant for work that rarely blocks.
 pub(crate) async fn in_place<T>(work: impl FnOnce() -> T) -> T {
     let flavor = tokio::runtime::Handle::current().runtime_flavor();
     if flavor != tokio::runtime::RuntimeFlavor::MultiThread {
         return work();
     }
     let done = tokio::task::block_in_place(work);
-    // If the runtime has shut down meanwhile, the task ends here: its next timer would panic.
+    // If the runtime has shut down meanwhile, end the task here, because its next timer would panic.
     tokio::task::yield_now().await;
     done
 }
@@ -69,8 +68,8 @@ pub(crate) async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
-/// Sleeps for about `period`: between half of it and one and a half. It ends at a multiple of `period`, so that the
-/// periodic tasks of an idle node share one wake-up.
+/// Sleeps until the time is a multiple of `period`, which takes 0.5 to 1.5 periods. The periodic tasks of an idle node
+/// then share one wake-up.
 pub(crate) async fn next_period(period: Duration) {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(now);
     tokio::time::sleep_until(*ORIGIN + period_end(ORIGIN.elapsed(), period)).await;
@@ -110,7 +109,6 @@ mod tests {
         Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime")
     }
 
-    // A node that had stopped in order ended with exit code 70.
     #[test]
     fn periods_end_together_and_never_at_once() {
         let ms = Duration::from_millis;
@@ -118,6 +116,7 @@ mod tests {
         assert_eq!(ends, [1250, 1250, 1250, 1500].map(ms));
     }
 
+    // The shutdown tests cover a bug in which a cleanly stopped node exited with code 70.
     #[test]
     fn blocking_work_that_comes_after_the_shutdown_is_no_panic() {
         let runtime = runtime();
@@ -143,7 +142,7 @@ mod tests {
             sleep(Duration::from_secs(3600)).await;
         });
         has_begun.recv().expect("it begins");
-        // Returns when the time is over, since the work holds a thread.
+        // This returns only at the timeout, because the work blocks a thread.
         runtime.shutdown_timeout(Duration::from_millis(200));
         release.send(()).expect("it waits");
         let ended = self::runtime().block_on(task).expect_err("it does not finish");

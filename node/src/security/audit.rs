@@ -1,6 +1,7 @@
-//! The audit lines of the log: who did what, and who was refused.
+//! Audit logging: who did what, and who was refused.
 //!
-//! Invariant: a stranger cannot fill the log. Refusals beyond a rate, and repeated ones, are only counted.
+//! Invariant: an unauthenticated caller cannot fill the log. Repeated refusals, and refusals above a rate limit, are
+//! only counted.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -9,14 +10,14 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// Each refusal is logged once in this time.
+/// Each distinct refusal is logged once per window.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Most refusals that are logged in that time.
+/// Maximum number of refusals logged per window.
 const REFUSALS_MAX: usize = 600;
 
 static REFUSALS: Mutex<Refusals> = Mutex::new(Refusals::NONE);
 
-/// Logs an act of an admin, a change of the members, or a claim.
+/// Logs an admin action, a membership change or a claim.
 pub(crate) fn act(what: impl Display) {
     tracing::info!("audit: {what}");
 }

@@ -18,14 +18,14 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 
-/// Makes the certificate authority of a cluster.
+/// Creates a cluster's certificate authority.
 pub fn new_authority() -> v1::Authority {
     let key = key_pair();
     let certificate = authority_params().self_signed(&key).expect("the parameters are constant");
     v1::Authority { certificate: certificate.pem(), key: key.serialize_der() }
 }
 
-/// Makes the private key of a node, as PKCS #8.
+/// Generates a node's private key, as PKCS #8.
 pub(crate) fn new_key() -> Vec<u8> {
     key_pair().serialize_der()
 }
@@ -37,7 +37,8 @@ pub(super) fn self_signed(key: &[u8]) -> io::Result<CertifiedKey> {
     certified(key, vec![certificate.into()])
 }
 
-/// The certificate of a node, followed by that of the CA, which a joining node compares with its line.
+/// Returns a node's certificate, followed by the CA's certificate. A joining node compares the CA's certificate with
+/// its join line.
 pub(crate) fn signed(
     key: &[u8],
     node_id: u64,
@@ -102,7 +103,7 @@ fn node_params(node_id: u64, hosts: &BTreeSet<String>) -> CertificateParams {
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    // OpenSSL's strict mode, the default since Python 3.13, requires it.
+    // OpenSSL's strict mode requires this extension. Strict mode is the default since Python 3.13.
     params.use_authority_key_identifier_extension = true;
     params
 }

@@ -1,10 +1,10 @@
-//! The key and certificate of this node, and its settings for TLS (decision 22).
+//! This node's key, certificate and TLS settings (decision 22).
 //!
-//! Nodes know each other by the fingerprints of their keys. Clients know the nodes by the cluster's CA, which is
-//! in the replicated state; each node signs its own certificate with it.
+//! Nodes identify each other by the fingerprints of their keys. Clients verify nodes with the cluster's CA, which is in
+//! the replicated state. Each node signs its own certificate with that CA.
 //!
 //! Invariants:
-//! - A secured node never speaks plain text again.
+//! - A secured node never uses plain text again.
 //! - TLS sessions are not resumed, so each connection proves its key.
 
 pub(crate) mod audit;
@@ -28,20 +28,20 @@ use verifier::{OfCalled, OfCaller};
 
 /// How this node protects its connections.
 pub(crate) struct Security {
-    /// The fingerprint of its key.
+    /// The fingerprint of this node's key.
     pub(crate) key: String,
-    /// Whether it listens beyond loopback.
+    /// Whether this node listens beyond loopback.
     is_exposed: bool,
-    // Held for moments.
+    // Only locked briefly.
     present: Mutex<Present>,
-    /// What TRUST contains. Held while the file is written.
+    /// The contents of TRUST. Locked while the file is written.
     saved: Mutex<Option<TrustFile>>,
 }
 
 struct Present {
     trust: TrustFile,
     certificate: Arc<CertifiedKey>,
-    /// The node that it names, and the CA that has signed it.
+    /// The node id in the certificate, and the CA that signed the certificate.
     authority: Option<(u64, Authority)>,
 }
 
@@ -57,7 +57,7 @@ impl Security {
         Ok(Security { key, is_exposed, present, saved: Mutex::new(saved) })
     }
 
-    /// For asking strangers in plain text.
+    /// Settings for querying unknown nodes in plain text.
     pub(crate) fn plain() -> Security {
         let (network, key) = (Network::Insecure, certificates::new_key());
         let trust = TrustFile { network, key, owes_admin: false, members: Default::default() };
@@ -68,12 +68,12 @@ impl Security {
         self.network() == Network::Secured
     }
 
-    /// What this node is allowed to do.
+    /// The configured security mode.
     pub(crate) fn network(&self) -> Network {
         locked(&self.present).trust.network
     }
 
-    /// What it does: an unprotected node on loopback is no less safe than any other there.
+    /// The effective security mode. An insecure node that listens only on loopback counts as a loopback node.
     pub(crate) fn in_effect(&self) -> Network {
         match self.network() {
             Network::Secured => Network::Secured,
@@ -82,7 +82,7 @@ impl Security {
         }
     }
 
-    /// Whether it listens beyond loopback although it may only use loopback.
+    /// Whether this node listens beyond loopback although its mode only allows loopback.
     pub(crate) fn is_exposed_unasked(&self) -> bool {
         self.is_exposed && self.network() == Network::Loopback
     }
@@ -92,7 +92,7 @@ impl Security {
         with(&mut locked(&self.present).trust)
     }
 
-    /// Makes changes durable. Blocks for the disk if there are any.
+    /// Persists any changes. Blocks on the disk if anything has changed.
     pub(crate) fn save(&self, dir: &DataDir) -> Result<(), DirError> {
         let mut saved = locked(&self.saved);
         let trust = locked(&self.present).trust.clone();
@@ -103,7 +103,8 @@ impl Security {
         Ok(())
     }
 
-    /// Presents a certificate of this CA from now on. It is not stored, so it has the hosts of this start.
+    /// From now on, presents a certificate signed by this CA. The certificate is not stored, so it always lists the
+    /// hosts that the node was last started with.
     pub(crate) fn certify(
         &self,
         node_id: u64,
@@ -123,7 +124,7 @@ impl Security {
         Ok(())
     }
 
-    /// Whether clients can verify this node. A new one cannot be verified until it has received the CA.
+    /// Whether clients can verify this node. A new node cannot be verified until it has received the CA.
     pub(crate) fn is_certified(&self) -> bool {
         locked(&self.present).authority.is_some()
     }
@@ -141,7 +142,7 @@ impl Security {
         config
     }
 
-    /// The settings for calling a node. Without the hash of a CA, the caller must check that node's key.
+    /// The settings for calling a node. Without `ca_hash`, the caller must check that node's key.
     pub(crate) fn client(&self, ca_hash: Option<[u8; 32]>) -> ClientConfig {
         let mut config = holdfast_proto::tls::builder()
             .dangerous()
@@ -156,7 +157,7 @@ impl Security {
     }
 }
 
-/// Whether an endpoint, `host:port`, means each machine itself. Names are not looked up.
+/// Whether a `host:port` endpoint is a loopback address. Names are not resolved.
 pub(crate) fn is_loopback(endpoint: &str) -> bool {
     let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
     let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();

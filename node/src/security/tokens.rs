@@ -1,13 +1,13 @@
-//! The tokens of a credential, which can be rotated.
+//! Token rotation for credentials.
 //!
-//! The model: sessions and leases belong to the id of a credential's row, so that row never changes. Each later
-//! token has a row of its own in the same table, named `token-ID-NUMBER` after the credential. The row with the
-//! number 0 is no token: it retires the first one, and has that token's hash with all bits inverted.
-//! The state machine takes all of them for monitors, so rotation needs no command and no feature level.
+//! Sessions and leases belong to the id of a credential's row, so that row never changes. Each later token gets its own
+//! row in the same table, named `token-ID-NUMBER` after the credential. Row number 0 is not a token: it retires the
+//! first token, and holds that token's hash with all bits inverted. The state machine treats the extra rows as
+//! credentials with the monitor role, so rotation needs no new command or feature level.
 //!
 //! Invariants:
-//! - A later token stands for its credential in every respect, and is void without it.
-//! - Callers never see these rows.
+//! - A later token is equivalent to its credential in every respect, and is invalid without the credential.
+//! - Callers never see the extra rows.
 
 use holdfast_machine::trust::{self, Command, Credential, Role, SecretHash};
 use holdfast_machine::{Fault, State};
@@ -25,7 +25,7 @@ struct Later {
     row: Credential,
 }
 
-/// The credential that a token stands for; `None` if the token is unknown or retired.
+/// The credential that a token belongs to; `None` if the token is unknown or retired.
 pub(crate) fn holder(state: &State, token: &SecretHash) -> Result<Option<Credential>, Fault> {
     let Some(row) = trust::credential(state, token)? else { return Ok(None) };
     match parse(&row.name) {
@@ -34,13 +34,13 @@ pub(crate) fn holder(state: &State, token: &SecretHash) -> Result<Option<Credent
     }
 }
 
-/// Whether the token with this id still stands for the credential with the id `of`.
+/// Whether the token with this id is still valid for the credential with the id `of`.
 pub(crate) fn is_valid(state: &State, token: u64, of: u64) -> bool {
     let exists = |id| trust::has_credential(state, id);
     exists(of) && if token == of { !exists(!token) } else { exists(token) }
 }
 
-/// Whether no credential may have this name.
+/// Whether this name is reserved, so that no credential may have it.
 pub(crate) fn is_reserved(name: &str) -> bool {
     parse(name).is_some()
 }
@@ -58,7 +58,7 @@ impl Tokens {
         Ok(tokens)
     }
 
-    /// The hashes of a credential's valid tokens, the newest last.
+    /// The hashes of a credential's valid tokens, newest last.
     pub(crate) fn valid(&self, credential: &Credential) -> Vec<SecretHash> {
         let is_retired = self.rows(credential).any(|later| later.number == 0);
         let later = self.rows(credential).filter(|later| later.number > 0);
@@ -66,7 +66,7 @@ impl Tokens {
         first.into_iter().chain(later.map(|later| later.row.hash)).collect()
     }
 
-    /// The commands that give a credential a further token; none if it has that token.
+    /// The commands that add a token to a credential. Empty if the credential already has that token.
     pub(crate) fn add(&self, credential: &Credential, hash: SecretHash) -> Vec<Command> {
         if self.valid(credential).contains(&hash) {
             return Vec::new();
@@ -75,7 +75,7 @@ impl Tokens {
         vec![add(credential, newest.saturating_add(1), hash)]
     }
 
-    /// The commands that retire all tokens of a credential but the newest.
+    /// The commands that retire all tokens of a credential except the newest.
     pub(crate) fn retire(&self, credential: &Credential) -> Vec<Command> {
         let mut old = self.valid(credential);
         old.pop();
@@ -92,7 +92,7 @@ impl Tokens {
         self.later.iter().filter(|later| !exists(later.of)).map(remove).collect()
     }
 
-    /// Hashes without a token for all rows that callers do not see, because a renewal must replace every hash.
+    /// A random hash, which matches no token, for each hidden row. A renewal must replace every hash.
     pub(crate) fn void_hashes(&self) -> impl Iterator<Item = (String, SecretHash)> {
         self.later.iter().map(|later| (later.row.name.clone(), rand::random()))
     }

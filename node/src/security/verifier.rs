@@ -1,7 +1,8 @@
-//! What a handshake between nodes proves: that the other end has the private key of its certificate.
+//! TLS verifiers for connections between nodes. The handshake proves that the other end has the private key of its
+//! certificate.
 //!
-//! Whether that key is a member's is decided afterwards, for each call, because the members change while a
-//! connection lasts. Only a joining node, which knows no member yet, checks the CA.
+//! Whether that key belongs to a member is checked later, for each call, because the membership can change during a
+//! connection. Only a joining node, which knows no members yet, checks the CA.
 
 use holdfast_proto::secrets::sha256;
 use holdfast_proto::tls;
@@ -15,7 +16,7 @@ use super::certificates;
 /// Verifies the node that is called.
 #[derive(Debug)]
 pub(super) struct OfCalled {
-    /// The hash of the CA that must have signed its certificate, from a join line.
+    /// The hash of the CA that must have signed the called node's certificate. It comes from a join line.
     pub(super) ca_hash: Option<[u8; 32]>,
 }
 

@@ -1,14 +1,14 @@
-//! Accepts connections so that a node always has file descriptors for itself.
+//! Accepts connections while keeping enough file descriptors for the node itself.
 //!
-//! The model: clients, other nodes and the store share the descriptors of one process (getrlimit(2),
-//! `RLIMIT_NOFILE`). Clients get what is left after a fixed reserve. A connection beyond that is
-//! closed at once, so that its client tries another node instead of waiting.
+//! Clients, other nodes and the store share the descriptors of one process (getrlimit(2), `RLIMIT_NOFILE`). Clients get
+//! what is left after a fixed reserve. Further connections are closed immediately, so that the client tries another
+//! node instead of waiting.
 //!
 //! Invariants:
-//! - A connection that does not speak HTTP/2 ends after [`OPENING_MAX`], whatever it sends or reads.
-//!   This covers silent connections, half a preface, and pages that nobody takes. Only a request to `/v1`
-//!   sets another time ([`Link::stay_until`]). HTTP/2 connections end when they do not answer pings.
-//! - Without a free descriptor, accepting pauses; it never spins.
+//! - A connection that does not use HTTP/2 is closed after [`OPENING_MAX`], whatever it sends or reads. This covers
+//!   silent connections, partial prefaces, and pages that are never read. Only a request to `/v1` sets a different
+//!   deadline ([`Link::stay_until`]). HTTP/2 connections are closed when they stop answering pings.
+//! - When no descriptor is free, accepting pauses instead of spinning.
 
 use std::io;
 use std::pin::Pin;
@@ -29,18 +29,18 @@ use super::handshake::{Handshakes, Port};
 use crate::grpc::access::link::Link;
 use crate::runtime::{self, Instant};
 
-/// Descriptors that clients never get. An idle node has 20 open; a snapshot on its way in, stored
-/// objects on their way out, and the connections to and from other nodes need the rest.
+/// Descriptors that clients never get. An idle node uses 20. The rest are for an incoming snapshot, outgoing stored
+/// objects, and connections to and from other nodes.
 const RESERVED: usize = 256;
-/// Connections from other nodes, as part of the reserve: each node opens up to 8. Fewer with very few
-/// descriptors.
+/// Maximum connections from other nodes, as part of the reserve. Each node opens up to 8. The limit is lower if
+/// descriptors are very scarce.
 const PEERS_MAX: usize = 128;
-/// How long a connection may take to send the HTTP/2 preface, or to read one page. Clients send the
-/// preface as soon as they are connected, and scrapers give up after 10 s.
+/// How long a client may take to send the HTTP/2 preface, or to read one web page. Clients send the preface as soon as
+/// they connect, and scrapers give up after 10 s.
 const OPENING_MAX: Duration = Duration::from_secs(10);
 /// Pause after accepting failed, usually because no descriptor was free.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Problems are logged once in this time.
+/// Problems are logged at most once per interval.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// RFC 9113, section 3.4.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -48,14 +48,14 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Accepted connections, for a server.
 pub(super) type Incoming = BoxStream<'static, io::Result<Connection>>;
 
-/// Connections of clients, as many as the descriptor limit of this process allows.
+/// Accepts as many client connections as the process's descriptor limit allows.
 pub(super) fn clients(listener: TcpListener, handshakes: Handshakes) -> Incoming {
     let help = "raise the limit of open files (LimitNOFILE= in the unit, or ulimit -n)";
     let limit = Limit::new("client", clients_max(descriptors()), help);
     incoming(listener, limit, handshakes, Port::Client)
 }
 
-/// Connections of other nodes.
+/// Accepts connections from other nodes.
 pub(super) fn peers(listener: TcpListener, handshakes: Handshakes) -> Incoming {
     let help = "find out who else connects to the peer port";
     let limit = Limit::new("peer", PEERS_MAX.min(descriptors() / 4), help);
@@ -81,16 +81,16 @@ fn incoming(listener: TcpListener, limit: Limit, handshakes: Handshakes, port: P
     });
     let opening = accepted
         .map(move |(stream, place)| Connection::open(stream, place, handshakes.clone(), port));
-    // `Limit` bounds their number.
+    // `Limit` already bounds the number of concurrent handshakes.
     opening.buffer_unordered(usize::MAX).filter_map(std::future::ready).map(Ok).boxed()
 }
 
-/// Lets connections in up to a limit.
+/// Admits connections up to a limit.
 struct Limit {
-    /// Who connects here.
+    /// The kind of caller, for messages.
     who: &'static str,
     max: usize,
-    /// What to do about too many.
+    /// Advice for when the limit is reached.
     help: &'static str,
     free: Arc<Semaphore>,
     /// When a problem was last logged.
@@ -114,7 +114,7 @@ impl Limit {
                         )
                     }),
                 },
-                // The other end is gone already: accept(2) says to go on.
+                // The other end is already gone, and accept(2) says to continue.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     self.log(|| format!("cannot accept {who} connections for now: {error}"));
@@ -136,7 +136,7 @@ impl Limit {
 pub(super) struct Connection {
     stream: Box<dyn Transport>,
     link: Arc<Link>,
-    /// `None` once it speaks HTTP/2.
+    /// `None` once the connection is known to use HTTP/2.
     opening: Option<Opening>,
     _place: OwnedSemaphorePermit,
 }
@@ -146,7 +146,7 @@ struct Opening {
     /// The part of the preface that is still missing; `None` if something else was sent.
     missing: Option<&'static [u8]>,
     deadline: Instant,
-    /// Wakes the connection at the deadline; polled before it only.
+    /// Wakes the connection at the deadline. Only polled before the deadline.
     timer: BoxFuture<'static, ()>,
 }
 
@@ -156,7 +156,7 @@ impl Opening {
         Opening { missing: Some(PREFACE), deadline, timer: timer(deadline) }
     }
 
-    /// Whether the preface is complete with these bytes.
+    /// Whether these bytes complete the preface.
     fn ends_with(&mut self, bytes: &[u8]) -> bool {
         let Some(missing) = self.missing else { return false };
         let (now, later) = missing.split_at(bytes.len().min(missing.len()));
@@ -164,7 +164,7 @@ impl Opening {
         self.missing.is_some_and(<[u8]>::is_empty)
     }
 
-    /// `until` replaces the deadline.
+    /// Whether the connection's deadline has passed. If `until` is set, it replaces the deadline.
     fn is_overdue(&mut self, cx: &mut Context<'_>, until: Option<Instant>) -> bool {
         if let Some(until) = until.filter(|until| *until != self.deadline) {
             (self.deadline, self.timer) = (until, timer(until));
@@ -195,7 +195,7 @@ impl Connection {
         Some(Connection { stream, link, opening: Some(opening), _place: place })
     }
 
-    /// Does something with the stream; an error if that has to wait and the connection is overdue.
+    /// Polls an operation on the stream. Fails if the operation is pending and the connection is overdue.
     fn poll<T>(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,4 +1,5 @@
-//! `admin.credential` in the data directory: written for a new admin, and kept naming all members.
+//! Maintains `admin.credential` in the data directory: writes the file for a new admin, and keeps the file's member
+//! list current.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -28,10 +29,10 @@ const FILE: &str = "admin.credential";
 const LEADER_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How many nodes a new cluster invites: enough to survive the loss of one.
+/// How many nodes a new cluster invites: enough to survive the loss of one node.
 const INVITED: usize = 2;
 
-/// Ends the start, and runs for the node's life. `endpoint` is where clients reach this node.
+/// Completes startup, then runs until the node stops. `endpoint` is this node's client endpoint.
 pub(super) async fn run(
     node: Arc<Node>,
     endpoint: String,
@@ -39,7 +40,7 @@ pub(super) async fn run(
     ready: Ready,
 ) {
     if node.peers.security().trust(|trust| trust.owes_admin) {
-        // The next command needs the file, but a service manager must not wait long for a quorum.
+        // The user's next command needs the file, but a service manager must not wait long for a quorum.
         let mut adding = pin!(add(&node, endpoint.clone(), on_formed));
         let added = runtime::until(runtime::now() + FORM_MAX, &mut adding).await;
         ready.tell();
@@ -56,7 +57,7 @@ pub(super) async fn run(
     follow_members(&node, &endpoint).await;
 }
 
-/// Keeps the members in the file, so that it works while this node is down.
+/// Keeps the file's member list current, so that the file works while this node is down.
 async fn follow_members(node: &Node, endpoint: &str) {
     let (own, mut metrics, mut named) =
         (node.peers.own().node_id, node.raft.server_metrics(), Vec::new());
@@ -68,7 +69,7 @@ async fn follow_members(node: &Node, endpoint: &str) {
             .chain(others)
             .filter(|it| !it.is_empty())
             .collect();
-        // The membership is empty until consensus has read it.
+        // The membership is empty until Raft has loaded it.
         if membership.nodes().any(|(id, _)| *id == own) && endpoints != named {
             named.clone_from(&endpoints);
             let path = node.dir.path().join(FILE);
@@ -82,7 +83,7 @@ async fn follow_members(node: &Node, endpoint: &str) {
     }
 }
 
-/// Replaces the endpoints in the file, unless the operator has taken it away or made it a link.
+/// Replaces the endpoints in the file, unless the operator has removed the file or replaced it with a link.
 fn name(path: &Path, endpoints: Vec<String>) -> io::Result<()> {
     let Some(before) = path.symlink_metadata().ok().filter(fs::Metadata::is_file) else {
         return Ok(());
@@ -93,7 +94,8 @@ fn name(path: &Path, endpoints: Vec<String>) -> io::Result<()> {
     }
     file.endpoints = endpoints;
     file.write(path)?;
-    // The operator may have shared it with a group. Units may forbid chown(2), so it is called only then.
+    // The operator may have shared the file with a group. Service units may forbid chown(2), so call chown only if the
+    // owner or group differs.
     let after = path.metadata()?;
     if (after.uid(), after.gid()) != (before.uid(), before.gid()) {
         std::os::unix::fs::chown(path, Some(before.uid()), Some(before.gid()))?;
@@ -101,7 +103,7 @@ fn name(path: &Path, endpoints: Vec<String>) -> io::Result<()> {
     fs::set_permissions(path, before.permissions())
 }
 
-/// Adds an admin and writes its file, as soon as there is a quorum. A new cluster also gets its CA.
+/// Adds an admin and writes its credential file, as soon as there is a quorum. A new cluster also gets its CA.
 async fn add(
     node: &Arc<Node>,
     endpoint: String,
@@ -133,7 +135,7 @@ async fn add(
     };
     change(node, command).await?;
     take_over(node)?;
-    // The file works as soon as it exists. After a crash before it, the next start adds another admin.
+    // The file must work as soon as it exists. After a crash before this point, the next start adds another admin.
     let (written, to) = (file.clone(), path.clone());
     runtime::blocking(move || written.write(&to)).await?;
     node.peers.security().trust(|trust| trust.owes_admin = false);
@@ -156,7 +158,7 @@ async fn add(
     Ok(())
 }
 
-/// Repeats a command until it has an outcome.
+/// Retries a command until its outcome is known.
 async fn change(node: &Arc<Node>, command: Command) -> Result<(), String> {
     loop {
         match Call::new(node).change_trust(command.clone()).await {

@@ -11,10 +11,10 @@ use crate::runtime;
 use crate::tasks::announce;
 use crate::tasks::rejoin::Unfit;
 
-/// How long a node that has only joined waits for its first entries before it says so.
+/// How long a newly joined node waits for its first entries before it reports that none have arrived.
 const UNCALLED_MAX: Duration = Duration::from_secs(5);
 
-/// Runs until the cluster refuses this node for good.
+/// Runs until the cluster permanently refuses this node.
 pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoints) -> ServeError {
     let asking =
         Asking { dialer: node.peers.dialer(), ticket: None, roster: Some(node.peers.roster()) };
@@ -42,7 +42,7 @@ pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoin
         request.learner_only = news.learner_only;
         let mut told = identity.others.clone();
         told.extend(news.others);
-        // A node that leads takes its own word.
+        // Include this node's own endpoint, in case this node is the leader.
         told.push(endpoints.client.clone());
         match asking.ask(&told, &request).await {
             Ok(_) if !news.is_recorded => {

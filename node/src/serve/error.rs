@@ -1,4 +1,4 @@
-//! Why a node does not start, or stopped by itself.
+//! Errors that keep a node from starting, or make it stop itself.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,13 +9,14 @@ use crate::request::node::Node;
 use crate::store::{DataDir, DirError, StoreError};
 use crate::tasks::rejoin::Unfit;
 
-/// How a directory notes, as its reason never to start again, the cluster that was recovered from it.
+/// Prefix of the stored reason why a directory may never start again. The id of the cluster that was recovered from the
+/// directory follows the prefix.
 pub(crate) const RECOVERED_AS: &str = "recovered as cluster ";
 
 /// The first thing to check when a directory is empty or new.
 pub(super) const MOUNTED: &str = "if this machine was a member before, is the disk mounted?";
 
-/// An error in three parts, with a code that is a section of the runbook.
+/// An error with a summary, a cause and a remedy. Its code names a section of the runbook.
 #[derive(Debug)]
 pub struct ServeError {
     code: &'static str,
@@ -52,17 +53,17 @@ impl ServeError {
         &self.what
     }
 
-    /// Why.
+    /// Why the operation failed.
     pub fn cause(&self) -> &str {
         &self.cause
     }
 
-    /// What to do about it.
+    /// What to do about the error.
     pub fn help(&self) -> &str {
         &self.help
     }
 
-    /// Whether the node goes on once it is started again, which [`restart`](crate::runtime::process::restart) does.
+    /// Whether the node can continue after a [`restart`](crate::runtime::process::restart).
     pub fn asks_restart(&self) -> bool {
         self.asks_restart
     }
@@ -102,7 +103,7 @@ impl ServeError {
         ServeError::new("store-damaged", what, cause.to_string(), help)
     }
 
-    /// Why a node cannot be put together from its directory.
+    /// Why a node cannot be built from its directory.
     pub(super) fn unusable(dir: &DataDir, unusable: Unusable) -> ServeError {
         match unusable {
             Unusable::Store(error) => error.into(),
@@ -128,7 +129,7 @@ impl ServeError {
         }
     }
 
-    /// Why a node has stopped by itself.
+    /// Why a node has stopped itself.
     pub(super) fn stopped(node: &Node, text: &str) -> ServeError {
         if let Some(conflict) = node.inbox.committed.conflict() {
             let what = "the leader lacks writes that this node has committed";
@@ -144,7 +145,7 @@ impl ServeError {
         }
     }
 
-    /// The directory lacks what its node has promised to keep.
+    /// The directory lacks data that its node promised to keep.
     pub(super) fn outdated(lost: &str) -> ServeError {
         if let Some(by) = lost.strip_prefix(RECOVERED_AS) {
             return ServeError::replaced(by);
@@ -181,7 +182,7 @@ impl ServeError {
 
     fn fault(text: &str) -> ServeError {
         let what = "the node stopped itself to protect acknowledged writes";
-        // How the system words EMFILE and ENFILE; the engine hands on nothing but text.
+        // The system's message for EMFILE and ENFILE. The storage engine only passes on the text.
         if text.contains("Too many open files") {
             let help = "the process ran out of file descriptors, not of disk: raise the limit of \
                         open files (LimitNOFILE= in the unit, or ulimit -n), then start it again";

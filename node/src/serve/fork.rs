@@ -1,12 +1,13 @@
-//! Takes a directory into the fork that its node has decided on (`standing::fork`).
+//! Moves a directory into the fork that its node has decided to join (`tasks::rejoin::fork`).
 //!
-//! The running node only writes the decision to LIFE, and starts again. The next start does the rest before consensus
-//! runs, and repeats it after a crash:
-//! 1. It forgets what it has heard of other nodes, which may be about the originals.
-//! 2. A guest stops being a copy. IDENTITY gets the new cluster; from then on there is no way back.
-//! 3. The founder replaces its state by the successor of its whole log. The others get that state as a snapshot.
+//! The running node only writes the decision to the file LIFE and restarts. The next start performs these steps before
+//! Raft runs, and repeats them after a crash:
+//! 1. The node forgets what it has heard from other nodes, because those records may describe the originals.
+//! 2. A guest stops being a copy. IDENTITY gets the new cluster id, which is the point of no return.
+//! 3. The founder applies its whole log, and derives the first state of the new cluster from the result. The other
+//!    nodes receive that state as a snapshot.
 //!
-//! Invariant: no node stands for election in the new cluster without that state.
+//! Invariant: no node stands for election in the new cluster without that first state.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +27,7 @@ use crate::store::boot_count::Fork;
 use crate::store::{DataDir, Identity, LogStart, LogStore, Row, StateStore, durable};
 use crate::tasks::rejoin;
 
-/// Runs until this node has to start again for a fork.
+/// Runs until this node must restart for a fork.
 pub(super) async fn run(node: &Node) -> ServeError {
     let (fork, dir) = (rejoin::fork::decided(node).await, node.dir.clone());
     tracing::warn!(
@@ -41,7 +42,7 @@ pub(super) async fn run(node: &Node) -> ServeError {
     }
 }
 
-/// Completes the fork that LIFE names, and returns the identity after it. Blocks.
+/// Completes the fork recorded in LIFE, and returns the new identity. Blocks.
 pub(super) fn complete(dir: &DataDir, mut identity: Identity) -> Result<Identity, ServeError> {
     let (Some(fork), Some(cluster)) = (dir.fork(), identity.cluster_id) else {
         return Ok(identity);
@@ -78,7 +79,7 @@ pub(super) fn complete(dir: &DataDir, mut identity: Identity) -> Result<Identity
     Ok(identity)
 }
 
-/// Whether the fork still follows this log, which may have grown before consensus stopped.
+/// Whether the fork is still ahead of this log. The log may have grown before Raft stopped.
 fn is_followed(fork: &Fork, store: &StateStore, start: &LogStart) -> io::Result<bool> {
     let vote = start.vote.as_ref().map(|bytes| codec::decode::<Vote>("vote", bytes)).transpose()?;
     let committed =
@@ -87,7 +88,7 @@ fn is_followed(fork: &Fork, store: &StateStore, start: &LogStart) -> io::Result<
     Ok(fork.follows(vote.map_or(0, |vote| vote.leader_id.term), committed))
 }
 
-/// Installs the first state, unless that is done, and purges the log up to it.
+/// Installs the initial state, unless it is already installed, and purges the log up to that state.
 fn found(
     fork: &Fork,
     rows: Vec<Row>,
@@ -112,7 +113,7 @@ fn found(
     durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))
 }
 
-/// The state with new counters and without leases. It has the same members, at their present addresses.
+/// The fork's first state: it has new counters and no leases. The members stay, at their current addresses.
 fn successor(mut state: State, fork: &Fork) -> io::Result<State> {
     let old = snapshot_meta(&state)?.last_membership;
     let mut members: BTreeMap<_, _> = old.nodes().map(|(id, it)| (*id, it.clone())).collect();

@@ -1,9 +1,8 @@
-//! Founding a cluster: an act of its own, done once, in an empty directory.
+//! Forms a cluster. This is an explicit step, done once in an empty directory.
 //!
-//! [`form`] writes down the first node of a new cluster and starts nothing. The next start of that
-//! directory begins the cluster, with the addresses that it is given then; every later one goes on
-//! in it. A start never founds anything in an empty directory, so that a disk that is not mounted
-//! does not become a second cluster.
+//! [`form`] records the first node of a new cluster, and starts nothing. The next start in that directory begins the
+//! cluster, with the addresses given at that time. Every later start resumes the cluster. A normal start never forms a
+//! cluster in an empty directory, so that an unmounted disk does not become a second cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,27 +18,27 @@ use crate::raft::storage::machine::{install_state, snapshot_meta};
 use crate::raft::types::{Member, Membership, Vote};
 use crate::store::{Building, DataDir, Identity, LogStore, StateStore, durable};
 
-/// How long a new cluster of one node may take before clients are served all the same.
+/// How long to wait for a new single-node cluster before serving clients anyway.
 pub(super) const FORM_MAX: Duration = Duration::from_secs(2);
 
-/// The first node of a new cluster, as [`form`] has written it down.
+/// The first node of a new cluster, as recorded by [`form`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Formed {
     /// The id of the cluster, a UUID.
     pub cluster_id: String,
     /// The id of the node.
     pub node_id: u64,
-    /// Its data directory, absolute.
+    /// The absolute path of the node's data directory.
     pub data_dir: PathBuf,
 }
 
-/// Forms a new cluster of one node in an empty directory, which is made if there is none.
+/// Forms a new single-node cluster in an empty directory, which is created if needed.
 ///
-/// `node_id` is 1 or more; 1 if it is not given. Blocks for some syncs.
+/// `node_id` must be at least 1, and defaults to 1. Blocks for a few syncs.
 ///
 /// # Errors
-/// `cluster-exists` if the directory belongs to a node, `bad-identity` if one has lived in it, and
-/// whatever keeps it from being used; nothing is changed then.
+/// `cluster-exists` if the directory belongs to a node, `bad-identity` if a node has used the directory before, or any
+/// error that makes the directory unusable. On failure, nothing is changed.
 pub fn form(data_dir: &Path, node_id: Option<u64>) -> Result<Formed, ServeError> {
     let dir = DataDir::open(data_dir, Arc::new(|_: &str| {}))?;
     let data_dir = dir.path().to_owned();
@@ -54,7 +53,7 @@ pub fn form(data_dir: &Path, node_id: Option<u64>) -> Result<Formed, ServeError>
 
 /// Notes that the cluster of this directory has begun.
 pub(super) fn begun(dir: &DataDir) {
-    // Otherwise the next start tries to begin it, and finds that it has begun.
+    // If this write fails, the next start tries to begin the cluster and finds that the cluster has already begun.
     if let Err(error) = dir.set_founded() {
         tracing::warn!("cannot record that the cluster was started: {error}");
     }
@@ -67,7 +66,7 @@ pub(crate) fn alone(node_id: u64, member: Member) -> io::Result<bytes::Bytes> {
     Ok(codec::encode(&members.map_err(io::Error::other)?))
 }
 
-/// Makes a first state and its log durable, and closes them. The store reads every row and body back.
+/// Makes an initial state and its log durable, and closes them. The store reads back every row and body.
 pub(crate) fn install(
     state: &State,
     node_id: u64,

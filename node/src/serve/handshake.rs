@@ -1,8 +1,8 @@
-//! The beginning of an accepted connection: TLS or plain text, as its first byte says.
+//! Opens an accepted connection as TLS or plain text, depending on its first byte.
 //!
-//! A secured node also reads plain text, but only to answer probes and to say why it refuses everything else.
-//! The peer port of a node that is not secured also accepts TLS, because its cluster may just have been secured.
-//! Until the node runs, a client's connection waits here, unless it speaks HTTP/1 in plain text.
+//! A secured node also reads plain text, but only to answer probes and to explain why it refuses everything else. The
+//! peer port of an unsecured node also accepts TLS, because the cluster may have just been secured. Until the node is
+//! running, client connections wait here, except those that use plain HTTP/1.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::security::certificates;
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP request begins with it.
 const HANDSHAKE: u8 = 22;
-/// How the requests of HTTP/1 begin. HTTP/2 begins with `PRI`.
+/// The possible first bytes of an HTTP/1 request. HTTP/2 begins with `PRI`.
 const HTTP_1: [&[u8]; 7] = [b"G", b"H", b"D", b"O", b"PU", b"PO", b"PA"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(super) enum Port {
 pub(super) struct Handshakes {
     pub(super) gate: Gate,
     pub(super) links: Links,
-    /// Whether the client port has services: those of the node, or those of an empty one with a seed.
+    /// Whether the client port is serving. An empty node with a seed also counts as serving.
     pub(super) is_serving: watch::Receiver<bool>,
 }
 
@@ -58,7 +58,7 @@ impl Handshakes {
                 return self.accept(stream, remote).await;
             }
             if security.is_secured() {
-                // The CA has not arrived yet, and a client would take this node for a stranger.
+                // The CA has not arrived yet, so a client could not verify this node.
                 return None;
             }
             audit::refused(remote.ip(), "the caller speaks TLS, and this cluster is not secured");

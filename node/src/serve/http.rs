@@ -1,8 +1,7 @@
-//! What is served over HTTP beside gRPC, on the clients' port: `/livez`, `/readyz`, `/metrics`, and what
-//! [`web`] has.
+//! The HTTP endpoints on the client port: `/livez`, `/readyz`, `/metrics`, and those in [`web`].
 //!
-//! Probes and scrapers come a few times a minute: each HTTP/1 connection ends with its answer, so that no idle
-//! one stays. Only those of `/v1` stay open.
+//! Probes and scrapers call a few times a minute, so each HTTP/1 connection is closed after its response instead of
+//! staying idle. Only `/v1` connections stay open.
 
 use std::sync::Arc;
 
@@ -28,7 +27,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 /// OpenMetrics 1.0, "Protocol Negotiation".
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Everything that clients may ask for: the services, and the pages.
+/// All client routes: the gRPC services and the pages.
 pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
     let pages = Router::new()
         .route("/livez", get(livez))
@@ -43,7 +42,7 @@ pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
     Front { guard: Guard::of(node), security }.around(routes)
 }
 
-/// What probes are told until the node runs: it is alive, and not ready.
+/// The routes that answer probes until the node is running. They report the node as alive but not ready.
 pub(super) fn probe_routes(dir: &DataDir, waiting: Option<&Arc<Waiting>>, guard: Guard) -> Routes {
     let alive = async || page(StatusCode::OK, TEXT, "alive\n".to_owned());
     let pages = Router::new()
@@ -77,7 +76,7 @@ struct Pages {
     metrics: Arc<Metrics>,
 }
 
-/// Whether the process is worth keeping: it answers, and has not decided to stop.
+/// Liveness: the process responds and has not decided to stop.
 async fn livez(State(pages): State<Pages>) -> Response<Body> {
     let stops = pages.node.stop_reason.borrow().clone();
     match stops {
@@ -89,7 +88,7 @@ async fn livez(State(pages): State<Pages>) -> Response<Body> {
     }
 }
 
-/// Whether calls can be sent here.
+/// Readiness: whether this node can serve calls.
 async fn readyz(State(pages): State<Pages>) -> Response<Body> {
     match pages.node.readiness() {
         Ok(ready) => page(StatusCode::OK, TEXT, format!("ready: {ready}\n")),
@@ -115,7 +114,7 @@ async fn only_get(request: Request) -> Response<Body> {
     page(StatusCode::METHOD_NOT_ALLOWED, TEXT, text)
 }
 
-/// Neither a service nor a page.
+/// Handles a path that is neither a service nor a page.
 async fn nowhere(request: Request) -> Response<Body> {
     if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("unknown method").into_http();
@@ -133,7 +132,7 @@ fn page(status: StatusCode, kind: &'static str, text: String) -> Response<Body> 
     response
 }
 
-/// What the outermost layer of the port needs.
+/// The state of the port's outermost middleware.
 struct Front {
     guard: Guard,
     /// `None` until the node runs.
@@ -150,12 +149,12 @@ async fn front(State(front): State<Arc<Front>>, request: Request, next: Next) ->
     let version = request.version();
     let mut response = if web::has(request.uri().path()) {
         let is_secured = front.security.as_ref().is_some_and(|security| security.is_secured());
-        // Boxed, because it would make the future of every gRPC call larger.
+        // Box this future. Otherwise, it would make the future of every gRPC call larger.
         Box::pin(web::front(&front.guard, is_secured, request, next)).await
     } else {
         next.run(request).await
     };
-    // HTTP/2 has no such header (RFC 9113, section 8.2.2).
+    // HTTP/2 has no `Connection` header (RFC 9113, section 8.2.2).
     if version < Version::HTTP_2 && response.extensions().get::<web::StaysOpen>().is_none() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }

@@ -1,8 +1,8 @@
-//! Who this node is: forming a cluster, joining one, going on in one, or being refused.
+//! Establishes this node's identity by forming a cluster, joining one or resuming in one.
 //!
-//! Forming and joining are explicit. A directory knows its cluster, its node id and its
-//! incarnation; a new directory under an old node id, a directory of another cluster and a copied
-//! one are refused, here or by the leader, and each refusal says what to do.
+//! Forming and joining are explicit. A directory records its cluster, its node id and its incarnation. This module or
+//! the leader refuses a new directory with an old node id, a directory from another cluster, and a copied directory.
+//! Each refusal says what to do.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,25 +25,24 @@ use crate::security::Security;
 use crate::store::boot_count::Fork;
 use crate::store::{DataDir, Identity};
 
-/// Pause between tries to reach a cluster that does not answer.
+/// Pause between attempts to reach a cluster that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How much longer than [`LISTEN`] a founder listens once a connection has arrived: TLS and the greeting take
-/// further round trips.
+/// How much longer than [`LISTEN`] a founder listens once a connection has arrived. The extra time covers the round
+/// trips of TLS and the greeting.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 
-/// A node that knows who it is.
+/// A node's established identity.
 pub(super) struct Established {
     pub(super) own: Own,
-    /// The node as the only member of the cluster that it is to form, should that not have happened
-    /// yet.
+    /// If set, the node forms a cluster with only this member, unless the cluster is already formed.
     pub(super) forms: Option<Member>,
-    /// Whether the directory is a copy that the operator has allowed, and no cluster has accepted yet.
+    /// Whether the directory is a copy that the operator has allowed, but that no cluster has accepted yet.
     pub(super) is_moved: bool,
-    /// Client endpoints of members, as they were given.
+    /// The client endpoints of members, as configured.
     pub(super) others: Vec<String>,
 }
 
-/// What a node has when it looks for its cluster.
+/// The context that a node needs to find its cluster.
 pub(super) struct Entry<'a> {
     pub(super) config: &'a Config,
     pub(super) access: &'a Access,
@@ -56,7 +55,7 @@ pub(super) struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// Finds out who this node is, and writes it down before anybody hears of it.
+    /// Determines this node's identity, and persists it before any other node learns of it.
     pub(super) async fn establish(&self, seed: Option<Seed>) -> Result<Established, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
         // On the wire, 0 means that there is no nonce.
@@ -71,7 +70,7 @@ impl Entry<'_> {
                 identity
             }
             None => {
-                // Refuses traces of an older life.
+                // Refuses a directory with traces of an earlier node.
                 dir.check_place(false)?;
                 Identity::new(None, config.node_id.unwrap_or(0))
             }
@@ -114,8 +113,8 @@ impl Entry<'_> {
         Ok(Established { own, forms, is_moved, others })
     }
 
-    /// Forms or joins a cluster, unless the directory has one. TRUST is written before IDENTITY, because a
-    /// directory with only the latter counts as one of an older release.
+    /// Forms or joins a cluster, unless the directory already has one. TRUST is written before IDENTITY, because a
+    /// directory with only IDENTITY looks like one from an older release.
     async fn enter(&self, identity: Identity) -> Result<Identity, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
         let security = gate.security();
@@ -149,7 +148,7 @@ impl Entry<'_> {
         Ok(identity)
     }
 
-    /// Asks until a cluster takes this node in, or refuses it.
+    /// Asks to join until a cluster accepts or refuses this node.
     async fn join(
         &self,
         dialer: &Dialer,
@@ -171,7 +170,7 @@ impl Entry<'_> {
         asking.join_first(newcomer, members, RETRY_PAUSE, explain).await
     }
 
-    /// Whether the join line and the members belong to this directory's cluster.
+    /// Checks that the join line and the members belong to this directory's cluster.
     async fn check_cluster(&self, own: [u8; 16], members: &[String]) -> Result<(), ServeError> {
         let text = |id| uuid::Uuid::from_bytes(id).to_string();
         let own = text(own);
@@ -194,7 +193,7 @@ impl Entry<'_> {
         if self.dir.founds() && self.dir.trust()?.is_none() {
             others::check_none(&plain, &own, &members).await
         } else if self.gate.security().is_secured() {
-            // Keys keep secured clusters apart, and the word of a stranger must not stop a member.
+            // Skip the check: keys keep secured clusters apart, and an unauthenticated answer must not stop a member.
             Ok(())
         } else {
             others::check_same(&plain, &own, &members).await
@@ -210,8 +209,8 @@ fn dialer(security: Arc<Security>) -> Dialer {
     Dialer { security, source: None }
 }
 
-/// Whether the directory is a copy, which it may be only if the operator says so. That it is accepted
-/// is not written down before the node has made sure that it lacks nothing.
+/// Whether the directory is a copy, which is only allowed if the operator says so. The copy is not recorded as accepted
+/// until the node has verified that it lacks nothing.
 fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     match dir.check_place(false) {
         Ok(()) if !dir.has_lost_heard() => Ok(false),
@@ -229,7 +228,7 @@ fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     }
 }
 
-/// A new cluster, unless others take this node for a member of theirs: then its disk is not there.
+/// Forms a new cluster. Refuses if other nodes treat this node as a member, because then its disk is missing.
 async fn found(identity: Identity, config: &Config, gate: &Gate) -> Result<Identity, ServeError> {
     tracing::warn!(
         "--form creates a new cluster whenever the data directory is empty: remove it from now on, \

@@ -1,4 +1,4 @@
-//! Asking a cluster to take this node in, or to record its new address.
+//! Asks a cluster to add this node, or to record its new address.
 
 use std::time::Duration;
 
@@ -22,23 +22,23 @@ use crate::store::{Identity, Network};
 
 /// How long one endpoint may take to answer. A join through a follower takes about ten round trips.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// After this time the log says again why a node still waits to join. The time doubles up to
-/// [`SAY_AGAIN_MAX`], so that a node that waits for days does not fill its log.
+/// The delay before the node logs again why it is still waiting to join. The delay doubles up to [`SAY_AGAIN_MAX`], so
+/// that days of waiting do not fill the log.
 const SAY_AGAIN_FIRST: Duration = Duration::from_secs(10);
 const SAY_AGAIN_MAX: Duration = Duration::from_secs(600);
 
 const ADVERTISED: &str = "check --advertise-client and --advertise-peer";
 
-/// How this node asks.
+/// The context for a join request.
 pub(super) struct Asking<'a> {
     pub(super) dialer: &'a Dialer,
-    /// What admits it to a secured cluster.
+    /// The ticket that admits this node to a secured cluster.
     pub(super) ticket: Option<Ticket<'a>>,
-    /// Its cluster, once it runs.
+    /// The node's roster, once it is running.
     pub(super) roster: Option<&'a Roster>,
 }
 
-/// The secret of a join line or a seed, and the CA that a node must prove to be sent it.
+/// The secret of a join line or a seed, and a CA. The secret is sent only to nodes that this CA authenticates.
 #[derive(Clone, Copy)]
 pub(super) struct Ticket<'a> {
     pub(super) ca_hash: [u8; 32],
@@ -49,20 +49,21 @@ pub(super) struct Ticket<'a> {
 pub(super) struct Newcomer<'a> {
     pub(super) identity: Identity,
     pub(super) request: v1::JoinRequest,
-    /// Told as soon as the node has to wait.
+    /// Notified as soon as the node has to wait.
     pub(super) ready: &'a Ready,
 }
 
-/// Why nobody took this node in.
+/// Why a join failed.
 pub(super) enum Asked {
-    /// For good.
+    /// A permanent refusal.
     Refused(ServeError),
-    /// For now.
+    /// A temporary failure.
     NoAnswer(String),
 }
 
 impl Asking<'_> {
-    /// Asks until a cluster takes this node in, or `explain` fails instead of saying why it waits.
+    /// Retries until a cluster accepts this node. After each failure, `explain` returns why the node keeps waiting, or
+    /// an error that ends the wait.
     pub(super) async fn join_first(
         &self,
         Newcomer { identity, request, ready }: Newcomer<'_>,
@@ -107,7 +108,7 @@ impl Asking<'_> {
         }
     }
 
-    /// Asks to join; a node that belongs to a cluster asks no other one.
+    /// Asks to join. A node that belongs to a cluster never asks a different one.
     pub(super) async fn ask(
         &self,
         endpoints: &[String],
@@ -158,7 +159,7 @@ impl Asking<'_> {
         self.dialer.client(endpoint, expected).await.map(ClusterClient::new)
     }
 
-    /// The answer as an error to show, if trying again cannot help.
+    /// Converts a status to an error for the user, if retrying cannot help.
     fn refusal(&self, status: &tonic::Status, node_id: u64) -> Option<ServeError> {
         let info = status.get_details_error_info()?;
         let message = status.message();
@@ -184,7 +185,7 @@ impl Asking<'_> {
                 message,
                 "omit --node-id; the cluster then chooses an id",
             ),
-            // The address of a member is refused like this.
+            // The cluster sends this code if a member already has the address.
             "BAD_REQUEST" if self.roster.is_none() => ServeError::new(
                 "join-failed",
                 "the cluster refuses this node",
@@ -199,7 +200,7 @@ impl Asking<'_> {
                 ServeError::new("join-failed", "the cluster refuses this name", message, "")
             }
             "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
-            // A member gets these from a node that is behind, or ahead.
+            // For an existing member, these codes only mean that the other node is behind or ahead.
             "NOT_INVITED" | "UNAUTHENTICATED" | "TLS_REQUIRED" if self.roster.is_none() => {
                 not_invited("the cluster refuses this node", message)
             }
@@ -216,7 +217,7 @@ fn not_invited(what: &str, cause: &str) -> ServeError {
     ServeError::new("not-invited", what, cause, help)
 }
 
-/// Why a node that accepts connections does not take this one in yet.
+/// Why a reachable node has not accepted the joining node yet.
 fn unanswered(status: &tonic::Status) -> String {
     let is_silent = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
     if status.code() == Code::Unimplemented {

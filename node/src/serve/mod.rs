@@ -1,12 +1,11 @@
-//! Starting and stopping a node.
+//! Starts and stops a node.
 //!
-//! Order at the start: settings, data directory and its lock, sockets, identity (forming or
-//! joining if it is new), proof that syncs are real, stores, consensus, services. Whatever is in
-//! the way ends the start with an error that says what to do, before anything is changed that a
-//! later step would need undone.
+//! Startup order: settings, data directory and its lock, sockets, identity (forming or joining if new), a check that
+//! syncs are real, stores, Raft, services. Any obstacle ends the start with an error that says what to do, before
+//! anything is changed that would have to be undone.
 //!
-//! Order at the stop: hand over the lead, finish what is in flight, close the services, stop
-//! consensus, close the stores; bounded, so that a supervisor never has to kill.
+//! Shutdown order: transfer leadership, finish the calls in flight, close the services, stop Raft, close the stores.
+//! Shutdown takes bounded time, so a supervisor never has to kill the node.
 
 mod accept;
 mod admin;
@@ -54,28 +53,28 @@ use crate::store::{DataDir, sync};
 use crate::tasks::disk_watch;
 use crate::tasks::health::timeline::Timeline;
 
-/// How long one attempt to hand over the lead may take between near nodes. Consensus gives up after the
-/// shortest election time-out (150 ms) and does not try again by itself.
+/// Timeout for one leadership transfer between nearby nodes. Raft gives up after the minimum election timeout (150 ms)
+/// and does not retry.
 const HAND_OVER_MAX: Duration = Duration::from_millis(300);
 const HAND_OVERS_MAX: usize = 3;
-/// How long calls in flight may take to finish once the node stops; between far nodes, one round of reads.
+/// How long calls in flight may take to finish at shutdown. If nodes are far apart, calls get the time of one read
+/// round.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
-/// Something to wait for. Boxed where it is made, so that a node's code is compiled into this crate
-/// and not again into each program that runs one.
+/// A boxed future. With the box, the node's code is compiled only in this crate, not in each program that runs a node.
 pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Runs a node until `stop` resolves, or until it must stop by itself.
+/// Runs a node until `stop` resolves, or until the node must stop itself.
 ///
 /// # Errors
-/// Whatever keeps the node from starting, or made it stop; see [`ServeError::code`].
+/// Any error that kept the node from starting or made it stop; see [`ServeError::code`].
 pub fn serve(config: Config, stop: Boxed<()>) -> Boxed<Result<(), ServeError>> {
     serve_with(config, Access::default(), stop)
 }
 
-/// As [`serve`], for a start that forms or joins a cluster in another way than the usual one.
+/// Like [`serve`], with non-default options for forming or joining a cluster.
 ///
 /// # Errors
-/// As [`serve`].
+/// The same as [`serve`].
 pub fn serve_with(
     config: Config,
     access: Access,
@@ -94,7 +93,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let security = Arc::new(protection::decide(&config, &access, &dir)?);
     let sockets = Sockets::bind(&config).await?;
     let endpoints = sockets.endpoints(&config)?;
-    // From here on whoever calls learns who this is; what it asks for has to wait for the node.
+    // From here on, callers can learn this node's identity. Other requests must wait until the node runs.
     let gate = Gate::new(security);
     let waiting = seed::waiting(seed.as_ref(), &config, &dir, &gate)?;
     let mut servers =
@@ -131,7 +130,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let (node, Endpoints { client, peer }) = (&running.node, &endpoints);
     tracing::info!("n{id} of cluster {cluster} serves clients at {client} and peers at {peer}");
     if identity.forms.is_some() {
-        // The first sessions of a new cluster are to have numbers that no other cluster has.
+        // Wait, so that a new cluster's first sessions get numbers that no other cluster uses.
         node.reach_newest_level(runtime::now() + found::FORM_MAX).await;
         found::begun(&node.dir);
     }
@@ -143,7 +142,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         () = &mut stop => None,
         Some(text) = stops => Some(ServeError::stopped(node, &text)),
         error = announce::run(node, &identity, &endpoints) => {
-            // No leader will answer this node again, so the calls that it holds are not waited for.
+            // No leader will answer this node again, so do not wait for the calls that it still holds.
             servers.abandon_clients();
             Some(error)
         }
@@ -196,7 +195,7 @@ impl Running {
         let parts = Parts { config, dir: dir.clone(), peers, forms, first_term, stop_reason };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
-        // From the log: the roster and the applied state may not have the membership yet.
+        // Read the membership from the log, because the roster and the applied state may not have it yet.
         let members = node.raft.with_raft_state(|state| {
             let members = state.membership_state.effective().membership().nodes();
             members.map(|(id, member)| (*id, member.clone())).collect()
@@ -207,7 +206,7 @@ impl Running {
         reach::check_member(&node.config, identity, members).await?;
         let timeline = Timeline::start(&node).await;
         gate.open(&node);
-        // Somebody may have said so while it was starting.
+        // A peer may have reported lost data while this node was starting.
         if let Some(lost) = dir.forgot() {
             node.has_forgotten(lost);
         }
@@ -241,7 +240,7 @@ impl Running {
     }
 }
 
-/// Moves the lead away from this node, if others vote. While a leader tries, it serves nothing.
+/// Transfers leadership away from this node, if there are other voters. The leader serves nothing during the attempt.
 async fn hand_over(node: &Node) {
     let mut refused = None;
     for _ in 0..HAND_OVERS_MAX {

@@ -1,4 +1,4 @@
-//! Compares a directory that has a cluster with the nodes that `--join` names, as far as they answer.
+//! Compares a directory's cluster with the cluster that the nodes listed in `--join` report.
 
 use std::time::Duration;
 
@@ -13,19 +13,20 @@ use crate::raft::network::{Dialer, Expected};
 use crate::runtime;
 use crate::store::boot_count::Fork;
 
-/// How long a connected node may take to name its cluster: three times the longest round trip. Nodes that start
-/// together wait this long for each other.
+/// Timeout for a connected node to report its cluster: three times the longest round trip. Nodes that start together
+/// wait this long for each other.
 const STATUS_MAX: Duration = Duration::from_secs(1);
-/// The same before a cluster begins. That happens once, and a missed answer leads to two clusters.
+/// Timeout for a node to report its cluster before a new cluster begins. It is longer than the usual timeout, because
+/// this check runs only once and a missed answer leads to two clusters.
 const FIRST_STATUS_MAX: Duration = Duration::from_secs(3);
 
-/// What a node tells a caller in plain text.
+/// What a node reports to a plain-text caller.
 enum Found {
     Cluster(String),
     Secured,
 }
 
-/// Refuses a directory of another cluster than that of the endpoints.
+/// Refuses a directory if the endpoints belong to a different cluster.
 pub(super) async fn check_same(
     plain: &Dialer,
     own: &str,
@@ -33,13 +34,13 @@ pub(super) async fn check_same(
 ) -> Result<(), ServeError> {
     let mut answers = ask(plain, endpoints, STATUS_MAX);
     while let Some((endpoint, found)) = answers.next().await {
-        // The node's own cluster may have been secured while it was away.
+        // The node's own cluster may have been secured while the node was offline.
         let Some(Found::Cluster(other)) = found else { continue };
         if succeeds(&other, own) {
             return Err(ServeError::replaced(&other));
         }
-        // A node of the replaced cluster stops when it meets this one, and the nodes of a fork change
-        // over one by one.
+        // Allow related clusters. A node of a replaced cluster stops when it meets this node, and the nodes of a fork
+        // switch to the new cluster one by one.
         if other != own && !Fork::are_kin(own, &other) {
             return Err(ServeError::new(
                 "foreign-cluster",
@@ -55,7 +56,8 @@ pub(super) async fn check_same(
     Ok(())
 }
 
-/// Refuses to begin a cluster while an endpoint has one. A cluster that has not begun has no other members.
+/// Refuses to begin a cluster if an endpoint already belongs to a cluster. A cluster that has not begun has no other
+/// members.
 pub(super) async fn check_none(
     plain: &Dialer,
     own: &str,

@@ -1,11 +1,11 @@
-//! Decides at the start whether a node is secured.
+//! Decides at startup whether a node is secured.
 //!
-//! | directory | is |
+//! | directory | result |
 //! |---|---|
 //! | forms a cluster | secured, unless it is on loopback or told otherwise |
-//! | joins with a line or a seed | secured |
-//! | joins without one | as its cluster is |
-//! | has run before | as its TRUST says; without that file, as unprotected as it was |
+//! | joins with a join line or a seed | secured |
+//! | joins without either | the same as its cluster |
+//! | has run before | as recorded in TRUST; without that file, it stays unsecured |
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ use crate::config::{Config, Start};
 use crate::security::{Security, certificates};
 use crate::store::{DataDir, Network, TrustFile};
 
-/// How a node gets into its cluster, and how it protects it. The default is right for every later start.
+/// How a node enters and secures its cluster. The default is right for every start after the first.
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Access {
@@ -30,7 +30,7 @@ pub struct Access {
     pub on_formed: Option<OnFormed>,
 }
 
-/// Gets the path of the admin's credential, and the lines that invite two more nodes.
+/// Receives the path of the admin's credential, and the join lines for two more nodes.
 pub(super) type OnFormed = Box<dyn FnOnce(&Path, &[JoinLine]) + Send + Sync>;
 
 /// Whether a node uses TLS.
@@ -41,13 +41,13 @@ pub enum Protection {
     Usual,
     /// A new cluster is secured even on loopback; an existing one must be secured.
     Secured,
-    /// The node joins a secured cluster, or has joined it, with this line.
+    /// The node joins a secured cluster with this join line, or has already done so.
     Invited(JoinLine),
     /// Plain text at any address.
     Insecure,
 }
 
-/// Decides, and writes nothing.
+/// Decides the security settings without writing anything.
 pub(super) fn decide(
     config: &Config,
     access: &Access,
@@ -57,7 +57,7 @@ pub(super) fn decide(
     let is_member = dir.identity().is_some_and(|identity| identity.cluster_id.is_some());
     let forms =
         if is_member { dir.founds() && saved.is_none() } else { config.start == Start::Form };
-    // A node that only listens on loopback is reached through something that its operator has set up.
+    // A node on loopback is unreachable from outside, unless its operator has set up a way in.
     let is_exposed = [config.client_addr, config.peer_addr]
         .iter()
         .any(|addr| !addr.ip().to_canonical().is_loopback());
@@ -109,7 +109,7 @@ pub(super) fn decide(
     Security::new(trust, saved, is_exposed).map_err(|error| wrong_key(dir, &error.to_string()))
 }
 
-/// Refuses to open a loopback cluster to a network, and warns of a cluster that is open.
+/// Refuses to expose a loopback cluster to a network, and warns about a cluster that is exposed.
 pub(super) fn check_exposure(security: &Security) -> Result<(), ServeError> {
     if security.is_exposed_unasked() {
         return Err(loopback_only("the cluster has no TLS and no credentials"));

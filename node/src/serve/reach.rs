@@ -1,10 +1,9 @@
-//! Whether the nodes of other machines can reach a node that joins them, or is a member.
+//! Checks that nodes on other machines can reach a joining node or a member.
 //!
-//! A loopback address means each machine itself. A node that gives one to others would be dialled by
-//! each of them on its own machine, where another node may answer.
+//! A loopback address always means the local machine. If a node advertises one, every other node dials its own machine,
+//! where a different node may answer.
 //!
-//! Left out: everything else that may be wrong with an address; the cluster dials a newcomer before
-//! it takes it in.
+//! Other address problems are not checked here, because the cluster dials a newcomer before accepting it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -17,20 +16,22 @@ use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::is_loopback;
 
-/// Refuses to join nodes on other machines with an address that means this machine only.
+/// Refuses to join nodes on other machines with a loopback address.
 pub(super) async fn check(
     config: &Config,
     members: &[String],
     own: &Endpoints,
 ) -> Result<(), ServeError> {
     let (config, members, own) = (config.clone(), members.to_vec(), own.clone());
-    // Names are looked up.
+    // This blocks to resolve names.
     runtime::blocking(move || look(&config, &members, &own)).await
 }
 
-/// Refuses a member that was started without its address, and would listen on loopback while the others are on
-/// other machines. It only warns if the address was given or the directory was moved, because the other members
-/// may be about to move here too.
+/// Refuses a member that was started without its address and would listen on loopback, while the other members are on
+/// other machines.
+///
+/// If the address was explicit or the directory was moved, this function only warns, because the other members may be
+/// about to move here too.
 pub(super) async fn check_member(
     config: &Config,
     identity: &Established,
@@ -42,7 +43,7 @@ pub(super) async fn check_member(
         return Ok(());
     }
     let recorded: Vec<String> = members.into_values().map(|member| member.peer_endpoint).collect();
-    // A node that has not run since it joined knows only the members that it is told.
+    // A node that has not run since it joined knows only the configured members.
     let lists = [recorded, identity.others.clone()].into_iter().filter(|list| !list.is_empty());
     let found: Option<Vec<SocketAddr>> =
         runtime::blocking(move || lists.map(|list| elsewhere(&list)).collect()).await;
@@ -61,7 +62,7 @@ pub(super) async fn check_member(
 }
 
 fn look(config: &Config, members: &[String], own: &Endpoints) -> Result<(), ServeError> {
-    // Where both addresses were given as loopback ones, something carries them between machines.
+    // If both addresses were explicitly set to loopback, something forwards them between machines.
     let is_meant = is_loopback(&own.client) && config.advertise_peer.is_some();
     if !is_loopback(&own.peer) || is_meant {
         return Ok(());
@@ -70,9 +71,9 @@ fn look(config: &Config, members: &[String], own: &Endpoints) -> Result<(), Serv
     elsewhere(members).map_or(Ok(()), |other| Err(unreachable(config, &what, other)))
 }
 
-/// The first of these endpoints that is on another machine. Blocks to look up names.
+/// The first of these endpoints that is on another machine. Blocks to resolve names.
 fn elsewhere(endpoints: &[String]) -> Option<SocketAddr> {
-    // A name that is not known yet says nothing.
+    // Skip names that do not resolve yet.
     let mut found =
         endpoints.iter().filter_map(|endpoint| endpoint.to_socket_addrs().ok()).flatten();
     found.find(|addr| !is_here(addr.ip()))
@@ -99,7 +100,7 @@ fn flags(config: &Config, ip: Option<IpAddr>) -> String {
     if opens_client {
         flags.push(format!("--client-addr {}", at(client.port())));
     }
-    // Without a flag the peer port goes where the client port goes.
+    // Without a flag, the peer port uses the client port's address.
     let follows = opens_client && peer.ip() == client.ip() && peer.port() == PEER_PORT;
     if peer.ip().is_loopback() && !follows {
         flags.push(format!("--peer-addr {}", at(peer.port())));
@@ -110,12 +111,12 @@ fn flags(config: &Config, ip: Option<IpAddr>) -> String {
     flags.join(" ")
 }
 
-/// Whether this machine has that address: only then something can listen there.
+/// Whether this machine has the address, so that a socket can be bound to it.
 fn is_here(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// The address of this machine that `other` sees. Connecting a UDP socket sends nothing.
+/// The address under which `other` sees this machine. The lookup connects a UDP socket, which sends nothing.
 pub fn own_ip(other: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match other {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -130,7 +131,7 @@ pub fn own_ip(other: SocketAddr) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    /// Of no machine: RFC 5737, TEST-NET-1.
+    /// An address that no machine has: RFC 5737, TEST-NET-1.
     const ELSEWHERE: &str = "192.0.2.1:7480";
 
     fn refused(config: &Config, member: &str) -> Option<ServeError> {

@@ -1,7 +1,7 @@
-//! Tells a service manager that the node has started (sd_notify(3)).
+//! Notifies a service manager that the node has started (sd_notify(3)).
 //!
-//! The node says so when it has accepted its directory, or waits for a cluster to join. It does not wait for a
-//! quorum, because the other machines may be down for longer than a start may take.
+//! The node notifies once it has accepted its directory, or is waiting to join a cluster. It does not wait for a
+//! quorum, because the other machines may be down for longer than the start timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 
 use crate::runtime;
 
-/// A start that takes longer counts as done, because systemd kills it after 90 s.
+/// After this long, the node reports that it has started, because systemd kills a start that takes 90 s.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// The message, which is sent at most once. Dropping it sends nothing.
+/// The readiness notification, which is sent at most once. Dropping it sends nothing.
 pub(super) struct Ready {
     due: Arc<Notify>,
     sending: runtime::JoinHandle<()>,

@@ -1,6 +1,7 @@
-//! A start with a seed: reading it, waiting for a cluster, and the first state of the founder (decision 26).
+//! Starting with a seed: reads the seed, waits for a cluster, and writes the founder's initial state (decision 26).
 //!
-//! Invariant: an empty node waits whatever the others answer, because an operator ends each refusal elsewhere.
+//! Invariant: an empty node keeps waiting, whatever the other nodes answer. The operator fixes the cause of a refusal
+//! on another node, not on the waiting node.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,7 +26,7 @@ use crate::runtime;
 use crate::security::certificates;
 use crate::store::{DataDir, Identity, LogStore, StateStore};
 
-/// Pause between two rounds of asking the other nodes. Each round looks up their names, perhaps for days.
+/// Pause between rounds of asking the other nodes. Each round resolves their names, and the wait may last days.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The seed, if this start needs it: the node is empty, or an init has just made it the founder.
@@ -51,7 +52,7 @@ pub(super) fn load(config: &Config, dir: &DataDir) -> Result<Option<Seed>, Serve
     }
 }
 
-/// Has an empty node prove the seed's CA, and returns what answers at its client port.
+/// Gives an empty node a certificate from the seed's CA, and returns the service for its client port.
 pub(super) fn waiting(
     seed: Option<&Seed>,
     config: &Config,
@@ -63,7 +64,7 @@ pub(super) fn waiting(
     Ok(Some(Waiting::new(seed.clone(), dir.clone(), gate.clone())))
 }
 
-/// Waits until a cluster takes this node in, or an init makes it the founder.
+/// Waits until a cluster accepts this node, or an init makes it the founder.
 pub(super) async fn wait(
     newcomer: Newcomer<'_>,
     waiting: &Arc<Waiting>,
@@ -82,8 +83,8 @@ pub(super) async fn wait(
     waiting.until(pending, joining).await
 }
 
-/// Writes the first state of the cluster that an init has founded here. Consensus has not run while the directory
-/// [founds](DataDir::founds), so after a crash the state is simply written again. Blocks.
+/// Writes the initial state of a cluster that an init has founded here. As long as [`DataDir::founds`] is true, Raft
+/// has not run, so after a crash the state is simply written again. Blocks.
 pub(super) fn begin(
     dir: &DataDir,
     seed: Seed,
@@ -103,7 +104,7 @@ pub(super) fn begin(
     Ok(dir.set_founded()?)
 }
 
-/// Its numbers begin at the microseconds since 1970 (decision 21).
+/// The initial state. Its numbering starts at the current time in microseconds since 1970 (decision 21).
 fn first_state(seed: Seed, members: &[u8]) -> io::Result<State> {
     let (Seed { authority, secret, admin, names, .. }, wall_ms) = (seed, runtime::wall_ms());
     let floor = wall_ms.saturating_mul(1000);
@@ -128,7 +129,7 @@ fn read(path: &Path, config: &Config) -> Result<Seed, ServeError> {
 }
 
 fn read_file(path: &Path) -> io::Result<(SeedFile, Authority)> {
-    // The error names the path, which has the CA's key if the variable was given the file's content.
+    // Keep the path out of errors. If the variable was set to the file's content, the path holds the CA's key.
     if path.to_string_lossy().contains("ca_key") && !path.exists() {
         return Err(io::Error::other("--seed takes the path of a file, not its content"));
     }
@@ -142,7 +143,7 @@ fn read_file(path: &Path) -> io::Result<(SeedFile, Authority)> {
     }
 }
 
-/// The names of all nodes, and that of this one.
+/// The names of all nodes, and this node's name.
 fn names(config: &Config) -> Result<(BTreeSet<String>, String), ServeError> {
     let Start::Join(listed) = &config.start else {
         let help = "add --join HOST:PORT,… with the names of all nodes, this one too";
@@ -168,7 +169,7 @@ fn names(config: &Config) -> Result<(BTreeSet<String>, String), ServeError> {
     Ok((names, name))
 }
 
-/// Why this node still waits, and what ends that.
+/// Why this node is still waiting, and what the operator can do about it.
 fn explain(asked: Asked) -> String {
     match asked {
         Asked::NoAnswer(causes) => format!(

@@ -1,7 +1,7 @@
-//! The servers of both ports, from the first moment of a start to the stop.
+//! Runs the servers of both ports, from the beginning of startup until shutdown.
 //!
-//! Until the node runs, the client port answers only probes; other connections wait in their handshake.
-//! An empty node with a seed answers them at once.
+//! Until the node is running, the client port answers only probes, and other connections wait in their handshake. An
+//! empty node with a seed answers all connections immediately.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,24 +25,24 @@ use crate::runtime::{self, watch};
 use crate::store::DataDir;
 use crate::web::guard::Guard;
 
-/// Streams of one client connection: its calls, 1,024 watches, and the 4,096 leases that can be attached to a node.
-/// A client queues further ones.
+/// Maximum streams per client connection: its calls, 1,024 watches, and the 4,096 leases that can be attached to a
+/// node. Clients queue any further streams.
 const STREAMS_MAX: u32 = CALLS_MAX + 1024 + 4096;
-/// The window of a client connection. That of each stream is 1 MiB, so an upload that waits for the log does not
-/// hold up the other calls.
+/// The flow-control window of a client connection. Each stream gets 1 MiB, so an upload that waits for the log does not
+/// block the other calls.
 const CLIENT_WINDOW_BYTES: u32 = 8 << 20;
-/// The window of a peer connection, and of each stream: the largest message takes one round trip.
+/// The flow-control window of a peer connection and of each stream. The largest message takes one round trip.
 const PEER_WINDOW_BYTES: u32 = 16 << 20;
-/// Pings on all connections: a caller that is gone without a word frees its calls.
+/// Ping interval on all connections, so that the calls of a vanished caller are released.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(10);
-/// How long a connection lasts before the node runs, and how much longer for a call in flight.
+/// Maximum age of a connection until the node is running. Also the grace period for a call in flight.
 const EARLY_MAX: Duration = Duration::from_secs(10);
 
 /// Both servers. Dropping them closes both ports.
 pub(super) struct Servers {
     pub(super) links: Links,
-    /// Taken when the node runs.
+    /// Taken once the node is running.
     routes: Option<oneshot::Sender<Routes>>,
     stop: watch::Sender<bool>,
     client: runtime::JoinHandle<()>,
@@ -50,7 +50,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Serves probes on the client port, and other nodes through the gate.
+    /// Starts serving probes on the client port, and calls from other nodes through the gate.
     pub(super) fn start(
         gate: &Gate,
         dir: &DataDir,
@@ -64,8 +64,8 @@ impl Servers {
         let peers = server()
             .initial_stream_window_size(PEER_WINDOW_BYTES)
             .initial_connection_window_size(PEER_WINDOW_BYTES);
-        // Until it is dropped: a node that stops goes on learning from the next leader, which is
-        // what the last reads of its clients wait for.
+        // The peer server runs until dropped. A stopping node must keep receiving entries from the next leader, because
+        // its clients' last reads wait for those entries.
         let peer = runtime::spawn(serve(
             peers,
             grpc::peer::routes::peer_routes(gate),
@@ -84,7 +84,7 @@ impl Servers {
                 .max_concurrent_streams(STREAMS_MAX)
                 .initial_connection_window_size(CLIENT_WINDOW_BYTES)
                 .accept_http1(true);
-            // An error means that the node is gone, which is a stop as well.
+            // An error means that the node is gone, which counts as a stop too.
             let stop = Box::pin(async move { drop(stopping.wait_for(|stop| *stop).await) });
             serve(clients, routes, incoming, stop).await;
         });
@@ -93,20 +93,20 @@ impl Servers {
 
     pub(super) fn serve_clients(&mut self, node: &Arc<Node>) {
         if let Some(routes) = self.routes.take() {
-            // A server that has ended has logged why.
+            // If the server has ended, it has already logged why.
             let _ = routes.send(http::client_routes(node));
         }
     }
 
-    /// Closes the client port, so that the stop does not wait for calls in flight.
+    /// Closes the client port, so that shutdown does not wait for calls in flight.
     pub(super) fn abandon_clients(&self) {
         self.client.abort();
     }
 
-    /// Takes no more calls of clients, lets those in flight finish for so long, then closes both ports.
+    /// Stops accepting client calls, gives those in flight `drain` to finish, and then closes both ports.
     pub(super) async fn stop(mut self, drain: Duration) {
         self.stop.send_replace(true);
-        // Calls that are not done by then are cut off.
+        // Calls that are not done by the deadline are cut off.
         let _ = runtime::until(runtime::now() + drain, &mut self.client).await;
     }
 }
@@ -125,7 +125,7 @@ fn server() -> Server {
         .tcp_nodelay(true)
 }
 
-/// Returns the routes of the running node; `None` if it does not start.
+/// Answers probes until the node is running. Returns the node's routes, or `None` if the node fails to start.
 async fn answer_probes(
     probes: Routes,
     incoming: &mut Incoming,
@@ -135,7 +135,7 @@ async fn answer_probes(
     let router = early.accept_http1(true).add_routes(probes);
     tokio::select! {
         routes = started => routes.ok(),
-        // A server with a shutdown signal sends its connections away when it is dropped.
+        // Given a shutdown signal, even one that never fires, a dropped server tells its connections to go away.
         ended = router.serve_with_incoming_shutdown(incoming, std::future::pending()) => {
             tracing::error!("serve probes: {ended:?}");
             None

@@ -14,7 +14,7 @@ pub(super) struct Sockets {
     pub(super) peer: TcpListener,
 }
 
-/// Where others reach this node, host:port.
+/// The addresses at which others reach this node, each as host:port.
 #[derive(Clone)]
 pub(super) struct Endpoints {
     pub(super) client: String,

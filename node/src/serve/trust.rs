@@ -1,4 +1,4 @@
-//! Keeps a running node in step with the CA and the credentials in its state.
+//! Keeps a running node in sync with the CA and the credentials in its state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use crate::runtime;
 use crate::security::audit;
 use crate::store::Network;
 
-/// How often the state is checked, and so how long a removed caller's streams can go on.
+/// How often the state is checked. The streams of a removed caller can continue for at most this long.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// How often an idle node in plain text checks whether a secured peer has called it.
+/// How often an idle plain-text node checks whether a secured peer has called it.
 const PLAIN_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Takes over what the stored state says, before the node answers anybody.
+/// Adopts the security settings from the stored state, before the node answers any call.
 pub(super) fn begin(node: &Node, members: &BTreeMap<u64, Member>) -> Result<(), ServeError> {
     let security = node.peers.security();
     take_over(node).map_err(|error| wrong_key(&node.dir, &error.to_string()))?;
@@ -36,7 +36,7 @@ pub(super) fn begin(node: &Node, members: &BTreeMap<u64, Member>) -> Result<(), 
     Ok(security.save(&node.dir)?)
 }
 
-/// Runs for the node's life.
+/// Runs until the node stops.
 pub(super) async fn follow(node: Arc<Node>, links: Links) {
     let mut was_secured = node.peers.security().is_secured();
     let mut applied = node.applied.watch();

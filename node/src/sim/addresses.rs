@@ -1,4 +1,4 @@
-//! Who is found at which address: an address says nothing about who listens there.
+//! Maps addresses to machines. An address says nothing about which node listens there.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,7 +12,7 @@ use crate::runtime::locked;
 const CLIENT_PORT: u16 = 7480;
 const PEER_PORT: u16 = 7481;
 
-/// All addresses that somebody has.
+/// All assigned addresses.
 pub(super) struct Addresses(Mutex<Inner>);
 
 struct Inner {
@@ -20,11 +20,11 @@ struct Inner {
     machines: BTreeMap<String, Vec<u64>>,
 }
 
-/// The machine that a message to an endpoint goes to.
+/// The machine that receives a message sent to an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Listener {
     pub(crate) machine: u64,
-    /// Whether something hands each call at this address to one of several machines.
+    /// Whether a proxy sends each call to this address to one of several machines.
     pub(crate) is_shared: bool,
 }
 
@@ -34,12 +34,12 @@ impl Addresses {
         Addresses(Mutex::new(inner))
     }
 
-    /// Makes these machines be found at an address, and nobody else.
+    /// Routes an address to exactly these machines.
     pub(super) fn set(&self, address: &str, machines: &[u64]) {
         locked(&self.0).machines.insert(address.to_owned(), machines.to_vec());
     }
 
-    /// Who is found at an endpoint now, if anybody is.
+    /// The machine that currently listens at an endpoint, if any.
     pub(super) fn listener(&self, endpoint: &str) -> Option<Listener> {
         let address = endpoint.split_once(':').map_or(endpoint, |(address, _)| address);
         let mut inner = locked(&self.0);
@@ -54,7 +54,7 @@ impl Addresses {
         }
     }
 
-    /// Whether this machine and no other is found at an address.
+    /// Whether an address routes only to this machine.
     pub(super) fn is_only(&self, address: &str, machine: u64) -> bool {
         locked(&self.0).machines.get(address).is_some_and(|found| *found == [machine])
     }

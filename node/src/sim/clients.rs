@@ -1,5 +1,5 @@
-//! Clients of a simulated cluster. They reach every process over links that are never cut, so that what
-//! a client cannot find out is the cluster's doing.
+//! Clients of a simulated cluster. Their links to the nodes are never cut, so any unknown outcome is caused by the
+//! cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,53 +16,53 @@ use crate::request::watch::{Step, Watch};
 use crate::runtime;
 use crate::tasks::members::Refused;
 
-/// Clients on the network.
+/// The machine id of all clients on the network.
 const CLIENTS: u64 = 0;
 /// How long the removal of a member may take.
 const REMOVE_MAX: Duration = Duration::from_secs(5);
-/// How long a watch waits for changes before it says how far it is.
+/// How long a watch waits for changes before it reports its progress.
 const IDLE: Duration = Duration::from_millis(500);
 
 /// Why a call has no answer.
 #[derive(Clone, Debug)]
 pub enum CallFailed {
-    /// It was not carried out and never will be.
+    /// The call was not applied and never will be.
     NotApplied(String),
-    /// It may have been carried out.
+    /// The write may have been applied.
     Unknown(String),
 }
 
-/// What a watch has come upon.
+/// An item that a watch delivers.
 #[derive(Clone, Debug)]
 pub enum Seen {
     /// All events of one revision.
     Revision {
-        /// Its number.
+        /// The revision's number.
         number: u64,
-        /// They, in order.
+        /// The revision's events, in order.
         events: Vec<Event>,
     },
-    /// There is nothing more up to here.
+    /// There are no more events up to this revision.
     Through(u64),
-    /// What comes behind the cursor is forgotten, up to this revision.
+    /// Revisions after the cursor have been compacted.
     Compacted {
-        /// The first revision from which all are remembered.
+        /// The oldest revision from which the history is complete.
         oldest: u64,
     },
 }
 
-/// A watch on one node; it ends when the node's process does.
+/// A watch on one node. It ends with the node's process.
 pub struct Watching(mpsc::UnboundedReceiver<Seen>);
 
 impl Watching {
-    /// The next it comes upon; None once it has ended.
+    /// The next item; `None` once the watch has ended.
     pub async fn next(&mut self) -> Option<Seen> {
         self.0.recv().await
     }
 }
 
 impl World {
-    /// A client's write at a node, tried there for this long.
+    /// Sends a client's write to a node, which keeps trying until the timeout.
     ///
     /// # Errors
     /// If there is no answer.
@@ -82,10 +82,10 @@ impl World {
         }
     }
 
-    /// A client's read at a node: a state that is linearizable, or whatever the node has.
+    /// Reads a node's state as a client, either linearizably or locally.
     ///
     /// # Errors
-    /// If there is no answer; it changed nothing.
+    /// If there is no answer. A failed read changes nothing.
     pub async fn read(
         self: &Arc<World>,
         node: u64,
@@ -98,10 +98,10 @@ impl World {
         within(timeout, read).await?.map_err(|failed| CallFailed::NotApplied(format!("{failed:?}")))
     }
 
-    /// Watches the default namespace at a node, from behind a revision on.
+    /// Watches the default namespace on a node, starting after `cursor`.
     ///
     /// # Errors
-    /// If the node does not run.
+    /// If the node is not running.
     pub async fn watch(self: &Arc<World>, node: u64, cursor: u64) -> Result<Watching, CallFailed> {
         let (seen, watching) = mpsc::unbounded_channel();
         let opened = self.call(node, "watch", move |node| async move {
@@ -112,26 +112,26 @@ impl World {
         Ok(Watching(watching))
     }
 
-    /// Asks a node to hand over the lead; whether it does is its affair.
+    /// Asks a node to transfer leadership. The node may refuse.
     pub async fn move_lead(self: &Arc<World>, from: u64) {
         let moved = self.call(from, "move", move |node| async move {
             let deadline = runtime::now() + Duration::from_secs(1);
-            // A refusal, such as of a node that does not lead, changes nothing.
+            // A refusal, for example from a non-leader, changes nothing.
             let _ = node.move_lead(None, deadline).await;
         });
-        // As does a call that is lost.
+        // A lost call changes nothing either.
         let _ = moved.await;
     }
 
-    /// Asks a node, which must lead, to go on without another one.
+    /// Asks the leader to remove another node.
     ///
     /// # Errors
-    /// If there is no answer, or it refuses.
+    /// If there is no answer, or the leader refuses.
     pub async fn remove(self: &Arc<World>, leader: u64, id: u64) -> Result<(), String> {
         self.set_unwanted(id);
         let removed = self.call(leader, "remove", async move |node: Arc<Node>| {
             match node.remove(id, runtime::now() + REMOVE_MAX).await {
-                // An earlier call has removed it, and its answer was lost.
+                // An earlier call has removed the node, but the answer to that call was lost.
                 Ok(()) | Err(Refused::Unknown(_)) => Ok(()),
                 Err(refused) => Err(refused.to_string()),
             }
@@ -139,8 +139,7 @@ impl World {
         removed.await.map_err(|failed| format!("{failed:?}"))?
     }
 
-    /// A call of a client, carried out in the node's process. It is on its way by itself: a client
-    /// that gives up does not take it back.
+    /// Runs a client's call in the node's process. The call continues even if the client gives up.
     async fn call<T, F>(
         self: &Arc<World>,
         to: u64,
@@ -162,12 +161,12 @@ impl World {
     }
 }
 
-/// How long a node may try, of the time that its client gives it: the answer is to be there in time.
+/// The node's share of a client's timeout, which leaves time for the answer to arrive.
 fn share(timeout: Duration) -> Duration {
     timeout - timeout / 10
 }
 
-/// A call that its client gives up after this time.
+/// Runs a call with a client-side timeout.
 async fn within<T>(
     timeout: Duration,
     call: impl Future<Output = Result<T, CallFailed>>,
@@ -176,7 +175,7 @@ async fn within<T>(
     runtime::until(runtime::now() + timeout, call).await.unwrap_or_else(unknown)
 }
 
-/// Hands out what a watch comes upon until the client or the node is gone.
+/// Forwards a watch's items until the client or the node is gone.
 async fn hand_out(mut watch: Watch, seen: mpsc::UnboundedSender<Seen>) {
     loop {
         let found = match watch.next(IDLE).await {

@@ -1,5 +1,4 @@
-//! What happens to the disks of machines beside crashes: they are wiped, copied, and put back; and what
-//! is on them.
+//! Disk operations other than crashes: wiping, copying and restoring disks, and inspecting their contents.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -10,15 +9,15 @@ use super::world::World;
 use crate::raft::storage::machine::{applied_index, snapshot_meta};
 use crate::runtime::locked;
 
-/// A disk that is in no machine.
+/// A disk that is not in a machine.
 pub struct Disk(DataDir);
 
 impl World {
-    /// An empty disk for a machine that had another one.
+    /// An empty replacement disk.
     #[must_use]
     pub fn empty_disk(&self) -> Disk {
         let made = self.disks.fetch_add(1, Ordering::Relaxed) + 1;
-        // The first disk of a machine has its id as incarnation.
+        // A machine's first disk uses the machine's id as its incarnation, so avoid those numbers.
         let disk = DataDir::new(self.seed.wrapping_mul(37).wrapping_add(made), made << 32);
         Disk(disk.in_place_of_another())
     }
@@ -29,7 +28,7 @@ impl World {
         Some(Disk(locked(&self.machines).get(&id)?.disk.copy()))
     }
 
-    /// Puts another disk in a machine that has no process, and returns the one that was there.
+    /// Replaces the disk of a stopped machine, and returns the old disk.
     pub fn swap_disk(&self, id: u64, disk: Disk) -> Disk {
         self.note(format_args!("n{id} gets another disk"));
         let mut machines = locked(&self.machines);
@@ -40,13 +39,13 @@ impl World {
         Disk(std::mem::replace(&mut machine.disk, disk.0))
     }
 
-    /// Whether a node runs on a copy, and has not made sure yet that it lacks nothing.
+    /// Whether a node runs on a copy and has not yet verified that it lacks nothing.
     #[must_use]
     pub fn is_in_doubt(&self, id: u64) -> bool {
         locked(&self.machines).get(&id).is_some_and(|machine| machine.disk.is_copy())
     }
 
-    /// Makes a machine's disk take so many times as long for a sync.
+    /// Multiplies the sync duration of a machine's disk by `times`.
     pub fn slow_disk(&self, id: u64, times: u32) {
         self.note(format_args!("disk of n{id} {times} times slower"));
         if let Some(machine) = locked(&self.machines).get(&id) {
@@ -54,7 +53,7 @@ impl World {
         }
     }
 
-    /// Lets a machine's disk finish no sync for so long.
+    /// Keeps a machine's disk from completing any sync for `lasts`.
     pub fn stall_disk(&self, id: u64, lasts: Duration) {
         self.note(format_args!("disk of n{id} stalls for {lasts:?}"));
         if let Some(machine) = locked(&self.machines).get(&id) {
@@ -62,9 +61,8 @@ impl World {
         }
     }
 
-    /// What is wrong with the last entry that a node has applied, if less than a majority of the
-    /// voters have it on disk. Entries from before a disk was exchanged do not count: they may be gone
-    /// from there.
+    /// Reports a problem if a node's last applied entry is not on the disks of a majority of the voters. Ignores
+    /// entries from before a disk swap, because the new disk may lack them.
     #[must_use]
     pub fn too_few_copies(&self, id: u64) -> Option<String> {
         let state = self.node(id)?.applied.state();

@@ -22,7 +22,7 @@ use crate::tasks::rejoin::Unfit;
 /// How long one endpoint may take to answer, as in `serve::join`.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Runs until the cluster refuses this node, which was given the addresses of some others.
+/// Runs until the cluster refuses this node. `others` are the addresses of some other nodes.
 pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
     let (client, peer) = (client_endpoint(address), peer_endpoint(address));
     loop {

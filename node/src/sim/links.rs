@@ -1,8 +1,8 @@
-//! The network: a delay for each message, and links that are cut or slow, each direction by itself.
+//! The simulated network. Each message is delayed, and each direction of a link can be cut or slowed separately.
 //!
-//! The model is that of connections over TCP. What is sent on a cut link waits there, and arrives
-//! late if the link heals soon: that is where stale messages come from. If it does not heal, the
-//! connection breaks, as keep-alives make it.
+//! Links behave like TCP connections. A message sent on a cut link waits, and arrives late if the link heals soon.
+//! These late arrivals are the source of stale messages. If the link does not heal, the connection breaks, as it would
+//! with keep-alives.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,14 +15,14 @@ use tokio::sync::Notify;
 
 use crate::runtime::{self, locked};
 
-/// What a message takes on a link in order.
+/// The delay of a message on a healthy link.
 const DELAY: Range<Duration> = Duration::from_micros(100)..Duration::from_micros(1500);
-/// One message in so many takes longer: a packet was lost, or somebody was busy.
+/// One message in this many takes longer, as after a lost packet or on a busy machine.
 const LATE_ONE_IN: u32 = 100;
 const LATE: Range<Duration> = Duration::from_millis(5)..Duration::from_millis(60);
-/// When a link has healed, packets are sent again after a while.
+/// The delay before packets are resent on a healed link.
 const RESEND: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(250);
-/// A connection that has been silent for so long is given up.
+/// A connection breaks after this much silence.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Why a request has no answer.
@@ -45,7 +45,7 @@ pub(super) struct Links {
 struct Inner {
     random: SmallRng,
     links: BTreeMap<(u64, u64), Link>,
-    /// Round trips, by the lower and the higher machine. Healing does not bring machines closer.
+    /// Round-trip times, keyed by (lower machine id, higher machine id). Healing the links does not change them.
     distances: BTreeMap<(u64, u64), Duration>,
 }
 
@@ -53,7 +53,7 @@ struct Inner {
 #[derive(Clone, Copy, Default)]
 struct Link {
     cut: bool,
-    /// Added to what a message takes, give or take a half.
+    /// Extra delay per message, plus or minus 50 %.
     slow: Duration,
 }
 
@@ -68,7 +68,7 @@ impl Links {
         locked(&self.inner).links.entry((from, to)).or_default().cut = true;
     }
 
-    /// Puts one link in order.
+    /// Heals one link.
     pub(super) fn mend(&self, from: u64, to: u64) {
         locked(&self.inner).links.remove(&(from, to));
         self.healed.notify_waiters();
@@ -90,13 +90,13 @@ impl Links {
             .unwrap_or_default()
     }
 
-    /// Puts every link in order.
+    /// Heals all links.
     pub(super) fn heal(&self) {
         locked(&self.inner).links.clear();
         self.healed.notify_waiters();
     }
 
-    /// Takes what a message takes that was sent at this time; fails if it never arrives.
+    /// Waits until a message sent at `sent` arrives. Fails if it never does.
     pub(super) async fn cross(&self, from: u64, to: u64, sent: Duration) -> Result<(), Failure> {
         let arrives = sent + self.round_trip(from, to) / 2 + self.delay(from, to);
         runtime::sleep(arrives.saturating_sub(runtime::since_start())).await;

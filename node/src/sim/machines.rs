@@ -1,4 +1,4 @@
-//! Machines: their disks, where they are, and the processes that run on them.
+//! Simulated machines, with their disks, addresses and processes.
 
 use std::sync::Arc;
 
@@ -21,17 +21,17 @@ use crate::raft::types::Member;
 use crate::runtime::{self, Host, locked, watch};
 use crate::tasks::rejoin::Unfit;
 
-/// The id of the only cluster there is.
+/// The id of the only simulated cluster.
 const CLUSTER: &str = "simulated";
 
-/// How a process ended that was not killed.
+/// How a process ended, if it was not killed.
 enum End {
     Away(Away),
     Fault(String),
 }
 
 impl World {
-    /// Adds a machine with an empty disk. Its clock counts `clock_rate` microseconds a second.
+    /// Adds a machine with an empty disk. The machine's clock counts `clock_rate` microseconds a second.
     pub fn add_machine(&self, id: u64, clock_rate: u64, configure: impl FnOnce(&mut Config)) {
         let mut config = Config::new("/simulated");
         configure(&mut config);
@@ -52,43 +52,43 @@ impl World {
         locked(&self.machines).insert(id, machine);
     }
 
-    /// Takes a machine away for good.
+    /// Removes a machine permanently.
     pub fn remove_machine(&self, id: u64) {
         self.crash(id);
         locked(&self.machines).remove(&id);
     }
 
-    /// All machines.
+    /// The ids of all machines.
     #[must_use]
     pub fn ids(&self) -> Vec<u64> {
         locked(&self.machines).keys().copied().collect()
     }
 
-    /// Where a machine's node is, as it says.
+    /// The address that a machine's node advertises.
     #[must_use]
     pub fn address(&self, id: u64) -> String {
         locked(&self.machines)[&id].address.clone()
     }
 
-    /// Makes a machine's next process say that it is there, whether or not that is true.
+    /// Sets the address that a machine's next process advertises. The address does not have to be correct.
     pub fn set_address(&self, id: u64, address: &str) {
         locked(&self.machines).get_mut(&id).expect("a machine of this world").address =
             address.to_owned();
     }
 
-    /// Makes these machines be found at an address, and nobody else; of several, each call finds one.
+    /// Routes an address to exactly these machines. If there are several, each call reaches one of them.
     pub fn route(&self, address: &str, machines: &[u64]) {
         self.note(format_args!("{machines:?} at {address}"));
         self.addresses.set(address, machines);
     }
 
-    /// Whether a machine, and no other, is found where its node says that it is.
+    /// Whether a machine's advertised address routes only to that machine.
     #[must_use]
     pub fn is_in_place(&self, id: u64) -> bool {
         self.addresses.is_only(&self.address(id), id)
     }
 
-    /// Whether a node has heard from the membership where another one says that it is.
+    /// Whether the membership on node `id` has the address that node `other` advertises.
     #[must_use]
     pub fn knows_place(&self, id: u64, other: u64) -> bool {
         let endpoint = peer_endpoint(&self.address(other));
@@ -96,15 +96,15 @@ impl World {
         member.is_some_and(|member| member.peer_endpoint == endpoint)
     }
 
-    /// Tells a machine's next process where other nodes are.
+    /// Gives a machine's next process the addresses of other nodes.
     pub fn tell(&self, id: u64, others: &[u64]) {
         let mut machines = locked(&self.machines);
         let others = others.iter().map(|other| machines[other].address.clone()).collect();
         machines.get_mut(&id).expect("a machine of this world").others = others;
     }
 
-    /// Starts a machine's process, unless one runs or the machine is gone, and returns once it takes
-    /// calls or has ended; with `forms`, it forms the cluster if there is none on its disk.
+    /// Starts a machine's process, unless one is running or the machine is gone. Returns once the process accepts calls
+    /// or has ended. If `forms` is set and the disk belongs to no cluster, the process forms the cluster.
     pub async fn start(self: &Arc<World>, id: u64, forms: bool) {
         let (ready, is_ready) = oneshot::channel();
         self.launch(id, forms, ready);
@@ -134,7 +134,7 @@ impl World {
                 config: machine.config.clone(),
                 address: machine.address.clone(),
                 others: machine.others.clone(),
-                // No two processes have the same.
+                // Unique for each process.
                 nonce: id << 32 | machine.starts,
                 forms,
             };
@@ -143,14 +143,14 @@ impl World {
         self.note(format_args!("n{id} starts at {}", boot.address));
         let world = Arc::clone(self);
         runtime::spawn_outside(async move {
-            // An error means that it was killed, or a panic that is noted already.
+            // An error means that the process was killed or has panicked. A panic is already recorded.
             if let Ok(end) = host.spawn(boot.run(ready)).await {
                 world.ended(id, &host, end);
             }
         });
     }
 
-    /// Ends a machine's process at once. What it had not synced is lost, or not.
+    /// Kills a machine's process immediately. Its unsynced writes may or may not survive.
     pub fn crash(&self, id: u64) {
         let (host, process, disk) = {
             let mut machines = locked(&self.machines);
@@ -164,7 +164,7 @@ impl World {
         disk.crash();
     }
 
-    /// Takes note of a process that has ended by itself.
+    /// Records a process that has stopped itself.
     fn ended(&self, id: u64, host: &Arc<Host>, end: End) {
         let is_present = locked(&self.machines)
             .get(&id)
@@ -190,7 +190,7 @@ impl World {
         self.crash(id);
     }
 
-    /// Whether there is a reason for a node to stay away.
+    /// Whether a node's reason for stopping is justified.
     fn is_due(&self, id: u64, away: &Away) -> bool {
         let is_in_place = self.is_in_place(id);
         let machines = locked(&self.machines);
@@ -198,13 +198,13 @@ impl World {
         match away {
             Away::Forgot(_) => machine.disk.may_lack(),
             Away::Removed => machine.is_unwanted,
-            // No two processes have the same disk here.
+            // In the simulation, no two processes have the same disk.
             Away::Copy(_) => false,
             Away::Refused(_) => machine.disk.may_lack() || !is_in_place,
         }
     }
 
-    /// Ends every process, so that nothing keeps the world in memory.
+    /// Kills every process, so that nothing keeps the world in memory.
     pub fn end(&self) {
         let ids: Vec<u64> = locked(&self.machines).keys().copied().collect();
         for id in ids {
@@ -212,19 +212,19 @@ impl World {
         }
     }
 
-    /// Whether a machine's process runs, ready for calls or not.
+    /// Whether a machine's process is running, even if it is not ready for calls.
     #[must_use]
     pub fn is_running(&self, id: u64) -> bool {
         locked(&self.machines).get(&id).is_some_and(|machine| machine.host.is_some())
     }
 
-    /// Why a machine's last process has ended, if it has by itself.
+    /// Why a machine's last process stopped, if it stopped itself.
     #[must_use]
     pub fn away(&self, id: u64) -> Option<Away> {
         locked(&self.machines).get(&id)?.away.clone()
     }
 
-    /// Notes that the others are asked to go on without a node.
+    /// Records that the cluster was asked to remove a node.
     pub(super) fn set_unwanted(&self, id: u64) {
         if let Some(machine) = locked(&self.machines).get_mut(&id) {
             machine.is_unwanted = true;
@@ -232,7 +232,7 @@ impl World {
     }
 }
 
-/// The address that a machine has at first.
+/// A machine's initial address.
 fn address(id: u64) -> String {
     format!("a{id}")
 }
@@ -251,7 +251,7 @@ struct Boot {
 }
 
 impl Boot {
-    /// Runs until the node ends by itself, as `serve` does; `ready` goes once it takes calls.
+    /// Runs until the node stops itself, as `serve` does. Drops `ready` once the node accepts calls.
     async fn run(self, ready: oneshot::Sender<()>) -> End {
         let Boot { world, id, host, dir, config, address, others, nonce, forms } = self;
         if let Some(lost) = dir.forgot() {

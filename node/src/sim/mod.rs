@@ -1,15 +1,15 @@
-//! Whole clusters in one process, driven from a seed: compiled only with the cargo feature `sim`,
-//! which no program is built with.
+//! Runs whole clusters in one process, driven by a random seed. This module needs the cargo feature `sim`, and no
+//! program is built with that feature.
 //!
 //! The real node runs here: consensus, the peer protocol with its identity checks, the proposer, leadership, expiry,
-//! reads, watches and the state machine. Three layers below it are replaced:
+//! reads, watches and the state machine. Three layers below the node are replaced:
 //! - `runtime` replaces tokio;
 //! - `transport` replaces sockets and HTTP/2;
 //! - `disk` replaces `store`.
 //!
 //! TLS and the client port do not run. `clients` and `join` call the node directly.
 //!
-//! Invariant: the same seed and the same doings give the same [`World::trace`].
+//! Invariant: the same seed and the same operations give the same [`World::trace`].
 
 mod addresses;
 mod clients;
@@ -33,20 +33,20 @@ use std::time::Duration;
 
 use openraft::AsyncRuntime as _;
 
-/// Runs a simulation to its end on this thread; everything random in it comes from the seed.
+/// Runs a simulation to completion on this thread. All randomness comes from the seed.
 ///
 /// # Panics
-/// If `main` does, or if nothing can ever happen again.
+/// If `main` panics, or if the simulation deadlocks.
 pub fn run<F: Future>(seed: u64, main: F) -> F::Output {
     runtime::Base::with_seed(seed).block_on(main)
 }
 
-/// Starts a task that belongs to no node.
+/// Spawns a task that belongs to no node.
 pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     drop(runtime::spawn_outside(future));
 }
 
-/// Waits, by the clock of the simulation.
+/// Sleeps in simulation time.
 pub async fn sleep(duration: Duration) {
     runtime::sleep(duration).await;
 }

@@ -1,4 +1,4 @@
-//! A request and its answer between two machines. Clients and nodes both call through here.
+//! Carries a request and its answer between two machines. Both clients and nodes use this module.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::runtime;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 impl World {
-    /// Finds the machine at an endpoint. If there is none, this fails only after a timeout.
+    /// Finds the machine at an endpoint. If no machine is there, the call fails, but only after a timeout.
     pub(super) async fn resolve(&self, endpoint: &str) -> Result<Listener, Failure> {
         let listener = self.addresses.listener(endpoint);
         if listener.is_none() {
@@ -48,7 +48,7 @@ impl World {
         exchanged.await.unwrap_or(Err(Failure::Lost))
     }
 
-    /// Waits until a message arrives that was sent at the time `sent`, and adds it to the trace.
+    /// Waits for the arrival of a message that was sent at `sent`, and adds the message to the trace.
     pub(super) async fn cross(
         &self,
         from: u64,

@@ -1,5 +1,5 @@
-//! Stubs for the parts of a node that the peer protocol uses and that are not simulated: TLS, disk space,
-//! damaged bodies and events.
+//! Stubs for the parts of a node that the peer protocol needs but the simulation omits: TLS, disk space, damaged bodies
+//! and events.
 
 use std::io;
 

@@ -48,7 +48,7 @@ pub(crate) struct Channel {
 }
 
 impl Dialer {
-    /// Connects to a peer port. There is no TLS, so the other end proves no key.
+    /// Connects to a peer port. There is no TLS, so the other end is not authenticated by a key.
     pub(crate) async fn peer(
         &self,
         endpoint: &str,
@@ -62,7 +62,7 @@ impl Dialer {
         };
         let connected = runtime::until(runtime::now() + step, connect).await;
         let (to, server) = connected.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)?;
-        // The time of a TLS handshake. The other two round trips are TCP's and `Hello`.
+        // Sleep for the time of a TLS handshake. The other two round trips are the TCP handshake and `Hello`.
         runtime::sleep(world.links.round_trip(*from, to) * (DIAL_TRIPS - 2)).await;
         Ok((Channel { dialer: self.clone(), endpoint: endpoint.into(), server }, None))
     }

@@ -1,8 +1,7 @@
-//! What there is beside the nodes themselves: machines with disks, the network between them, and what
-//! has happened.
+//! The simulated environment of the nodes: machines with disks, the network between them, and a trace of events.
 //!
-//! A machine is known by its node's id. Its disk stays when its process dies; a process dies at
-//! once, wherever its tasks are.
+//! A machine is identified by its node's id. Its disk survives the death of its process. A process dies instantly,
+//! wherever its tasks are.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,37 +24,37 @@ use crate::request::node::Node;
 use crate::runtime::{self, Host, locked};
 use crate::tasks::members::is_changing;
 
-/// Everything there is.
+/// The whole simulated environment.
 pub struct World {
     pub(super) links: Links,
     pub(super) addresses: Addresses,
     pub(super) machines: Mutex<BTreeMap<u64, Machine>>,
     trace: Mutex<Trace>,
     faults: Mutex<Vec<String>>,
-    /// How many disks were made beside the first one of each machine.
+    /// How many disks were created in addition to each machine's first.
     pub(super) disks: AtomicU64,
-    /// The index up to which entries were written when a disk was last exchanged.
+    /// The highest index that had been written when a disk was last swapped.
     pub(super) written: AtomicU64,
     pub(super) seed: u64,
 }
 
-/// A machine, with a process or without.
+/// A machine, which may be running a process.
 pub(super) struct Machine {
     pub(super) disk: DataDir,
     pub(super) config: Config,
     pub(super) clock_rate: u64,
-    /// Where its next process says that it is.
+    /// The address that the machine's next process advertises.
     pub(super) address: String,
-    /// The addresses of others that its next process is told.
+    /// The addresses of other nodes, which are passed to the machine's next process.
     pub(super) others: Vec<String>,
-    /// Alive from the start on.
+    /// Set as soon as the process starts.
     pub(super) host: Option<Arc<Host>>,
     /// Set when the process opens its peer port.
     pub(super) process: Option<Process>,
     pub(super) starts: u64,
-    /// Whether the others were asked to go on without its node.
+    /// Whether the cluster was asked to remove this machine's node.
     pub(super) is_unwanted: bool,
-    /// Why the last process has ended by itself.
+    /// Why the last process stopped itself.
     pub(super) away: Option<Away>,
 }
 
@@ -67,32 +66,32 @@ pub(super) struct Process {
     pub(super) service: PeerServer<PeerCalls>,
 }
 
-/// Why a node takes no part, although nobody has ended it.
+/// Why a node has stopped participating without being killed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Away {
-    /// Others know that it has forgotten something.
+    /// Other nodes know that the node has lost data.
     Forgot(String),
-    /// The cluster goes on without it.
+    /// The node was removed from the cluster.
     Removed,
-    /// It was taken for a copy beside its original.
+    /// The node was identified as a copy running alongside its original.
     Copy(String),
-    /// The cluster does not take it in.
+    /// The cluster refuses to accept the node.
     Refused(String),
 }
 
-/// What has happened, as one number.
+/// A hash of all events so far.
 struct Trace {
     hash: u64,
     events: u64,
     prints: bool,
 }
 
-/// Who leads, as a node knows it.
+/// A node's view of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lead {
-    /// The term that the node is in.
+    /// The node's current term.
     pub term: u64,
-    /// The leader, if the node knows one; itself only once it is ready for calls.
+    /// The leader, if the node knows one. The node names itself only once it is ready for calls.
     pub leader: Option<u64>,
 }
 
@@ -104,7 +103,7 @@ impl Process {
 }
 
 impl World {
-    /// A world without machines. With `prints`, what happens is also printed.
+    /// Creates a world without machines. With `prints`, events are also printed.
     #[must_use]
     pub fn new(seed: u64, prints: bool) -> Arc<World> {
         Arc::new(World {
@@ -120,7 +119,7 @@ impl World {
         })
     }
 
-    /// The term that a node leads, ready for calls or not; None if it leads none.
+    /// The term in which a node leads, even if it is not ready for calls; `None` if the node is not a leader.
     #[must_use]
     pub fn led_term(&self, id: u64) -> Option<u64> {
         let metrics = self.node(id)?.raft.server_metrics();
@@ -134,7 +133,8 @@ impl World {
         self.node(id).map_or_else(Vec::new, |node| node.raft.voter_ids().collect())
     }
 
-    /// The voters that a node knows to be committed; none while those of before a change count as well.
+    /// The voters that a node knows to be committed. Empty during a membership change, while the old voters still
+    /// count.
     #[must_use]
     pub fn settled_voters(&self, id: u64) -> Vec<u64> {
         let Some(node) = self.node(id) else { return Vec::new() };
@@ -144,7 +144,7 @@ impl World {
         if is_changing(membership) { Vec::new() } else { membership.voter_ids().collect() }
     }
 
-    /// Whether a node knows of a change of the voters that is not complete.
+    /// Whether a node knows of an incomplete change of the voters.
     #[must_use]
     pub fn is_changing(&self, id: u64) -> bool {
         self.node(id).is_some_and(|node| {
@@ -154,14 +154,14 @@ impl World {
         })
     }
 
-    /// The node that leads the newest term, if there is one that does not know that it leads no more.
+    /// The node with the highest term among those that consider themselves leader.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         let leads = |id| Some((self.led_term(id)?, id));
         self.ids().into_iter().filter_map(leads).max().map(|(_, id)| id)
     }
 
-    /// Who leads, as a node knows it; None if it does not run.
+    /// A node's view of the leader; `None` if the node is not running.
     #[must_use]
     pub fn lead(&self, id: u64) -> Option<Lead> {
         let node = self.node(id)?;
@@ -174,13 +174,13 @@ impl World {
         Some(Lead { term: lead.term, leader })
     }
 
-    /// What a node has applied; None if it does not run.
+    /// A node's applied state; `None` if the node is not running.
     #[must_use]
     pub fn applied(&self, id: u64) -> Option<State> {
         Some(self.node(id)?.applied.state())
     }
 
-    /// Reads all bodies that a node's state names; says which could not be read.
+    /// Reads all bodies that a node's state refers to, and returns those that could not be read.
     #[must_use]
     pub fn bodies_missing(&self, id: u64) -> Vec<String> {
         let Some(node) = self.node(id) else { return Vec::new() };
@@ -197,31 +197,31 @@ impl World {
         missing
     }
 
-    /// Cuts what one node sends another.
+    /// Cuts the link from one node to another.
     pub fn cut(&self, from: u64, to: u64) {
         self.note(format_args!("cut n{from} to n{to}"));
         self.links.cut(from, to);
     }
 
-    /// Puts what one node sends another in order.
+    /// Heals the link from one node to another.
     pub fn mend(&self, from: u64, to: u64) {
         self.note(format_args!("mend n{from} to n{to}"));
         self.links.mend(from, to);
     }
 
-    /// Slows what one node sends another by about this much; node 0 is all clients.
+    /// Slows the link from one node to another by about `by`. Node 0 stands for all clients.
     pub fn slow(&self, from: u64, to: u64, by: Duration) {
         self.note(format_args!("slow n{from} to n{to} by {by:?}"));
         self.links.slow(from, to, by);
     }
 
-    /// Places two machines so far apart, until they are placed anew.
+    /// Sets the round-trip time between two machines, until it is set again.
     pub fn set_round_trip(&self, one: u64, other: u64, round_trip: Duration) {
         self.note(format_args!("n{one} and n{other} are {round_trip:?} apart"));
         self.links.set_round_trip(one, other, round_trip);
     }
 
-    /// Puts all links and disks in order.
+    /// Heals all links and disks.
     pub fn heal(&self) {
         self.note(format_args!("heal"));
         self.links.heal();
@@ -231,14 +231,13 @@ impl World {
         }
     }
 
-    /// Takes what has gone wrong inside of nodes since the last call: panics, and nodes that stopped
-    /// by themselves.
+    /// Takes the faults recorded since the last call: panics, and nodes that stopped themselves.
     #[must_use]
     pub fn take_faults(&self) -> Vec<String> {
         std::mem::take(&mut locked(&self.faults))
     }
 
-    /// Adds to what has happened.
+    /// Adds an event to the trace.
     pub fn note(&self, what: fmt::Arguments<'_>) {
         let mut trace = locked(&self.trace);
         let line = format!("{:>13.6} {what}", runtime::since_start().as_secs_f64());
@@ -252,14 +251,14 @@ impl World {
         }
     }
 
-    /// Everything that has happened, as one number, and how much it was.
+    /// The hash of all events so far, and the number of events.
     #[must_use]
     pub fn trace(&self) -> (u64, u64) {
         let trace = locked(&self.trace);
         (trace.hash, trace.events)
     }
 
-    /// Notes that something has gone wrong that never may.
+    /// Records something that must never happen.
     pub fn fault(&self, what: String) {
         self.note(format_args!("{what}"));
         locked(&self.faults).push(what);

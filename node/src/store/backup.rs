@@ -1,9 +1,9 @@
-//! The backup file: one state with its bodies. docs/formats.md has the bytes.
+//! The backup file, which holds one state and its bodies. See docs/formats.md for the format.
 //!
 //! Invariants:
-//! - Writing and checking take the memory of one record, whatever the size of the state.
-//! - A reader hands out nothing of a record whose checksum is wrong. It reports the end only after the hash
-//!   of the whole file, which also shows missing, repeated and exchanged records.
+//! - Writing and checking need memory for only one record, regardless of the size of the state.
+//! - A reader returns no data from a record with a bad checksum. It reports the end only after verifying the hash of
+//!   the whole file, which also detects missing, repeated and reordered records.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use holdfast_machine::{State, objects};
 /// The first bytes of every backup.
 pub const MAGIC: &[u8; 16] = b"holdfast backup\n";
 const VERSION: u32 = 1;
-/// Size at which a record is closed, before compression. Larger ones compress little better.
+/// Uncompressed size at which a record is closed. Larger records barely compress better.
 const RECORD_BYTES: usize = 1 << 20;
-/// Largest record, compressed or not: a full one, and the largest row or body behind it.
+/// Maximum size of a record, compressed or not: a full record plus the largest row or body.
 const RECORD_BYTES_MAX: usize = 4 << 20;
-/// zstd's fastest ordinary level: the node has other work.
+/// zstd's fastest regular level, to leave CPU for the node's other work.
 const LEVEL: i32 = 1;
 
 const HEAD: u8 = 1;
@@ -25,18 +25,18 @@ const ROWS: u8 = 2;
 const BODIES: u8 = 3;
 const END: u8 = 4;
 
-/// What a backup says about itself.
+/// The metadata of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// The cluster that it was taken from.
+    /// The cluster that the backup was taken from.
     pub cluster_id: String,
-    /// The revision of its state.
+    /// The revision of the backed-up state.
     pub revision: u64,
-    /// When it was taken, in milliseconds since 1970.
+    /// When the backup was taken, in milliseconds since 1970.
     pub unix_ms: u64,
-    /// The size of its rows and bodies, before compression.
+    /// The size of the rows and bodies, before compression.
     pub state_bytes: u64,
-    /// The digest of its state.
+    /// The digest of the backed-up state.
     pub digest: [u8; 32],
 }
 
@@ -66,7 +66,7 @@ impl Head {
     }
 }
 
-/// Writes a backup. `emit` gets the next bytes of the file, and how many bytes of the state are done.
+/// Writes a backup. `emit` receives the next bytes of the file and the number of state bytes written so far.
 pub(crate) fn write(
     head: &Head,
     state: &State,
@@ -154,7 +154,7 @@ impl<R: Read> Reader<R> {
         Ok((head, reader))
     }
 
-    /// Hands out the key and the value of each row.
+    /// Calls `each` with the key and value of every row.
     pub(crate) fn rows(&mut self, mut each: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
         self.items(ROWS, |content| {
             each(part(content)?, part(content)?);
@@ -162,7 +162,7 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// Hands out each body, and checks the end of the file.
+    /// Passes every body to the callback, then verifies the end of the file.
     pub(crate) fn bodies(
         mut self,
         mut each: impl FnMut(&[u8]) -> io::Result<()>,
@@ -253,7 +253,7 @@ fn fill(file: &mut impl Read, bytes: &mut [u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// The start and the records of a backup.
+    /// The head and the records of a backup.
     fn pieces() -> (Head, Vec<Vec<u8>>) {
         let (state, mut pieces) = (State::new(), Vec::new());
         let head = Head::of("0192f0c1-2c5e-7000-8000-000000000001", &state, 7);

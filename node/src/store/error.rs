@@ -8,23 +8,23 @@ use holdfast_machine::grouped;
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The operating system refused something.
+    /// An operating system call failed.
     #[error("{action} {}: {source}", path.display())]
     Io {
         /// Verb and object, such as `create directory`.
         action: &'static str,
-        /// What it was done to.
+        /// The path that the action was applied to.
         path: PathBuf,
-        /// The system's answer.
+        /// The operating system's error.
         source: io::Error,
     },
     /// A database that this node has used before is gone.
     #[error("{} is missing, although this node has used it before", path.display())]
     Missing {
-        /// Where it should be.
+        /// Where the database should be.
         path: PathBuf,
     },
-    /// A database cannot be read, or contradicts itself.
+    /// A database is unreadable or inconsistent.
     #[error("{} is damaged: {cause}", path.display())]
     Corrupt {
         /// The database.
@@ -32,7 +32,7 @@ pub enum StoreError {
         /// What is wrong.
         cause: String,
     },
-    /// The log of the first release is not whole, in a way that a crash of that release may explain.
+    /// The log of the first release is incomplete, possibly because that release crashed.
     #[error("{} is damaged, or a crash has interrupted a write: {cause}", path.display())]
     DamagedOrTorn {
         /// The log.
@@ -50,7 +50,7 @@ pub enum StoreError {
         /// The newest version this release knows.
         supported: u8,
     },
-    /// The disk has no room to migrate a directory of an older release.
+    /// There is not enough disk space to migrate a directory from an older release.
     #[error(
         "migrating {} to format 3 needs {} bytes of free disk space, and {} are free",
         path.display(), grouped(*needed_bytes), grouped(*free_bytes)
@@ -58,9 +58,9 @@ pub enum StoreError {
     NoRoom {
         /// The data directory.
         path: PathBuf,
-        /// How much the copy may take.
+        /// How much disk space the copy may take.
         needed_bytes: u64,
-        /// How much is free.
+        /// How much disk space is free.
         free_bytes: u64,
     },
     /// This binary does not turn the engine's flush into a real sync.
@@ -69,13 +69,13 @@ pub enum StoreError {
         /// Where the scratch database was.
         path: PathBuf,
     },
-    /// An earlier write or sync failed; nothing is written again by this process.
+    /// An earlier write or sync failed, so this process writes nothing more.
     #[error("{0}")]
     Fault(String),
 }
 
 impl StoreError {
-    /// The runbook section about this error; stable.
+    /// The stable name of the runbook section for this error.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Io { .. } => "data-dir-unwritable",
@@ -118,12 +118,12 @@ impl StoreError {
         }
     }
 
-    /// The same as an error of a write.
+    /// Converts this to the I/O error of a write.
     pub(super) fn into_io(self) -> io::Error {
         if let Self::Io { source, .. } = self { source } else { io::Error::other(self.to_string()) }
     }
 
-    /// For an error of a read, which may have found damage.
+    /// Converts the error of a read, which may indicate damage.
     pub(super) fn read(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |error| match error.downcast::<Damaged>() {
             Ok(Damaged { path, cause }) => Self::Corrupt { path, cause },
@@ -140,7 +140,7 @@ impl StoreError {
     }
 }
 
-/// Why a body cannot be read here. It comes as an [`io::Error`] of the kind `InvalidData`.
+/// Why a body cannot be read on this node. Returned inside an [`io::Error`] of the kind `InvalidData`.
 #[derive(Debug, thiserror::Error)]
 #[error("{} is damaged: {cause}", path.display())]
 pub(crate) struct Damaged {

@@ -1,12 +1,11 @@
-//! The end of a store: the first failed write or sync, remembered for good.
+//! A store's fault: the first failed write or sync, which is remembered permanently.
 //!
-//! After a failed sync the kernel may have dropped the dirty pages, so that a second sync succeeds
-//! without having written them.  The only safe answer is to stop, and to trust nothing but what a
-//! new process reads back.
+//! After a failed sync the kernel may have dropped the dirty pages, so a second sync can succeed without writing them.
+//! The only safe response is to stop, and to trust only what a new process reads back.
 //!
 //! Invariants:
-//! - Once raised, a fault never clears; the first text is kept.
-//! - A failed sync that only [`sync`] has seen counts as raised.
+//! - Once raised, a fault never clears, and the first text is kept.
+//! - A failed sync counts as a raised fault, even if only [`sync`] has seen the failure.
 
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -18,14 +17,14 @@ pub type OnFault = Arc<dyn Fn(&str) + Send + Sync>;
 
 type Listener = Box<dyn Fn() + Send + Sync>;
 
-/// Whether the stores of one data directory can still be trusted; clones share the answer.
+/// Whether the stores of one data directory can still be trusted. Clones share the state.
 #[derive(Clone)]
 pub struct Fault(Arc<Inner>);
 
 struct Inner {
     text: OnceLock<String>,
     on_fault: OnFault,
-    /// Told after `on_fault`; the log uses it to fail the writes that wait on a hung engine.
+    /// Called after `on_fault`. The log uses this to fail the writes that wait on a hung engine.
     listeners: Mutex<Vec<Listener>>,
 }
 
@@ -35,7 +34,7 @@ impl Fault {
         Self(Arc::new(Inner { text: OnceLock::new(), on_fault, listeners }))
     }
 
-    /// The first fault, if there was one; also looks for failed syncs that nobody raised yet.
+    /// The first fault, if any. Also checks for failed syncs that have not been raised yet.
     pub fn text(&self) -> Option<String> {
         if let Some(text) = self.0.text.get() {
             return Some(text.clone());
@@ -45,12 +44,12 @@ impl Fault {
         self.0.text.get().cloned()
     }
 
-    /// An error if there was a fault: call it before each acknowledgement.
+    /// Fails if there was a fault. Call this before each acknowledgement.
     pub fn check(&self) -> io::Result<()> {
         self.text().map_or(Ok(()), |text| Err(io::Error::other(text)))
     }
 
-    /// Records `text` unless there was a fault before, and tells everyone.
+    /// Records `text` and notifies all listeners, unless there was an earlier fault.
     pub(super) fn raise(&self, text: &str) {
         if self.0.text.set(text.to_owned()).is_err() {
             return;
@@ -65,13 +64,13 @@ impl Fault {
         }
     }
 
-    /// Records a failed `action` and returns the error to hand on.
+    /// Records a failed `action` and returns the error to propagate.
     pub(super) fn fail(&self, action: &str, cause: &dyn std::fmt::Display) -> io::Error {
         self.raise(&format!("{action}: {cause}"));
         io::Error::other(self.text().unwrap_or_else(|| action.to_owned()))
     }
 
-    /// Calls `listener` after a fault; it must not block.
+    /// Calls `listener` after a fault. The listener must not block.
     pub(super) fn listen(&self, listener: Listener) {
         locked(&self.0.listeners).push(listener);
     }

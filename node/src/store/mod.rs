@@ -1,36 +1,36 @@
-//! What a node keeps on disk: its identity, its raft log and its replicated state.
+//! A node's on-disk storage: its identity, its Raft log and its replicated state.
 //!
-//! The model is one *data directory*, locked by one process:
+//! Everything is in one *data directory*, which one process locks:
 //!
 //! ```text
-//! LOCK            held by flock while a process uses the directory; names its pid
+//! LOCK            held by flock while a process uses the directory; contains its pid
 //! IDENTITY        which node of which cluster this is
-//! CURRENT         whether the log was made, and which state generation is in use
-//! LIFE            how often this directory was started, how the last start ended, what was forgotten
+//! CURRENT         whether the log was created, and which state generation is in use
+//! LIFE            how often this directory was started, how the last start ended, what data was lost
 //! HEARD           the latest start of each other node
 //! TRUST           the private key of this node, and whether its cluster is secured
-//! EVENTS          the last events, for the status page; never synced
-//! ballast/        disk space that a start on a full disk frees
+//! EVENTS          the recent events, for the status page; never synced
+//! ballast/        reserved space, released to start on a full disk
 //! raft-log/       vote and log entries, in files that are written once
-//! state-<n>/      the replicated state, generation n: a sled database of its rows and small bodies, and in
-//!                 large/ the other bodies
+//! state-<n>/      the replicated state, generation n: a sled database of its rows and small bodies, and
+//!                 the other bodies in large/
 //! ```
 //!
-//! This module is plain threads and bytes: it knows indexes, rows and bodies, not what they mean.
-//! Only `legacy`, which migrates the formats of older releases, looks into the rows.
+//! This module uses plain threads and bytes. It handles indexes, rows and bodies without interpreting them. Only
+//! `legacy`, which migrates the formats of older releases, looks inside rows.
 //!
 //! Invariants:
-//! - Nothing is acknowledged before a real sync covers it (see [`sync`]); a power cut of the machine
-//!   at any point loses no acknowledged write.
-//! - Each store has one thread that writes it, in order; after a crash it holds a prefix of what
-//!   that thread wrote, which contains everything that was acknowledged.
-//! - The first failed write or sync is final ([`Fault`]): every later call fails, and nothing is
-//!   acknowledged again by any store of this data directory.
-//! - A store that CURRENT names and that is missing or damaged is never replaced by an empty one:
-//!   a node that forgot its vote or its log must join again as a new node.
+//! - Nothing is acknowledged before a real sync covers it (see [`sync`]), so a power cut at any point loses no
+//!   acknowledged write.
+//! - Each store has one thread that writes it, in order. After a crash the store holds a prefix of those writes, which
+//!   includes everything that was acknowledged.
+//! - The first failed write or sync is final ([`Fault`]): every later call fails, and no store in this data directory
+//!   acknowledges anything again.
+//! - If a store that CURRENT names is missing or damaged, it is never replaced with an empty one. A node that has lost
+//!   its vote or its log must rejoin as a new node.
 //!
-//! Left out: what the bytes mean, snapshots on the wire, free-space policy (only
-//! [`DataDir::free_bytes`] is here).
+//! Not covered here: the meaning of the bytes, snapshot transfer, and the free-space policy (except for
+//! [`DataDir::free_bytes`]).
 
 pub mod backup;
 pub(crate) mod boot_count;
@@ -69,9 +69,9 @@ pub use state::pending::RowChange;
 pub use state::rewrite::{Contents, EachRow};
 pub use state::table::Row;
 
-/// Called once, from a thread of the store, with the outcome of a durable write.
+/// Called once, from a store thread, with the outcome of a durable write.
 ///
-/// It must be short and must not block: the next group of writes waits for it.
+/// The callback must be short and must not block, because the next group of writes waits for it.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Starts a write, and blocks until it is durable.
@@ -82,8 +82,8 @@ pub(crate) fn durable(start: impl FnOnce(Done)) -> io::Result<()> {
     outcome.recv().map_err(io::Error::other)?
 }
 
-/// Locks for a short section.
+/// Locks a mutex for a short critical section.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Values under the store's locks change in single steps, so a panic elsewhere leaves them whole.
+    // Each update under the store's locks is a single step, so a panic cannot leave a value inconsistent.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,10 +1,10 @@
-//! Which states are still being read, so that the bodies they name stay for as long.
+//! Tracks which states are still being read, so that the bodies they refer to are kept.
 //!
-//! The model: a reader of bodies pins the index of the state that it has; whoever removes a body at an
-//! index waits until nobody sees a state from before it any more.
+//! A reader of bodies pins the index of its state. A body that is removed at some index is deleted only when no reader
+//! has an earlier state.
 //!
-//! Invariant: a pin is taken while its state is the published one, under the lock that publishing takes.
-//! So once an index is published, no new pin is behind it.
+//! Invariant: only the currently published state can be pinned, and pinning takes the same lock as publishing. So once
+//! an index is published, no new pin has a lower index.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,13 +16,13 @@ pub struct Pins(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// How many pins there are of each index.
+    /// The number of pins at each index.
     live: Mutex<BTreeMap<u64, usize>>,
     /// The index of the state that readers get.
     published: AtomicU64,
 }
 
-/// Keeps the bodies of one state; dropping it ends that.
+/// Keeps the bodies of one state until dropped.
 #[derive(Debug)]
 pub struct Pin {
     pins: Pins,
@@ -30,26 +30,26 @@ pub struct Pin {
 }
 
 impl Pins {
-    /// Pins the published state, whose index this is.
+    /// Pins the published state, whose index is `index`.
     pub fn pin(&self, index: u64) -> Pin {
         *self.live().entry(index).or_default() += 1;
         Pin { pins: self.clone(), index }
     }
 
-    /// Notes that readers get a state of this index from now on.
+    /// Records that readers now get the state at this index.
     pub fn publish(&self, index: u64) {
         self.0.published.store(index, Ordering::Release);
     }
 
-    /// Whether nobody sees, or will see, a state from before this index.
+    /// Whether all current and future readers have a state at or after this index.
     pub fn are_behind(&self, index: u64) -> bool {
-        // In this order: whoever pins an earlier one has done so before this index was published.
+        // Order matters: any earlier pin was taken before this index was published.
         self.0.published.load(Ordering::Acquire) >= index
             && self.live().keys().next().is_none_or(|oldest| *oldest >= index)
     }
 
     fn live(&self) -> MutexGuard<'_, BTreeMap<u64, usize>> {
-        // Each change is one step, so a panic elsewhere leaves it whole.
+        // Each update is a single step, so a panic cannot leave the map inconsistent.
         self.0.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,9 +1,9 @@
-//! A thread that writes, and the queue in front of it.
+//! A writer thread and its job queue.
 //!
-//! Producers push, the thread takes everything there is at once: that is the group commit.
+//! Producers push jobs, and the thread takes all queued jobs at once (group commit).
 //!
-//! Invariant: jobs come out in the order in which they went in, each once; after `close` nothing
-//! goes in, and what is in still comes out.
+//! Invariant: each job is taken exactly once, in order. After `close`, no job is added, but the queued jobs are still
+//! taken.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,41 +14,41 @@ use std::time::{Duration, Instant};
 
 use super::{Done, Fault, locked};
 
-/// How often something that waits for a thread looks whether the store has failed meanwhile.
+/// How often a caller that waits for a thread checks whether the store has failed.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How long a thread may still take to end by itself after a fault.
+/// How long to wait for a thread to end after a fault.
 const HANG_MAX: Duration = Duration::from_secs(1);
 
-/// Jobs of type `J`.
+/// A queue of jobs of type `J`.
 pub(super) struct Queue<J> {
     inner: Mutex<Inner<J>>,
-    /// Told when there is something to take, or the queue is closed.
+    /// Notified when there is something to take, or the queue is closed.
     filled: Condvar,
-    /// Told when a job was finished, or the queue was closed.
+    /// Notified when a job is finished, or the queue is closed.
     emptied: Condvar,
 }
 
 struct Inner<J> {
     jobs: VecDeque<J>,
-    /// Of the bounded jobs that are not finished, taken or not.
+    /// The size of the unfinished bounded jobs, including those already taken.
     bytes: usize,
     closed: bool,
-    /// Whether a job is in that is worth waking up for.
+    /// Whether a queued job should wake the writer.
     urgent: bool,
-    /// Whether the writer waits, and looks by itself before long.
+    /// Whether the writer is waiting with a timeout, and so will check soon by itself.
     has_timer: bool,
-    /// When the oldest urgent job came that is still in.
+    /// When the oldest queued urgent job arrived.
     urgent_since: Option<Instant>,
-    /// The same of the jobs that the writer has taken and is working on.
+    /// When the oldest urgent job that the writer is working on arrived.
     taken_since: Option<Instant>,
-    /// Since when a producer has been waiting for space.
+    /// The time at which a producer began to wait for space.
     full_since: Option<Instant>,
 }
 
 /// What [`Queue::take`] returns.
 pub(super) struct Taken<J> {
     pub(super) jobs: VecDeque<J>,
-    /// Nothing will follow.
+    /// No more jobs will follow.
     pub(super) closed: bool,
 }
 
@@ -67,7 +67,7 @@ impl<J> Queue<J> {
         Self { inner: Mutex::new(inner), filled: Condvar::new(), emptied: Condvar::new() }
     }
 
-    /// Adds a job and wakes the writer; gives the job back if the queue is closed.
+    /// Adds a job and wakes the writer. Returns the job if the queue is closed.
     pub(super) fn push(&self, job: J) -> Result<(), J> {
         let mut inner = locked(&self.inner);
         inner.add(job, 0, true)?;
@@ -76,13 +76,13 @@ impl<J> Queue<J> {
         Ok(())
     }
 
-    /// Adds a job that may wait until another one wakes the writer.
+    /// Adds a job without waking the writer. The job may wait until another job wakes the writer.
     pub(super) fn push_lazily(&self, job: J) -> Result<(), J> {
         locked(&self.inner).add(job, 0, false)
     }
 
-    /// Adds a job when fewer than `bytes_max` are unfinished; blocks until then. Wakes the writer only if it
-    /// would not look by itself, or if a quarter of that waits.
+    /// Adds a job, blocking until fewer than `bytes_max` bytes are unfinished. Wakes the writer only if the writer has
+    /// no timer, or if a quarter of `bytes_max` is queued.
     pub(super) fn push_bounded(&self, job: J, bytes: usize, bytes_max: usize) -> Result<(), J> {
         let mut inner = locked(&self.inner);
         while inner.bytes >= bytes_max && !inner.closed {
@@ -111,13 +111,13 @@ impl<J> Queue<J> {
         inner.taken_since.or(inner.urgent_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// How long [`Queue::push_bounded`] has been waiting; zero if it is not.
+    /// How long [`Queue::push_bounded`] has been waiting; zero if it is not waiting.
     pub(super) fn full_for(&self) -> Duration {
         locked(&self.inner).full_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Takes all jobs, as soon as one is urgent, the queue is closed or `timeout` has passed. The
-    /// writer has then finished those that it took before.
+    /// Takes all jobs once one is urgent, the queue is closed, or `timeout` has passed. Calling this marks the
+    /// previously taken jobs as finished.
     pub(super) fn take(&self, timeout: Option<Duration>) -> Taken<J> {
         let mut inner = locked(&self.inner);
         inner.taken_since = None;
@@ -142,7 +142,7 @@ impl<J> Queue<J> {
         Taken { jobs: std::mem::take(&mut inner.jobs), closed: inner.closed }
     }
 
-    /// Notes that the writer has finished a job of [`Queue::push_bounded`]. A producer thus waits for one job, and
+    /// Records that the writer has finished a job from [`Queue::push_bounded`]. A producer therefore waits for one job,
     /// not for all that the writer has taken.
     pub(super) fn release(&self, bytes: usize) {
         let mut inner = locked(&self.inner);
@@ -160,9 +160,9 @@ impl<J> Queue<J> {
     }
 }
 
-/// Calls back all writes in flight with one outcome. A fault turns success into an error.
+/// Calls the callbacks of all writes in flight with one outcome. A fault turns success into an error.
 pub(super) fn finish_all(in_flight: &Mutex<Vec<Done>>, outcome: &io::Result<()>, fault: &Fault) {
-    // Taking them under the lock ensures that a fault raised before this line is seen below.
+    // Taking the callbacks under the lock ensures that a fault raised before this line is seen below.
     let waiting = std::mem::take(&mut *locked(in_flight));
     for done in waiting {
         done(match outcome {
@@ -195,7 +195,7 @@ pub(super) struct Thread {
 }
 
 impl Thread {
-    /// Starts a thread; if it panics, that is a fault.
+    /// Spawns a thread. A panic in it raises a fault.
     pub(super) fn spawn(
         name: &str,
         fault: Fault,
@@ -210,7 +210,7 @@ impl Thread {
         Ok(Self { handle, ended })
     }
 
-    /// Waits until the thread has ended; after a fault only for a while, as the engine may hang.
+    /// Waits for the thread to end. After a fault the wait is limited, because the engine may hang.
     pub(super) fn join(self, fault: &Fault) {
         let mut hung = Duration::ZERO;
         while self.ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {

@@ -1,17 +1,17 @@
-//! Makes the engine's flush a real sync, proves it, and remembers the first sync that failed.
+//! Turns the engine's flush into a real sync, verifies that the flush really syncs, and records the first failed sync.
 //!
-//! sled 0.34.7 ends a flush on Linux with `sync_file_range`, which starts write-back but does not
-//! flush the disk's cache, and writes no metadata (see sync_file_range(2), "Warning").  After a
-//! power cut none of its databases could be opened.  This file defines the symbol
-//! `sync_file_range`, which the linker prefers over libc's, as fdatasync(2).  sled orders its own
-//! writes by the same call, so that its recovery becomes true as well.
+//! On Linux, sled 0.34.7 ends a flush with `sync_file_range`. That call starts write-back, but neither flushes the
+//! disk's cache nor writes metadata (see sync_file_range(2), "Warning"). After a power cut, none of sled's databases
+//! could be opened. This file defines the symbol `sync_file_range` as fdatasync(2), and the linker prefers this
+//! definition over libc's. sled orders its own writes with the same call, so the definition also makes sled's recovery
+//! correct.
 //!
 //! Invariants:
-//! - The first failed sync is recorded here, by the sync itself, whoever called it, and for the
-//!   whole process: the kernel reports a lost page only once per open file.
-//! - [`prove`] refuses a binary in which the symbol is somebody else's.
+//! - The sync itself records the first failure here, for any caller and for the whole process. The reason is that the
+//!   kernel reports a lost page only once per open file.
+//! - [`prove`] refuses a binary in which the symbol resolves to another definition.
 //!
-//! This is the only file of the workspace with `unsafe` code.
+//! This is the only file in the workspace with `unsafe` code.
 #![expect(unsafe_code, reason = "defines a libc symbol and calls libc without a wrapper")]
 
 use std::ffi::{c_int, c_long, c_uint};
@@ -34,13 +34,13 @@ static OWN_CALLS: AtomicU64 = AtomicU64::new(0);
 static UNSAFE_NO_SYNC: AtomicBool = AtomicBool::new(false);
 /// The time that [`FINISHED_MS`] counts from.
 static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
-/// When a sync last came to an end.
+/// When the last sync finished.
 static FINISHED_MS: AtomicU64 = AtomicU64::new(0);
 
-/// The number of sync_file_range(2); the kernel's tables, `linux/arch/*/entry/syscalls`.
+/// The syscall number of sync_file_range(2), from the kernel's tables in `linux/arch/*/entry/syscalls`.
 #[cfg(target_arch = "x86_64")]
 const SYS_SYNC_FILE_RANGE: c_long = 277;
-/// The number of sync_file_range(2) in the generic table.
+/// The syscall number of sync_file_range(2) in the generic table.
 #[cfg(any(target_arch = "aarch64", target_arch = "riscv64"))]
 const SYS_SYNC_FILE_RANGE: c_long = 84;
 
@@ -51,8 +51,8 @@ unsafe extern "C" {
     fn __errno_location() -> *mut c_int;
 }
 
-/// Replaces libc's function of this name in every binary that links this crate: syncs the data of
-/// `fd`, whatever the range and flags, and sets `errno` on failure as libc's would.
+/// Replaces libc's function of this name in every binary that links this crate. Syncs all data of `fd`, regardless of
+/// the range and flags, and sets `errno` on failure like libc.
 // SAFETY: the signature is that of sync_file_range(2) on 64-bit Linux, where `off64_t` is `i64`.
 #[unsafe(no_mangle)]
 pub extern "C" fn sync_file_range(fd: c_int, offset: i64, bytes: i64, flags: c_uint) -> c_int {
@@ -93,10 +93,11 @@ fn real_sync(fd: c_int) -> io::Result<()> {
     }
 }
 
-/// Writes a part of a file once more, as it is read, and syncs it.
+/// Reads part of a file, writes it back and syncs it.
 ///
-/// What a process before this one could not sync, the kernel may keep in memory and take for written. Another sync
-/// succeeds then, and the next power cut loses it (fsync(2), "Notes"; LWN, "PostgreSQL's fsync() surprise").
+/// If an earlier process failed to sync some data, the kernel may keep that data in memory and treat it as written.
+/// Another sync then succeeds, and the next power cut loses the data (fsync(2), "Notes"; LWN, "PostgreSQL's fsync()
+/// surprise").
 pub(super) fn rewrite(file: &File, range: Range<u64>) -> io::Result<()> {
     const PART_BYTES: u64 = 1 << 20;
     let mut at = range.start;
@@ -109,7 +110,7 @@ pub(super) fn rewrite(file: &File, range: Range<u64>) -> io::Result<()> {
     data(file)
 }
 
-/// The first sync of this process that failed, if one did; never cleared.
+/// The first failed sync of this process, if any. Never cleared.
 pub fn failed() -> Option<String> {
     FAILED.get().cloned()
 }
@@ -119,20 +120,20 @@ fn note_finished() {
     FINISHED_MS.fetch_max(now, Ordering::Relaxed);
 }
 
-/// How long ago this process last finished a sync, of any database or file; to the millisecond.
+/// The time since this process last finished a sync of any database or file, to the millisecond.
 pub fn last_finished() -> Duration {
     BEGAN.elapsed().saturating_sub(Duration::from_millis(FINISHED_MS.load(Ordering::Relaxed)))
 }
 
-/// How many syncs there were since the process began, of databases and files.
+/// The number of database and file syncs since the process started.
 pub fn count() -> u64 {
     CALLS.load(Ordering::SeqCst) + OWN_CALLS.load(Ordering::Relaxed)
 }
 
-/// Gives up durability: flushes become what sled meant, and the store's own syncs are left out.
+/// Disables durability: flushes revert to sled's original behaviour, and the store's own syncs are skipped.
 ///
-/// For tests and measurements only: a power cut then loses acknowledged writes and may leave a
-/// directory that cannot be opened.  Call it before anything is opened.
+/// For tests and benchmarks only: a power cut then loses acknowledged writes, and may leave a directory that cannot be
+/// opened. Call this before opening anything.
 pub fn set_unsafe_no_sync(on: bool) {
     UNSAFE_NO_SYNC.store(on, Ordering::Relaxed);
 }
@@ -142,10 +143,10 @@ pub fn is_unsafe_no_sync() -> bool {
     UNSAFE_NO_SYNC.load(Ordering::Relaxed)
 }
 
-/// Checks that a flush of the engine comes through this file, by a scratch database in `dir`.
+/// Uses a scratch database in `dir` to check that the engine's flushes go through this module.
 ///
-/// Call it once at start, before other databases are opened: it watches the process-wide count.
-/// Blocks for some syncs.
+/// Call this once at startup, before opening other databases, because the check relies on the process-wide sync count.
+/// Blocks for a few syncs.
 pub fn prove(dir: &Path) -> Result<(), StoreError> {
     let scratch = dir.join(format!(".sync-proof-{}", std::process::id()));
     let outcome = flush_scratch(&scratch);
@@ -161,7 +162,7 @@ pub fn prove(dir: &Path) -> Result<(), StoreError> {
 /// Writes and flushes a new database; returns how many syncs the flush made.
 fn flush_scratch(path: &Path) -> io::Result<u64> {
     let config = sled::Config::new().path(path).segment_size(1 << 16).flush_every_ms(None);
-    // With its default of 1 GiB, sled logs an error in a smaller container.
+    // With its default cache size of 1 GiB, sled logs an error in a container that has less memory.
     let db = config.cache_capacity(1 << 20).open().map_err(io::Error::from)?;
     let before = CALLS.load(Ordering::SeqCst);
     db.insert(b"proof", b"this row must be synced").map_err(io::Error::from)?;
@@ -169,12 +170,12 @@ fn flush_scratch(path: &Path) -> io::Result<u64> {
     Ok(CALLS.load(Ordering::SeqCst) - before)
 }
 
-/// Makes the bytes of a file durable, and what is needed to find them; not its times.
+/// Makes a file's data durable, along with the metadata needed to find it, but not its timestamps.
 pub(super) fn data(file: &File) -> io::Result<()> {
     real("fdatasync", || file.sync_data())
 }
 
-/// Makes all of a file durable, or the names in a directory.
+/// Makes a file and all its metadata durable. For a directory, makes the names in it durable.
 pub(super) fn all(file: &File) -> io::Result<()> {
     real("fsync", || file.sync_all())
 }
@@ -205,7 +206,7 @@ fn real(action: &str, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     Ok(())
 }
 
-/// Remembers a failed sync for good and for the whole process.
+/// Records a failed sync permanently, for the whole process.
 pub(super) fn record(action: &str, error: &io::Error) {
     let _first_wins = FAILED.set(format!("{action} failed: {error}"));
 }
@@ -219,7 +220,7 @@ pub(super) mod inject {
     const EIO: i32 = 5;
     static NEXT_FAILS: AtomicBool = AtomicBool::new(false);
 
-    /// Lets the next sync of this process fail; use it in a process of its own.
+    /// Makes the next sync of this process fail. Use this only in a separate process.
     pub(in crate::store) fn fail_next() {
         NEXT_FAILS.store(true, Ordering::SeqCst);
     }
@@ -243,7 +244,7 @@ mod tests {
     const SOON: Duration = Duration::from_secs(60);
     const IN_CHILD: &str = "HOLDFAST_TEST_FAILING_SYNC";
 
-    /// A failed sync is for good and for the whole process, so each such test runs in its own.
+    /// A failed sync permanently affects the whole process, so each such test runs in a child process.
     fn in_child(test: &str, body: impl FnOnce()) {
         if std::env::var_os(IN_CHILD).is_some() {
             return body();

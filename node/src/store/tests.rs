@@ -1,7 +1,7 @@
-//! Seeded model tests: the stores against ordered maps, with restarts.
+//! Seeded model tests that compare the stores with ordered maps, across restarts.
 //!
-//! Each runs random calls against a store and a `BTreeMap` and compares what can be read.  The seed
-//! is in each message; put a failing one into `SEEDS`.
+//! Each test runs random calls against a store and a `BTreeMap`, and compares what can be read. Every failure message
+//! includes the seed. Add a failing seed to `SEEDS`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -51,7 +51,7 @@ fn open(path: &std::path::Path) -> DataDir {
     DataDir::open(path, Arc::new(|fault| panic!("{fault}"))).expect("open directory")
 }
 
-/// Mostly small, sometimes at the edge of a row, sometimes of several rows.
+/// A random value: usually small, sometimes near the row size limit, sometimes spanning several rows.
 fn value(random: &mut StdRng) -> Vec<u8> {
     let bytes = match random.random_range(0..20) {
         0 => (64 << 10) + random.random_range(0..40) - 20,
@@ -67,7 +67,7 @@ fn the_log_is_a_map_from_index_to_entry() {
         let mut random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().expect("a directory");
         let mut data = open(dir.path());
-        // So small a tail that most reads go to the files.
+        // A tail small enough that most reads go to the files.
         let tail_bytes_max = if seed % 2 == 0 { 0 } else { 2000 };
         let (mut log, _) = LogStore::open_with(&data, tail_bytes_max).expect("open");
         let mut model: BTreeMap<u64, Bytes> = BTreeMap::new();
@@ -129,10 +129,10 @@ fn the_log_is_a_map_from_index_to_entry() {
     }
 }
 
-/// What a state should be that somebody reads.
+/// The bodies that a reader of a state should see.
 type BodyMap = BTreeMap<Hash, Arc<[u8]>>;
 
-/// One of a few bodies, the largest of which are for files.
+/// One of a few bodies, the largest of which are stored in files.
 fn body(random: &mut StdRng) -> (Hash, Arc<[u8]>) {
     let bytes: Arc<[u8]> =
         vec![random.random_range(0..12_u8); random.random_range(1..4) * 60_000].into();
@@ -145,7 +145,7 @@ fn assert_bodies(state: &StateStore, bodies: &BodyMap, at: &str) {
     }
 }
 
-/// Bodies that come and go, under readers that pin states, restarts and snapshots.
+/// Adds and removes bodies while readers pin states, with restarts and snapshots.
 #[test]
 fn every_pinned_state_has_its_bodies() {
     for seed in SEEDS {
@@ -190,7 +190,7 @@ fn every_pinned_state_has_its_bodies() {
                     let mut bodies: Vec<BodyChange> = Vec::new();
                     for _ in 0..random.random_range(0..4) {
                         let (hash, bytes) = body(&mut random);
-                        // As rows name them: one that is there goes, one that is not comes.
+                        // Toggle the body, as a row change would: remove it if it exists, and add it otherwise.
                         bodies.push(match model.remove(&hash) {
                             Some(_) => (hash, None),
                             None => {

@@ -1,11 +1,12 @@
-//! When a running node has to tell the cluster where it is.
+//! Decides when a running node must announce its address to the cluster.
 //!
-//! The model: the membership records an endpoint for each member, and only a leader can change it. A
-//! leader needs voters that find each other. So while there is none, this node greets the others
-//! wherever they may be, which tells them where it is, and tells those at the endpoints that it was
-//! given: whoever hears it passes it on. One member that all others find is enough.
+//! The membership records an endpoint for each member, and only a leader can change the membership. But electing a
+//! leader needs voters that can find each other. So while there is no leader, this node greets the other nodes at all
+//! their possible addresses. The greeting tells them this node's address. This node also announces itself to its
+//! configured endpoints, and each node that hears the announcement passes it on. It is enough if all nodes can find one
+//! member.
 //!
-//! Invariant: a node that learns that it was removed, has forgotten something, or is in a replaced cluster, stops.
+//! Invariant: a node stops if it learns that it was removed, has lost data, or is in a replaced cluster.
 
 use std::time::Duration;
 
@@ -14,22 +15,22 @@ use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::runtime;
 
-/// Pause between two looks at what is recorded, and two rounds of looking for the others.
+/// Pause between two checks of the membership, and between two rounds of looking for the other nodes.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Something to be told.
+/// An announcement that is due.
 pub(crate) struct News {
-    /// Whether the membership has this node's endpoints already, and only a leader is missing.
+    /// Whether the membership already has this node's endpoints, and only a leader is missing.
     pub(crate) is_recorded: bool,
-    /// Whether the node is to stay a learner.
+    /// Whether the node should stay a learner.
     pub(crate) learner_only: bool,
     /// The client endpoints of all other members.
     pub(crate) others: Vec<String>,
 }
 
-/// Waits until the cluster has to be told that this node's clients and peers reach it there.
+/// Waits until this node must announce `client` and `peer` as its endpoints.
 ///
-/// An error means that it may not take part any more.
+/// An error means that the node may no longer participate in the cluster.
 pub(crate) async fn news(node: &Node, client: &str, peer: &str) -> Result<News, Unfit> {
     let own = node.peers.own().node_id;
     loop {
@@ -46,7 +47,7 @@ pub(crate) async fn news(node: &Node, client: &str, peer: &str) -> Result<News, 
         }
         let mut members = node.peers.roster().members();
         let recorded = members.remove(&own);
-        // Who was just taken in hears from the leader before it hears of itself.
+        // A node that has just joined hears from the leader before it appears in its own membership.
         let is_recorded = recorded
             .as_ref()
             .is_none_or(|member| member.client_endpoint == client && member.peer_endpoint == peer);

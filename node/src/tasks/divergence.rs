@@ -1,8 +1,8 @@
-//! Whether the nodes have the same state.
+//! Detects nodes whose states have diverged.
 //!
-//! Every node remembers the digest of its state at the same indexes and compares with the voters.
-//! A node that a majority of the voters contradicts stops: its state is wrong. Without such a
-//! majority nobody knows who is wrong: writes are refused and an alarm stays until they agree.
+//! Every node records the digest of its state at the same indexes and compares it with the voters' digests. If a
+//! majority of the voters disagrees with a node, that node's state is wrong and it stops. Without such a majority it is
+//! unknown which node is wrong, so writes are refused and an alarm stays raised until the nodes agree.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,24 +12,24 @@ use crate::monitoring::alarm;
 use crate::request::node::Node;
 use crate::runtime;
 
-/// How often nodes compare.
+/// How often nodes compare digests.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
-/// How long a near peer may take to answer.
+/// Timeout for the answer of a nearby peer.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
-/// What the digest covers and how; digests of different versions are not compared.
+/// The version of the digest's content and algorithm. Digests of different versions are not compared.
 pub(crate) const DIGEST_VERSION: u32 = 1;
 
-/// What a comparison says about this node.
+/// The result of a comparison for this node.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Agree,
-    /// Some voter differs, and no majority says who is right.
+    /// Some voter differs, and no majority shows which state is right.
     Unclear,
-    /// A majority of the voters has another state.
+    /// A majority of the voters has a different state.
     Wrong,
 }
 
-/// Compares for ever; returns when this node's state is wrong, with what was seen.
+/// Compares digests periodically. Returns the evidence if this node's state is wrong.
 pub(crate) async fn watch(node: Arc<Node>) -> String {
     loop {
         runtime::next_period(COMPARE_EVERY).await;
@@ -58,7 +58,7 @@ pub(crate) async fn watch(node: Arc<Node>) -> String {
 
 type Digests = BTreeMap<u64, Vec<u8>>;
 
-/// This node's newest digest that others remember too, and theirs.
+/// This node's newest digest that other voters also have, along with their digests.
 async fn collect(node: &Node) -> Option<(u64, [u8; 32], Digests)> {
     let own_id = node.peers.own().node_id;
     let voters: Vec<u64> = node.raft.voter_ids().collect();

@@ -1,9 +1,9 @@
-//! Raising the feature level of the state, and what changes between nodes with it.
+//! Raises the state's feature level, and enables the peer checks that depend on it.
 //!
-//! The model: a state may use what every member reads, learners too. The leader asks them, and raises the
-//! level as soon as all are new enough; from then on no older release can take part. Each node sees the
-//! level in the state that it applies, and begins to demand of its peers what all releases of that
-//! level do: to name the node that a call is for.
+//! The state may only use features that every member can read, including learners. The leader asks the members, and
+//! raises the level as soon as all support it. From then on, no older release can participate. Each node sees the level
+//! in its applied state, and starts to require what all releases at that level do: a peer call must name its target
+//! node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
-/// Pause between two rounds of asking members that are not all new enough, or not all there.
+/// Pause between polls while some members are too old or unreachable.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// How long raising may take before it is tried again.
+/// Timeout for raising the level, after which it is retried.
 const RAISE_MAX: Duration = Duration::from_secs(5);
 
 /// Runs until the state is at the newest level that this release knows.
@@ -51,16 +51,16 @@ pub(crate) async fn raise(node: Arc<Node>) {
 }
 
 impl Node {
-    /// Waits until the state is at the newest level that this release knows, at most until the deadline.
+    /// Waits until the state is at the newest level that this release knows, or until the deadline.
     pub(crate) async fn reach_newest_level(&self, deadline: Instant) {
         let mut applied = self.applied.watch();
         let newest = |_: &u64| self.applied.state().header().level >= level::KNOWN;
-        // Whoever comes too late finds the state as it was before.
+        // After a timeout, the caller sees the old level.
         let _ = runtime::until(deadline, applied.wait_for(newest)).await;
     }
 }
 
-/// Whether all members say that they read a level.
+/// Whether all members report that they support a level.
 async fn all_know(node: &Node, level: u32) -> bool {
     let asked = node.peers.roster().others().into_iter().map(|id| rejoin::greet(&node.peers, id));
     let answers = futures::future::join_all(asked).await;
@@ -68,7 +68,7 @@ async fn all_know(node: &Node, level: u32) -> bool {
 }
 
 async fn propose(node: &Node, to: u32) {
-    // As random as the cluster's id, and the same whoever proposes it.
+    // This value is as random as the cluster id, and every node that proposes it computes the same value.
     let random = blake3::hash(node.peers.own().cluster_id.as_bytes());
     let random = random.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     let proposed = node.proposer.propose(Request::raise(to, random));

@@ -1,17 +1,19 @@
-//! How much of the log this node keeps (N3, G9).
+//! Decides how much of the log this node keeps (N3, G9).
 //!
-//! A snapshot is due after so many entries (openraft's own policy) or so many bytes; behind it so
-//! many entries are kept, or bytes, whichever is less, for nodes that were away for a moment. What
-//! a node needs that is taking in a snapshot is kept longer; see [`Transfers`].
+//! A snapshot is due after a number of entries (openraft's own policy) or a number of bytes. The log also keeps some
+//! entries from before the snapshot, for nodes that were briefly offline. These entries are limited by count and by
+//! bytes, and the stricter limit applies. Entries needed by a node that is receiving a snapshot are kept longer; see
+//! [`Transfers`].
 //!
-//! The bytes are those of the log's files, so they count across restarts. Their limit falls as the disk fills up.
-//! A leader then still keeps what its followers need, because a snapshot would take more of their disks.
+//! Bytes are measured in the log's files, so they count across restarts. The byte limit falls as the disk fills up.
+//! Even then a leader keeps the entries that its followers need, because a snapshot would take more of their disk
+//! space.
 //!
-//! openraft's own purging counts entries alone and knows no such holds, so it is switched off. Nor is the
-//! snapshot that it knows of always on disk: a node that starts has applied the log again before it asks
-//! for one.
+//! openraft's own purging is disabled, because it counts only entries and cannot keep entries for such nodes. Also,
+//! openraft's snapshot is not always on disk, because a starting node replays the log before openraft asks for a
+//! snapshot.
 //!
-//! Invariant: nothing is purged that is not in the durable state.
+//! Invariant: only entries that are in the durable state are purged.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,15 +32,15 @@ use crate::store::{LogStore, StateStore};
 
 /// How often the log is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How often it is checked on a low disk, where it grows into the reserve meanwhile.
+/// How often the log is checked when disk space is low, because the log then grows into the reserve between checks.
 const LOOK_EVERY_LOW: Duration = Duration::from_millis(100);
-/// How large the log behind the newest snapshot may become before another one is taken, and how
-/// much of it is kept behind a snapshot.
+/// The byte limit for each of the log's two parts. This many bytes after the newest snapshot trigger another snapshot,
+/// and this many bytes are kept from before a snapshot.
 const LOG_BYTES_MAX: u64 = 128 << 20;
-/// The same on a low disk: both parts together fill one file of the log.
+/// The byte limit for each of the log's two parts when disk space is low. Together, the parts fill one log file.
 const LOG_BYTES_MIN: u64 = 4 << 20;
 
-/// Runs for the node's life.
+/// Runs until the node stops.
 pub(crate) async fn watch(
     raft: Raft,
     log: LogStore,
@@ -63,7 +65,7 @@ pub(crate) async fn watch(
         let Some(durable) = durable(snapshot, state.synced_index()) else { continue };
         let matched: Option<BTreeMap<u64, Option<u64>>> = (metrics.replication)
             .map(|matched| matched.into_iter().map(|(node, id)| (node, index(id))).collect());
-        // The least that a follower has which answers, or may be restarting.
+        // The lowest match index among the followers that answer or may be restarting.
         let mut slowest = u64::MAX;
         for (node, answered) in metrics.heartbeat.into_iter().flatten() {
             let silence = answered.map_or(Duration::ZERO, |at| at.elapsed());
@@ -75,24 +77,24 @@ pub(crate) async fn watch(
         let hold = if let Some(matched) = matched {
             transfers.hold(runtime::now(), &matched, purgeable)
         } else {
-            // It does not lead.
+            // This node is not the leader.
             transfers.clear();
             None
         };
         let purged = index(metrics.purged);
-        // openraft waits until nobody is being sent what is to go. A follower that is slow gets there; it would
-        // never reach an end that moves on.
+        // openraft delays a purge while the affected entries are being replicated. Keep the purge target fixed until
+        // the purge is done, because a slow follower would never reach a moving target.
         if purged.unwrap_or(0) >= asked {
             asked = hold.map_or(purgeable, |hold| hold.min(purgeable));
         }
-        // An error means that consensus has stopped.
+        // An error means that Raft has stopped.
         if purged < Some(asked) && raft.trigger().purge_log(asked).await.is_err() {
             return;
         }
     }
 }
 
-/// The index up to which the state is on disk, and so is the snapshot; none if nothing is.
+/// The snapshot index, capped to what the state has on disk; `None` if nothing is on disk.
 fn durable(snapshot: Option<u64>, synced: u64) -> Option<u64> {
     snapshot.filter(|_| synced > 0).map(|snapshot| snapshot.min(synced))
 }
@@ -105,27 +107,27 @@ struct Limits<F> {
 }
 
 impl<F: Fn(Range<u64>) -> u64> Limits<F> {
-    /// The limit on this disk. The two parts of the log take at most half of the space above the floor, so the
-    /// log has shrunk before the disk is low.
+    /// The byte limit on this disk. The log's parts before and after the snapshot together take at most half of the
+    /// space above the free-space floor. So the log shrinks before disk space is low.
     fn bytes_max(&self, disk: Space) -> u64 {
         let without_log = disk.free_bytes.saturating_add((self.bytes_in)(0..u64::MAX));
         (without_log.saturating_sub(disk.floor_bytes) / 4).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
     }
 
-    /// Whether the log has become long since this snapshot.
+    /// Whether the log has grown enough since this snapshot to need another.
     fn is_snapshot_due(&self, snapshot: Option<u64>, bytes_max: u64) -> bool {
         (self.bytes_in)(snapshot.map_or(0, |snapshot| snapshot + 1)..u64::MAX) >= bytes_max
     }
 
-    /// The index up to which nothing is kept behind a snapshot; `None` if all is. A limit below the usual one
-    /// removes no entries after `slowest`.
+    /// The index up to which the log can be purged, given a snapshot; `None` if everything is kept. A reduced byte
+    /// limit never purges entries after `slowest`.
     fn purgeable(&self, snapshot: u64, bytes_max: u64, slowest: u64) -> Option<u64> {
         let beyond_entries = snapshot.checked_sub(self.keep_entries);
         let for_room = self.beyond(snapshot, bytes_max).map(|upto| upto.min(slowest));
         beyond_entries.max(self.beyond(snapshot, LOG_BYTES_MAX)).max(for_room)
     }
 
-    /// The last entry that must go so that at most `bytes_max` are left up to the snapshot.
+    /// The last entry that must be purged so that at most `bytes_max` remain up to the snapshot.
     fn beyond(&self, snapshot: u64, bytes_max: u64) -> Option<u64> {
         let is_too_much = |first| (self.bytes_in)(first..snapshot + 1) > bytes_max;
         if !is_too_much(0) {
@@ -146,7 +148,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A log of so many entries of one size, of which 10,000 are to be kept.
+    /// A log of `entries` equally sized entries, of which 10,000 are to be kept.
     fn log(entries: u64, entry_bytes: u64) -> Limits<impl Fn(Range<u64>) -> u64> {
         let bytes_in = move |range: Range<u64>| {
             range.end.min(entries).saturating_sub(range.start) * entry_bytes
@@ -195,8 +197,8 @@ mod tests {
         }
     }
 
-    // A node that had been started with much to apply again purged it all, and could not be started once
-    // more after a crash.
+    // Regression test: a node that had replayed many entries at startup purged them all, and could not start again
+    // after a crash.
     #[test]
     fn nothing_counts_as_a_snapshot_that_is_not_on_disk() {
         assert_eq!(durable(None, 900), None);

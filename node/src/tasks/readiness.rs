@@ -1,9 +1,9 @@
-//! Whether this node can serve linearizable calls now, as far as it knows, and why not.
+//! Decides whether this node can currently serve linearizable calls, and if not, why.
 //!
-//! The model: a leader is ready while a quorum answers it, a follower or learner while it hears
-//! and reaches the leader that it would send calls to, and has caught up. Silence is looked at over one election
-//! timeout, or some round trips: by then another node may lead. A node whose consensus waits for the disk is not ready, since what others commit
-//! does not arrive in its state; one whose disk is slow is, and says so.
+//! A leader is ready while a quorum answers it. A follower or learner is ready while it hears from the leader, can
+//! reach the leader, and has caught up. Silence ends readiness after one election timeout or a few round trips, because
+//! another node may lead by then. A node whose Raft is blocked on the disk is not ready, because it cannot apply what
+//! the others commit. A node whose disk is only slow is ready, and reports the slow disk.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,15 +16,16 @@ use crate::monitoring::words::millis;
 use crate::request::leadership::{Lead, Leader, SILENT_TRIPS};
 use crate::request::node::Node;
 
-/// For how long calls to the leader must fail. A single one fails when a connection is replaced.
+/// How long calls must fail before the leader counts as unreachable. A single call can fail when a connection is
+/// replaced.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// Who carries out what this node is asked.
+/// Which leader executes this node's calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ready {
     pub(crate) leader: u64,
     pub(crate) term: u64,
-    /// What is wrong with the disk of this node, if it is slow.
+    /// A description of the problem if this node's disk is slow.
     pub(crate) slow: Option<String>,
 }
 
@@ -35,7 +36,7 @@ impl fmt::Display for Ready {
     }
 }
 
-/// Why nothing linearizable can be had here.
+/// Why this node cannot serve linearizable calls.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotReady {
     #[error("no leader is known in term {term}")]
@@ -50,7 +51,7 @@ pub(crate) enum NotReady {
     CatchingUp { applied: u64, committed: u64 },
     #[error("this node hears the leader, n{leader}, but cannot reach it: {cause}")]
     Unreachable { leader: u64, cause: String },
-    /// `holdfast status` knows the first word.
+    /// `holdfast status` recognises the first word of this message.
     #[error("moved: {0}")]
     Moved(String),
     #[error("{0}")]
@@ -89,7 +90,7 @@ impl Node {
         }
     }
 
-    /// The leader that this node hears, or this node if it leads a quorum.
+    /// The leader that this node hears from. Returns this node's own id if a quorum follows this node.
     pub(crate) fn live_leader(&self) -> Option<u64> {
         let leader = self.lead.borrow().leader.clone();
         let id = match leader {
@@ -109,7 +110,7 @@ impl Node {
         self.config.election_max_ms.max(millis(far))
     }
 
-    /// Whether a node that hears its leader can also send it calls, and answer from its own state.
+    /// Checks that a follower in contact with its leader can also call the leader, and can answer from local state.
     fn follows(&self, lead: &Lead, leader: u64) -> Result<(), NotReady> {
         let applied = self.applied.index();
         if let Some(committed) = self.inbox.lag.behind(applied) {
@@ -126,12 +127,12 @@ impl Node {
         }
     }
 
-    /// Whether this node's consensus has not come to a term that it was heard of.
+    /// Whether this node's Raft has not yet reached a term that the node has heard of.
     fn is_behind(&self, term: u64) -> bool {
         self.raft.server_metrics().borrow_watched().vote.leader_id.term < term
     }
 
-    /// Whether this node led a quorum, or heard from a leader, not longer ago than this.
+    /// Whether this node led a quorum, or heard from a leader, within `recent`.
     pub(crate) fn is_in_touch(&self, recent: Duration) -> bool {
         match self.lead.borrow().leader {
             Leader::None | Leader::Other(_) => {

@@ -1,15 +1,15 @@
-//! Keeps web sites away from a node that their visitor's browser can reach.
+//! Keeps web sites from accessing a node through their visitor's browser.
 //!
-//! A site has two ways to such a node. It can point its own name at the node's address (DNS rebinding), which the
-//! `Host` shows. Or it can send requests across origins, which `Origin` and `Sec-Fetch-Site` show. Scripts can set
-//! none of these headers (Fetch Standard, "forbidden request-header").
+//! A site can attack in two ways. It can point its own name at the node's address (DNS rebinding), which shows in
+//! `Host`. Or it can send cross-origin requests, which show in `Origin` and `Sec-Fetch-Site`. Scripts cannot set any of
+//! these headers (Fetch Standard, "forbidden request-header").
 //!
 //! Invariants:
-//! - A request without these headers passes, because no browser has sent it.
-//! - The port in `Host` does not matter, because tunnels and proxies change it.
-//! - No response allows another origin to read, embed or frame it.
+//! - A request without these headers passes, because it does not come from a browser.
+//! - The port in `Host` is ignored, because tunnels and proxies change it.
+//! - Another origin may not read, embed or frame any response.
 //!
-//! This is no access control: any program can send the headers that pass.
+//! This guard is not access control: any program can send headers that pass.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,28 +26,28 @@ use crate::config::{Config, host_and_port};
 use crate::request::node::Node;
 use crate::security::Security;
 
-/// Decides whether a web site may be behind a request.
+/// Decides whether a request may come from a foreign web site.
 #[derive(Clone)]
 pub struct Guard {
-    /// The names that pass besides `localhost`.
+    /// The allowed host names besides `localhost`.
     hosts: Arc<BTreeSet<String>>,
     /// `None` outside a node.
     security: Option<Arc<Security>>,
 }
 
-/// Why a request is not answered. Nothing was applied.
+/// Why a request was refused. Nothing was applied.
 #[derive(Debug)]
 pub struct Refused {
     /// `foreign-host` or `foreign-origin`.
     pub code: &'static str,
     /// What is wrong with the request.
     pub cause: String,
-    /// The way out.
+    /// How to fix the request.
     pub help: String,
 }
 
 impl Guard {
-    /// For a server on loopback that has no name.
+    /// A guard for a server on loopback that has no name.
     pub fn local() -> Guard {
         Guard { hosts: Arc::default(), security: None }
     }
@@ -60,12 +60,12 @@ impl Guard {
         Guard { hosts: Arc::new(config.hosts()), security: Some(Arc::clone(security)) }
     }
 
-    /// Checks the head of a request.
+    /// Checks a request's URI and headers.
     ///
     /// # Errors
-    /// If it is addressed to an unknown name, or a page of another origin has sent it.
+    /// If the request is addressed to an unknown host, or comes from a page of another origin.
     pub fn check<B>(&self, request: &Request<B>) -> Result<(), Refused> {
-        // A secured node demands a token, which a web site does not have.
+        // A secured node requires a token, which a web site does not have.
         let is_secured = self.security.as_ref().is_some_and(|security| security.is_secured());
         if !is_secured && let Some(foreign) = authorities(request).find(|it| !self.is_own(it)) {
             return Err(self.foreign_host(foreign));
@@ -111,7 +111,7 @@ impl Refused {
     }
 }
 
-/// Adds the headers that keep other sites from using a response. It keeps its own rules for caches and content.
+/// Adds the headers that keep other sites from using a response. Keeps any existing cache and content security policy.
 pub fn protect(headers: &mut HeaderMap) {
     let value = HeaderValue::from_static;
     headers.insert(X_CONTENT_TYPE_OPTIONS, value("nosniff"));
@@ -124,7 +124,7 @@ pub fn protect(headers: &mut HeaderMap) {
         .or_insert(value("default-src 'none'; frame-ancestors 'none'"));
 }
 
-/// Every `HOST:PORT` that a request is addressed to. The URI has one for HTTP/2 and for an absolute target.
+/// Every `HOST:PORT` that a request is addressed to. The URI contains one in HTTP/2, or if the target is absolute.
 fn authorities<B>(request: &Request<B>) -> impl Iterator<Item = &str> {
     let headers = request.headers().get_all(HOST).into_iter().map(text);
     let target = request.uri().authority().map(|authority| authority.as_str());
@@ -133,11 +133,11 @@ fn authorities<B>(request: &Request<B>) -> impl Iterator<Item = &str> {
 
 fn check_origin<B>(request: &Request<B>) -> Result<(), Refused> {
     let header = |name: &str| request.headers().get(name).map(text);
-    // Browsers send this only to HTTPS and to loopback.
+    // Browsers send this header only over HTTPS and to loopback.
     let site = header("sec-fetch-site");
     let is_link = request.method() == Method::GET && header("sec-fetch-dest") == Some("document");
     let is_from_afar = matches!(site, Some("cross-site" | "same-site")) && !is_link;
-    // The browser's word also holds behind a proxy that changes the Host.
+    // Trust the browser's `same-origin`, which stays valid behind a proxy that changes the Host header.
     let is_own = |origin: &str| {
         (site == Some("same-origin") && origin != "null")
             || authorities(request).next().is_some_and(|own| is_origin_of(origin, own))
@@ -154,7 +154,7 @@ fn check_origin<B>(request: &Request<B>) -> Result<(), Refused> {
     })
 }
 
-/// The schemes are not compared, because a proxy may have ended TLS.
+/// Schemes are not compared, because a proxy may have terminated TLS.
 fn is_origin_of(origin: &str, authority: &str) -> bool {
     let (origin, usual_port) = match origin.split_once("://") {
         Some(("http", origin)) => (origin, 80),
@@ -165,14 +165,14 @@ fn is_origin_of(origin: &str, authority: &str) -> bool {
     parts(origin).is_some_and(|origin| Some(origin) == parts(authority))
 }
 
-/// A header that is not ASCII equals no host and no origin.
+/// A header that is not ASCII matches no host and no origin.
 fn text(value: &HeaderValue) -> &str {
     value.to_str().unwrap_or("?")
 }
 
 #[cfg(test)]
 mod tests {
-    //! Which requests a web site could have sent. // H2
+    //! Tests which requests are refused as coming from a web site. // H2
     use super::*;
     use crate::store::Network;
 
@@ -186,7 +186,7 @@ mod tests {
         Guard::new(&config, &Arc::new(Security::plain()))
     }
 
-    /// The code with which a request line and its headers are refused.
+    /// The refusal code for a request line and its headers, if it is refused.
     fn refusal(guard: &Guard, line: &str, headers: &[&str]) -> Option<&'static str> {
         let (method, target) = line.split_once(' ').unwrap();
         let mut request = Request::builder().method(method).uri(target);

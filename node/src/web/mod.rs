@@ -1,7 +1,7 @@
-//! What browsers and HTTP clients get on the client port: the interface at `/v1`, and the status page.
+//! The client port's interface for browsers and HTTP clients: the API at `/v1`, and the status page.
 //!
-//! Invariant: [`front`] sees each request for them before anything else does, and each response last. So the
-//! [`guard`] comes before credentials and routing, and no refusal under `/v1` leaves in another format than JSON.
+//! Invariant: [`front`] is the first to see each request to this module, and the last to see each response. So the
+//! [`guard`] runs before authentication and routing, and every refusal under `/v1` is JSON.
 
 pub mod guard;
 pub(crate) mod metrics;
@@ -27,17 +27,17 @@ pub(crate) fn routes(node: &Arc<Node>) -> Router {
     v1::routes(node).merge(page::routes(node))
 }
 
-/// The same paths until the node runs; `why` says what it waits for.
+/// The routes that are served until the node is running. `why` says what the node is waiting for.
 pub(crate) fn waiting(why: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
     v1::waiting(Arc::new(why.clone())).merge(page::waiting(why))
 }
 
-/// Whether a path is one of this module.
+/// Whether this module serves a path.
 pub(crate) fn has(path: &str) -> bool {
     v1::has(path) || path == "/"
 }
 
-/// Answers a request for such a path. `is_secured` says whether the page needs a credential.
+/// Answers a request for one of this module's paths. `is_secured` says whether the page needs a credential.
 pub(crate) async fn front(
     guard: &Guard,
     is_secured: bool,

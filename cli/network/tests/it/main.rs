@@ -35,7 +35,7 @@ struct Fixture {
 async fn fixture() -> Fixture {
     let network = Network::start().unwrap();
     let listener = TcpListener::bind((host_of(2).unwrap(), 0)).await.unwrap();
-    // The same port on another address, as in local clusters.
+    // The network listens on the node's port at another address, as in local clusters.
     let target = listener.local_addr().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], target.port()));
     network.open(Route { node: 2, listen, target }).unwrap();

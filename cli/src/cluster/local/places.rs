@@ -1,8 +1,8 @@
 //! Where a local cluster keeps its files.
 //!
-//! State file, lock and logs: `$XDG_STATE_HOME/holdfast/local/<name>/`. Data:
-//! `$XDG_DATA_HOME/holdfast/local/<name>/n1` and so on, unless told otherwise. A throw-away cluster
-//! keeps both under one directory of its own.
+//! The state file, lock and logs are in `$XDG_STATE_HOME/holdfast/local/<name>/`. By default, the data is in
+//! `$XDG_DATA_HOME/holdfast/local/<name>/n1` and so on. A temporary cluster keeps all its files under one directory of
+//! its own.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::words::node_name;
 /// The files of one local cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Places {
-    /// Its name.
+    /// The cluster's name.
     pub(crate) name: LocalName,
     /// Holds the state file, the lock and the logs.
     pub(crate) state_dir: PathBuf,

@@ -1,9 +1,10 @@
 //! Tracks processes that outlive the command that started them.
 //!
-//! A node is identified by its pid, start time and boot id, so that a reused pid is never mistaken for it. Invariants:
+//! A node is identified by its pid, start time and boot id, so that another process with the same pid is never mistaken
+//! for the node. Invariants:
 //! - Signals go through a pidfd (pidfd_open(2)): the pidfd is opened, the start time is compared, and then the signal
-//!   is sent. Linux before 5.3, as in RHEL 8, has no pidfd. Only there is the signal sent to the pid, right after the
-//!   comparison.
+//!   is sent. Linux before 5.3, as in RHEL 8, has no pidfd. Only on those kernels is the signal sent to the pid, right
+//!   after the comparison.
 //! - A zombie counts as stopped, because in a container its parent may never reap it.
 
 use std::time::{Duration, Instant};
@@ -23,22 +24,22 @@ const START_FIELD: usize = 22;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProcessId {
-    /// Its pid, which the kernel reuses after it exits.
+    /// The pid, which the kernel reuses after the process exits.
     pub(crate) pid: i32,
-    /// When it started, in clock ticks since the boot (proc_pid_stat(5), field 22).
+    /// When the process started, in clock ticks since boot (proc_pid_stat(5), field 22).
     pub(crate) start_ticks: String,
-    /// The id of the boot in which it started.
+    /// The id of the boot in which the process started.
     pub(crate) boot_id: String,
 }
 
 /// The state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessState {
-    /// It is running or runnable.
+    /// The process is running or runnable.
     Running,
-    /// It is frozen by SIGSTOP.
+    /// The process is frozen by SIGSTOP.
     Paused,
-    /// It has exited.
+    /// The process has exited.
     Stopped,
 }
 
@@ -51,7 +52,7 @@ impl ProcessState {
         }
     }
 
-    /// As `ps` prints it.
+    /// The name of the state, as `ps` prints it.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Running => "running",
@@ -112,7 +113,7 @@ impl ProcessId {
     }
 }
 
-/// Changes with every boot. Empty if the kernel does not provide it.
+/// The kernel's boot id, which changes with every boot. Empty if the kernel does not provide one.
 fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .map(|text| text.trim().to_owned())
@@ -152,7 +153,7 @@ mod tests {
         assert!(!process.wait_gone(Duration::from_millis(20)).await);
         assert!(process.signal(Signal::KILL).unwrap());
         assert!(process.wait_gone(Duration::from_secs(5)).await);
-        // It is still a zombie, but is no longer signalled.
+        // The process is still a zombie, but is no longer signalled.
         assert!(!process.signal(Signal::KILL).unwrap());
         child.wait().unwrap();
         assert_eq!(process.state(), ProcessState::Stopped);

@@ -19,7 +19,7 @@ use super::process::{ProcessId, ProcessState};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::node_name;
 
-/// The file's schema. Any other is refused.
+/// The schema of the state file. A file with any other schema is refused.
 const SCHEMA: &str = "holdfast.local/v2";
 /// How long a command waits for another to release the cluster's lock.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
@@ -28,13 +28,13 @@ const LOCK_WAIT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LocalCluster {
-    /// The format.
+    /// The schema of the file.
     pub(crate) schema: String,
-    /// Its name.
+    /// The cluster's name.
     pub(crate) name: String,
     /// Holds one directory per node.
     pub(crate) data_dir: PathBuf,
-    /// How its nodes reach each other.
+    /// How the nodes reach each other.
     pub(crate) links: Links,
     /// The network process, if any. `None` after a command has stopped it.
     pub(crate) network: Option<ProcessId>,
@@ -60,38 +60,38 @@ pub(crate) enum Links {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LocalNode {
-    /// Its node id.
+    /// The node id.
     #[serde(rename = "node", with = "node_id")]
     pub(crate) id: u64,
-    /// Where clients reach it.
+    /// Where clients reach the node.
     pub(crate) endpoint: String,
-    /// Where other nodes reach it.
+    /// Where other nodes reach this node.
     pub(crate) peer: String,
-    /// Its data directory.
+    /// The node's data directory.
     pub(crate) data_dir: PathBuf,
-    /// Whether Holdfast created that directory. A directory that already had content is never deleted.
+    /// Whether Holdfast created the data directory. A directory that already had content is never deleted.
     pub(crate) made_here: bool,
-    /// Its log file.
+    /// The node's log file.
     pub(crate) log: PathBuf,
-    /// Whether it has ever been a voter. If so, it is started without form or join flags, so that a wiped directory is
-    /// noticed instead of initialised again.
+    /// Whether the node has ever been a voter. Such a node is started without the flags that form or join a cluster, so
+    /// that a wiped directory is noticed instead of initialised again.
     pub(crate) joined: bool,
     /// The most recently started process. `None` after a command has stopped it.
     pub(crate) process: Option<ProcessId>,
 }
 
 impl LocalNode {
-    /// Its display name.
+    /// The node's display name.
     pub(crate) fn name(&self) -> String {
         node_name(self.id)
     }
 
-    /// The state of its process.
+    /// The state of the node's process.
     pub(crate) fn state(&self) -> ProcessState {
         self.process.as_ref().map_or(ProcessState::Stopped, ProcessId::state)
     }
 
-    /// Its pid while there is a process.
+    /// The node's pid, if it has a process.
     pub(crate) fn pid(&self) -> Option<i32> {
         let process = self.process.as_ref()?;
         (process.state() != ProcessState::Stopped).then_some(process.pid)
@@ -157,7 +157,7 @@ impl LocalCluster {
         })
     }
 
-    /// Writes the file. The lock proves that no other command is writing it.
+    /// Writes the state file. The lock argument proves that no other command is writing the file.
     pub(crate) fn save(&self, places: &Places, _lock: &Lock) -> Outcome<()> {
         let path = places.state_file();
         let text = serde_json::to_string_pretty(self).map_err(|e| Failure::bug(e.to_string()))?;

@@ -1,8 +1,8 @@
 //! Reads the plug-in's records from the cluster.
 //!
-//! Records are looked up by name, many at a time. A search is needed only for a change source of the shared layout that
-//! no master lists, such as one that was given up because its poll hangs. Objects cannot be listed by class, so the
-//! search stops after a fixed number of pages.
+//! Records are looked up by name, many at a time. A search is needed only for a change source that uses the shared
+//! layout and that no master lists. An example is a source that was given up because its poll hangs. Objects cannot be
+//! listed by class, so the search stops after a fixed number of pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,17 +16,17 @@ use tokio::time::timeout;
 
 use super::{MasterReport, Report, SourceReport};
 
-/// Number of objects read concurrently. It covers most sites entirely, and is far below a node's limit on waiting
+/// Number of objects read concurrently. Most sites have no more objects than this, and a node allows far more waiting
 /// calls.
 const READS_MAX: usize = 128;
-/// Pages of 1,000 objects that `status` searches, in addition to its two round trips for the listed change sources.
-/// Masters with a shared database keep their state there, so their namespace rarely fills one page.
+/// How many pages of 1,000 objects `status` searches, in addition to its two round trips for the listed change sources.
+/// Masters with a shared database keep their state in that database, so their namespace rarely fills one page.
 const QUICK_PAGES_MAX: usize = 2;
-/// The same for `changesource list`, which may take a moment longer.
+/// How many pages `changesource list` searches. That command may take a moment longer than `status`.
 const THOROUGH_PAGES_MAX: usize = 20;
 
-/// Reads what `status` shows; `None` if the masters cannot be read. The masters and the polls get `within` each, so
-/// that slow polls do not hide the masters.
+/// Reads what `status` shows. Returns `None` if the masters cannot be read. The timeout `within` applies separately to
+/// the masters and to the polls, so that slow polls do not hide the masters.
 pub(crate) async fn report(client: &Client, within: Duration) -> Option<Report> {
     let (cluster_masters, cluster_sources) = (client.masters(), client.change_sources());
     let reading = async { masters(client, &cluster_masters.list().await?).await };
@@ -63,7 +63,7 @@ pub(crate) async fn masters(
     Ok(masters.iter().map(describe).collect())
 }
 
-/// Reads the change sources of both layouts. `recorded` lists all that the cluster has a record of.
+/// Reads the change sources of both layouts. `recorded` lists all change sources that the cluster knows.
 pub(crate) async fn sources(
     client: &Client,
     recorded: &[ChangeSource],
@@ -79,7 +79,7 @@ fn owners(sources: &[ChangeSource]) -> Recorded<'_> {
     owners.map(|(source, owner)| (&*source.name, owner.map(|it| &*it.master_name))).collect()
 }
 
-/// Reads the polls of the change sources whose names are known, and of those that a search finds.
+/// Reads the polls of the change sources that are known by name or found by a search.
 async fn find_polls(
     client: &Client,
     masters: &[MasterReport],
@@ -111,7 +111,7 @@ async fn search_polls(client: &Client, pages_max: usize) -> Result<Vec<String>, 
     Ok(names)
 }
 
-/// Adds each poll as it arrives, so that a caller that stops waiting keeps those that were read.
+/// Adds each poll as it arrives, so that a caller that stops waiting keeps the polls read so far.
 async fn read_polls(
     client: &Client,
     names: BTreeSet<String>,

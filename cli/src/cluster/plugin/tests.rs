@@ -57,7 +57,7 @@ fn numbered(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|n| format!("{prefix}{n:03}")).collect()
 }
 
-/// Master `a` has died, and `b` has taken over; one of its polls hangs.
+/// A site where master `a` has died and master `b` has taken over. One poll of `b` hangs.
 fn site() -> Report {
     let masters = vec![
         shared("a", None, &["git", "svn"]),

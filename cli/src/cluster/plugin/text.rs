@@ -17,7 +17,7 @@ pub(crate) use holdfast_node::plugin::text::owns;
 
 /// Maximum number of masters in `status`. The largest known site has 14.
 const MASTERS_MAX: usize = 20;
-/// Maximum number of change sources in `status`, and of names in a line: few enough to read at a glance.
+/// Maximum number of change sources in `status`, and of names in one line. This many can be read at a glance.
 const SHOWN_MAX: usize = 10;
 
 /// The headers of [`master_cells`].
@@ -71,7 +71,7 @@ pub(crate) fn master_lines(report: &MasterReport, now: Duration) -> Vec<String> 
     lines.filter_map(|(label, text)| Some(format!("  {label}: {}", one_line(&text?)))).collect()
 }
 
-/// "12 s ago", "never", or "14 min ago (overdue)".
+/// When the source was last polled: "12 s ago", "never", or "14 min ago (overdue)".
 pub(crate) fn last_poll(source: &SourceReport, now: Duration) -> String {
     let finished = or_dash(text::last_poll(source, now));
     if source.overdue_since_unix_ms().is_some() {
@@ -81,7 +81,7 @@ pub(crate) fn last_poll(source: &SourceReport, now: Duration) -> String {
     }
 }
 
-/// A line for each overdue poll, oldest first, and what to do; empty if no poll is overdue.
+/// One line for each overdue poll, oldest first, followed by advice. Empty if no poll is overdue.
 pub(crate) fn warnings<'a>(
     sources: impl IntoIterator<Item = &'a SourceReport>,
     now: Duration,
@@ -119,7 +119,8 @@ fn masters_block(masters: &[MasterReport], now: Duration) -> Vec<String> {
     lines
 }
 
-/// Lists change sources by urgency: overdue ones, then those without a master, then by the age of the last poll.
+/// Lists change sources by urgency: first overdue ones, then those without a master, then the rest by the age of their
+/// last poll.
 fn sources_block(sources: &[SourceReport], now: Duration) -> Vec<String> {
     let mut shown: Vec<_> = sources.iter().filter(|s| s.is_shared || s.has_poll()).collect();
     if shown.is_empty() {
@@ -142,12 +143,12 @@ fn left_out(all: usize, shown: usize, noun: &str, command: &str) -> Option<Strin
     (all > shown).then(|| format!("and {}: holdfast {command}", counted(all - shown, &more)))
 }
 
-/// "claims of master-a, 3 min ago"
+/// Describes a take-over, as in "claims of master-a, 3 min ago".
 fn takeover_text(takeover: &Takeover, now: Duration) -> String {
     format!("{} of {}, {}", takeover.what, takeover.from, ago(takeover.at_unix_ms, now))
 }
 
-/// "a, b", or the first names and how many there are.
+/// Joins names, as in "a, b". A long list is shortened to its first names and a count.
 fn names_text(names: &[String]) -> String {
     match names.len() {
         0 => "none".to_owned(),

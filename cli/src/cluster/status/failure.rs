@@ -2,8 +2,8 @@
 //!
 //! Invariant: the help mentions lost disks, and thus `recover`, in only two cases:
 //! - Moved nodes are waiting.
-//! - A majority of voters answers neither the caller nor the judging node, and the caller reaches that node at its own
-//!   address.
+//! - A majority of voters answers neither the caller nor the node that gave the verdict. In addition, the caller
+//!   reaches that node at the node's own address.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,14 @@
-//! Computes the verdict for a cluster whose leader runs a release before 0.3, from the status of each node that
-//! answers. It cannot distinguish a node that is down from one that only the caller cannot reach.
+//! Computes the verdict for a cluster whose leader runs a release before 0.3. The input is the status of each node that
+//! answers. This fallback cannot tell whether a node is down or merely unreachable from the caller.
 
 use std::time::Duration;
 
 use super::{Assessment, NodeView, State, Verdict};
 use crate::cluster::probe::{self, NodeStatus};
 
-/// A voter that the leader has heard from within this time counts as alive, even if it does not answer the caller. This
-/// is shorter than the polling period, so a voter that died before polling began never counts.
+/// A voter that the leader has heard from within this time counts as alive, even if the voter does not answer the
+/// caller. This time is shorter than the polling period, so a voter that died before polling began never counts as
+/// alive.
 const HEARD_WITHIN: Duration = Duration::from_millis(700);
 
 /// Fills in the verdict, the leader, each member's state, and how many voters can still fail.
@@ -20,8 +21,8 @@ pub(super) fn judge(assessment: &mut Assessment) {
             let is_alive = |v: &&NodeView| v.runs() || v.silent.is_some_and(|s| s < HEARD_WITHIN);
             (assessment.voters().filter(is_alive).count() >= assessment.quorum()).then_some(leader)
         }
-        // The caller cannot reach the leader, but other nodes are sure of it. A node that answers without claiming to
-        // lead is not the leader, whatever others believe.
+        // The caller cannot reach the leader, but other nodes are sure who leads. A node that answers without claiming
+        // to lead is not the leader, whatever others believe.
         None => (ready.iter().map(|status| status.header.leader_id))
             .find(|id| *id != 0 && !assessment.node(*id).is_some_and(NodeView::runs))
             .filter(|_| assessment.voters_answering() >= assessment.quorum()),
@@ -54,7 +55,8 @@ mod tests {
     use crate::cluster::status::testing::Scene;
     use crate::cluster::status::tests::{plain, status_of};
 
-    /// Three voters, of which `reached` answer. `leader`, unless 0, leads and has not heard from the others for 45 s.
+    /// Builds the answers of three voters, of which only `reached` answer. Node `leader` leads and has not heard from
+    /// the others for 45 s. A `leader` of 0 means that no node leads.
     fn cluster(reached: &[u64], leader: u64) -> Answers {
         let mut scene = Scene { reached: reached.to_vec(), ..Scene::healthy() };
         scene.health.leader_id = leader;
@@ -84,12 +86,12 @@ mod tests {
 
     #[test]
     fn a_node_that_answers_and_does_not_follow_is_as_good_as_away() {
-        // Partitioned, but it still believes that it leads.
+        // The leader is partitioned, but still believes that it leads.
         let mut answers = cluster(&[1, 2, 3], 2);
         let first = status_of(&mut answers, 1);
         (first.role, first.header.leader_id, first.header.term) = (Role::Leader, 1, 6);
         assert_eq!(summary(&answers), (Verdict::Degraded, Some(2), 0, false));
-        // Partitioned, and it has noticed.
+        // The node is partitioned, and has noticed.
         let first = status_of(&mut answers, 1);
         (first.role, first.header.leader_id, first.ready) = (Role::Candidate, 0, false);
         assert_eq!(assess(&answers).troubles(), "n1 not ready");
@@ -106,7 +108,7 @@ mod tests {
     fn a_leader_that_claims_to_be_ready_alone_is_not_believed() {
         let mut answers = cluster(&[1], 1);
         assert_eq!(assess(&answers).verdict, Verdict::NoQuorum);
-        // But if it hears the others, only the caller cannot reach them.
+        // If the leader hears the other nodes, they are unreachable only from the caller.
         for member in &mut status_of(&mut answers, 1).members[1..] {
             member.silent = Some(Duration::from_millis(40));
         }
@@ -115,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_say_that_it_leads_does_not() {
-        // After a restart all of them may remember a leader that has not been elected again.
+        // After a restart, all nodes may remember a leader that has not been re-elected.
         let mut answers = cluster(&[1, 2, 3], 2);
         status_of(&mut answers, 2).role = Role::Follower;
         assert_eq!(summary(&answers), (Verdict::NoQuorum, None, 0, false));

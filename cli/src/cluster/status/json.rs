@@ -38,7 +38,8 @@ pub(crate) fn json(assessment: &Assessment) -> Value {
     })
 }
 
-/// One member. `state`, `problem` and `silent_ms` are the cluster's view. The rest is what the member told the caller.
+/// One member as JSON. `state`, `problem` and `silent_ms` are the cluster's view. The other fields are what the member
+/// told the caller.
 pub(crate) fn node(node: &NodeView) -> Value {
     let status = node.status.as_ref();
     json!({
@@ -58,7 +59,7 @@ pub(crate) fn node(node: &NodeView) -> Value {
     })
 }
 
-/// Each link that is reported.
+/// Each reported link, as JSON.
 pub(crate) fn links(assessment: &Assessment) -> Value {
     let rows = assessment.links().map(|(from, link)| {
         json!({

@@ -1,11 +1,11 @@
 //! The verdict on a cluster: healthy, degraded, no quorum or unreachable.
 //!
 //! The nodes compute the verdict, and one answering node is enough. This module chooses among their verdicts, and adds
-//! what only the caller knows: which nodes it reaches, and whether two clusters answer. Nodes of older releases give no
-//! verdict, so `fallback` derives one from each node's status.
+//! what only the caller knows: which nodes the caller reaches, and whether two clusters answer. Nodes of older releases
+//! give no verdict, so `fallback` derives one from each node's status.
 //!
-//! No answer needs a quorum, so on one machine the verdict takes under a second. A cluster that has just lost its
-//! leader is polled for most of that second, because an election takes half of it.
+//! The nodes need no quorum to answer, so on one machine the verdict takes under a second. A cluster that has just lost
+//! its leader is polled for most of that second, because an election takes half a second.
 //!
 //! Invariants:
 //! - The verdict depends only on the answers ([`assess`] is pure).
@@ -54,25 +54,25 @@ pub(crate) enum Verdict {
 /// A member of the cluster, or an endpoint that does not answer.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeView {
-    /// Its node id, or `None` if it is unknown which node should answer there.
+    /// The node id, or `None` if it is unknown which node should answer at this endpoint.
     pub(crate) id: Option<u64>,
-    /// Where it was asked.
+    /// The endpoint at which the node was asked.
     pub(crate) endpoint: String,
-    /// Where other nodes reach it; empty if that is not known.
+    /// Where other nodes reach this node. Empty if unknown.
     pub(crate) peer_endpoint: String,
-    /// Whether it votes.
+    /// Whether the node is a voter.
     pub(crate) voter: bool,
-    /// The status that it reported to the caller.
+    /// The status that the node reported to the caller.
     pub(crate) status: Option<NodeStatus>,
-    /// Why it did not answer the caller.
+    /// Why the node did not answer the caller.
     pub(crate) reason: Option<String>,
-    /// How the cluster sees it.
+    /// The node's state, as the cluster sees it.
     pub(crate) state: State,
-    /// The cause of that state, if the nodes report one.
+    /// The cause of the node's state, if the nodes report one.
     pub(crate) problem: Option<String>,
-    /// For how long it has been silent, if that is known.
+    /// How long the node has been silent, if known.
     pub(crate) silent: Option<Duration>,
-    /// Its latest report, from whichever node has it.
+    /// The member's latest report, which may come from any node.
     pub(crate) report: Option<NodeReport>,
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Assessment {
     pub(crate) judge: Option<u64>,
     /// The members, ordered by id. If no node answers, the endpoints that were asked.
     pub(crate) nodes: Vec<NodeView>,
-    /// The status of the leader, or else of the best-informed node.
+    /// The status of the leader. Without a leader, the status of the best-informed node.
     pub(crate) reference: Option<NodeStatus>,
     /// The leader, if writes work.
     pub(crate) leader: Option<u64>,
@@ -99,7 +99,7 @@ pub(crate) struct Assessment {
     pub(crate) broken_links: Vec<BrokenLink>,
     /// Nodes of other clusters that answered, as (endpoint, cluster).
     pub(crate) strangers: Vec<(String, String)>,
-    /// Where nodes of this cluster have answered. Behind a proxy, these are not the members' own endpoints.
+    /// The endpoints at which nodes of this cluster answered. Behind a proxy, they differ from the members' own.
     pub(crate) answering: Vec<String>,
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
     assessment
 }
 
-/// Picks the verdict to trust, with its node: one that has a quorum and the highest term.
+/// Picks the verdict to trust, preferring a quorum and then the highest term. Also returns the node that gave it.
 fn best<'a>(verdicts: &[(u64, &'a ClusterHealth)]) -> Option<(u64, &'a ClusterHealth)> {
     let given = || verdicts.iter().copied().filter(|(_, health)| judges(health));
     // A leader knows sooner than its followers that it has lost its majority.
@@ -282,7 +282,8 @@ impl Assessment {
         self.voters().count() / 2 + 1
     }
 
-    /// Lists the alarms of all members. This includes members of older releases, whose alarms other nodes do not know.
+    /// Lists the alarms of all members. This includes members of older releases, whose alarms are unknown to other
+    /// nodes.
     fn add_alarms(&mut self) {
         let own = self.nodes.iter().filter_map(|node| Some((node.id?, node.alarms())));
         let own = own.flat_map(|(id, alarms)| alarms.iter().map(move |text| (id, text.clone())));
@@ -346,17 +347,17 @@ impl Assessment {
 }
 
 impl NodeView {
-    /// Its name, or else its endpoint.
+    /// The node's name, or its endpoint if the node is unknown.
     pub(crate) fn name(&self) -> String {
         self.id.map_or_else(|| self.endpoint.clone(), node_name)
     }
 
-    /// Whether it answers the caller or other nodes.
+    /// Whether the node answers the caller or other nodes.
     pub(crate) fn runs(&self) -> bool {
         self.status.is_some() || self.state != State::Silent
     }
 
-    /// Its release, if it has reported it to the caller or another node.
+    /// The node's release, if the node has reported it to the caller or to another node.
     pub(crate) fn version(&self) -> Option<&str> {
         let reported = self.report.as_ref().map(|report| &*report.version);
         self.status.as_ref().map(|status| &*status.version).or(reported)

@@ -11,7 +11,7 @@ use crate::cluster::testing::{member, node_status};
 /// Three voters that all give the same verdict.
 #[derive(Debug, Clone)]
 pub(crate) struct Scene {
-    /// That verdict.
+    /// The verdict that all three voters give.
     pub(crate) health: ClusterHealth,
     /// The nodes that answer the caller.
     pub(crate) reached: Vec<u64>,
@@ -59,7 +59,7 @@ impl Scene {
         Self { health, reached: vec![1, 2, 3] }
     }
 
-    /// The other nodes have not reached this one for 45 s.
+    /// Makes node `id` unreachable from the other nodes for the last 45 s.
     pub(crate) fn silence(&mut self, id: u64) {
         self.set(id, MemberState::Silent, "connection refused");
         (self.member(id).silent_ms, self.member(id).report) = (45_000, None);
@@ -70,13 +70,13 @@ impl Scene {
         }
     }
 
-    /// As [`Scene::silence`], and the caller does not reach it either.
+    /// Like [`Scene::silence`], but the caller cannot reach the node either.
     pub(crate) fn kill(&mut self, id: u64) {
         self.silence(id);
         self.reached.retain(|other| *other != id);
     }
 
-    /// Makes this the only node left.
+    /// Makes node `id` the only node left.
     pub(crate) fn leave_alone(&mut self, id: u64) {
         (1..=3).filter(|other| *other != id).for_each(|other| self.kill(other));
         self.set(id, MemberState::NotReady, "no leader is known in term 7");

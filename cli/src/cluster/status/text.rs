@@ -55,7 +55,7 @@ pub(crate) fn link_table(assessment: &Assessment) -> String {
 }
 
 impl Assessment {
-    /// When the leader was elected, according to the leader or else any node. 0 if unknown.
+    /// When the leader was elected, preferably as the leader itself reports it. 0 if no node knows.
     pub(super) fn leader_since_unix_ms(&self) -> u64 {
         let told = |node: &NodeView| node.status.as_ref().map(|s| s.leader_since_unix_ms);
         let leader = self.leader.and_then(|id| self.node(id));
@@ -68,7 +68,7 @@ impl Assessment {
     }
 }
 
-/// "leader n2 since 18:31:04 (term 7) · 3 of 3 voters · …"
+/// The summary line, as in "leader n2 since 18:31:04 (term 7) · 3 of 3 voters · …".
 fn summary(assessment: &Assessment) -> String {
     let mut parts = Vec::new();
     if let Some(leader) = assessment.leader {
@@ -92,7 +92,7 @@ fn summary(assessment: &Assessment) -> String {
     parts.join(" · ")
 }
 
-/// "round trips n1-n2 0.3 ms · n1-n3 160 ms · n2-n3 161 ms": the slower direction of each pair.
+/// Shows the slower direction of each pair of nodes: "round trips n1-n2 0.3 ms · n1-n3 160 ms · n2-n3 161 ms".
 fn link_line(assessment: &Assessment) -> Option<String> {
     let mut pairs = std::collections::BTreeMap::new();
     for (from, link) in assessment.links() {

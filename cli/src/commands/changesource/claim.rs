@@ -1,7 +1,7 @@
 //! `holdfast changesource claim` and `release`, and how the owner of a change source is shown.
 //!
-//! A claim from the command line has no lease unless `--ttl` asks for one, because no process stays to renew it. It
-//! lasts until it is released or moved, or its master is expired.
+//! A claim from the command line has no lease unless `--ttl` asks for one, because no process stays to renew the lease.
+//! The claim lasts until it is released or moved, or until its master is expired.
 
 use std::time::Duration;
 
@@ -129,7 +129,7 @@ pub(crate) async fn find(connection: &Connection, name: &str) -> Outcome<ChangeS
     })
 }
 
-/// "fence 12, lease 6.8 s left"
+/// Describes a claim, as in "fence 12, lease 6.8 s left".
 pub(crate) fn claim_text(claimant: &Claimant) -> String {
     match claimant.lease {
         Some(_) => {
@@ -139,13 +139,13 @@ pub(crate) fn claim_text(claimant: &Claimant) -> String {
     }
 }
 
-/// The owner, the fence, and how long the lease has to run.
+/// The owner, the fence, and the time left on the lease.
 pub(crate) fn owner_cells(owner: Option<&Claimant>) -> [String; 3] {
     let left = owner.and_then(|owner| owner.lease.map(|_| human(owner.lease_remaining)));
     [or_dash(owner.map(|it| &it.master_name)), or_dash(owner.map(|it| it.token)), or_dash(left)]
 }
 
-/// A change source for scripts.
+/// A change source as JSON, for scripts.
 pub(crate) fn source_json(source: &ChangeSource) -> Value {
     json!({
         "changesource": source.name,

@@ -1,16 +1,16 @@
 //! `holdfast changesource move`: moves a change source from its owner to the named master.
 //!
-//! A freed change source goes to the first master in its queue, and no master can jump the queue. So a move first sends
-//! the masters ahead of the named one to the back, and then takes the change source from its owner. The cluster grants
-//! it to the named master in the next step.
+//! A freed change source goes to the first master in its queue, and no master can jump the queue. So a move first
+//! requeues every master that is ahead of the named master, and then takes the change source from its owner. The
+//! cluster grants the change source to the named master in the next step.
 //!
 //! Invariants:
 //! - Nothing changes unless the named master is queued for the change source under a live lease. Manual claims are the
-//!   only exception: if the owner has no lease and the queue is empty, any known master can get it.
-//! - The claim is released only under the fence that was read, so a master that got it in the meantime keeps it.
+//!   only exception: if the owner has no lease and the queue is empty, any known master can get the change source.
+//! - The claim is released only under the fence that was read, so a master that got the claim in the meantime keeps it.
 //!
-//! Requeueing a master takes two calls, so it is out of the queue for about a millisecond. If this command is killed in
-//! that window, the master is not queued again until its lease or its watch restarts.
+//! Requeueing a master takes two calls, so the master is out of the queue for about a millisecond. If this command is
+//! killed in that window, the master is not queued again until its lease or its watch restarts.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,7 @@ pub(super) async fn run(
     let mut has_moved = false;
     let mut source = find(connection, name).await?;
     loop {
-        // Read the queue first, so that a master that just left it with a grant is seen as the owner.
+        // Read the queue before the owner, so that a master that was just granted the claim is seen as the owner.
         let queue = queue(connection, source.id).await?;
         source = find(connection, name).await?;
         let owner = source.claimant.as_ref();
@@ -89,13 +89,13 @@ async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Ou
         Ok(())
     };
     match moved.await {
-        // The master's lease has ended, and its place in the queue with it.
+        // The master's lease has ended, so the master is no longer in the queue.
         Err(Error::Refused { reason, .. }) if reason == "LEASE_LOST" => Ok(()),
         result => connection.ok(result).await,
     }
 }
 
-/// Moves to a master that is not queued, which is possible only between manual claims.
+/// Moves the change source to a master that is not queued. This is possible only between manual claims.
 async fn by_hand(
     connection: &Connection,
     source: &ChangeSource,

@@ -1,5 +1,5 @@
-//! Computes the findings as a pure function of the facts. They include the status page's findings and those about the
-//! caller.
+//! Computes the findings as a pure function of the facts. The result has the findings of the status page, plus findings
+//! about the caller.
 
 use holdfast_node::diagnosis::{self, Finding, Level};
 

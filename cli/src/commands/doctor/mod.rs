@@ -1,7 +1,7 @@
 //! `holdfast doctor`: runs an operator's usual checks, and prints each finding with its remedy.
 //!
-//! The exit code is that of `status`, except that it is 1 if the cluster is healthy but a check warns. Notes do not
-//! affect it.
+//! The exit code is the same as for `status`, with one exception: it is 1 if the cluster is healthy but a check warns.
+//! Notes do not affect the exit code.
 
 mod checks;
 #[cfg(test)]

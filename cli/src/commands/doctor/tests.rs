@@ -1,4 +1,4 @@
-//! Tests that each check reports a fault beyond its limit, and nothing at the limit.
+//! Tests that each check reports a value beyond its limit, and does not report a value at the limit.
 
 use holdfast_client::health::MemberState;
 

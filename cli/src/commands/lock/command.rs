@@ -1,4 +1,4 @@
-//! The lock holder's side of a running command. It starts the guard (`guard.rs`) and keeps it informed.
+//! The lock holder's side of a running command. The holder starts the guard (`guard.rs`) and sends it updates.
 
 use std::io;
 use std::time::Duration;
@@ -15,9 +15,11 @@ use super::processes::{self, Descendants};
 use super::signals::Signals;
 use crate::cluster::credential;
 
-/// The command gets SIGTERM ahead of being killed, by the ttl or grace period divided by this number.
+/// The command gets SIGTERM some time before it is killed. That time is the ttl or the grace period, divided by this
+/// number.
 const NOTICE_PART: u32 = 5;
-/// Divides the grace period to cover the lease's own margin of 1 % plus 10 ms. The grace period is at least 500 ms.
+/// The grace period divided by this number is a safety margin. It covers the lease's own margin of 1 % plus 10 ms,
+/// because the grace period is at least 500 ms.
 const GRACE_MARGIN_PART: u32 = 20;
 
 /// A command that is about to run under a lock.
@@ -25,13 +27,13 @@ pub(super) struct Job<'a> {
     pub(super) args: &'a LockArgs,
     pub(super) held: &'a HeldLock,
     pub(super) endpoints: &'a str,
-    /// The key of its period, with `--once-per`.
+    /// The key of the current period, if `--once-per` was given.
     pub(super) period: Option<&'a str>,
 }
 
 /// How the command ended.
 pub(super) enum Ended {
-    /// It exited, or was ended by a signal from elsewhere.
+    /// The command exited, or was ended by a signal from elsewhere.
     With(u8),
     /// The lock was lost, or about to be.
     Lost,
@@ -40,9 +42,9 @@ pub(super) enum Ended {
     Failed(io::Error),
 }
 
-/// Waits until the lease has enough time left to start the command; returns false if it is lost.
+/// Waits until the lease has enough time left to start the command. Returns false if the lease is lost.
 pub(super) async fn can_start(held: &HeldLock, args: &LockArgs) -> bool {
-    // After an outage an answer can arrive before the renewal that is overdue.
+    // After an outage, an answer can arrive before the overdue lease renewal does.
     while held.is_live() {
         if Phase::now(held.lease().lost_at().since_boot(), notice(args) * 2) == Phase::Run {
             return true;
@@ -57,7 +59,7 @@ fn notice(args: &LockArgs) -> Duration {
 }
 
 impl Job<'_> {
-    /// Runs the command until it exits. After an error, it may still be running.
+    /// Runs the command until it exits. After an error, the command may still be running.
     pub(super) async fn run(&self, signals: &mut Signals) -> io::Result<Ended> {
         let group = processes::group_for_command();
         let descendants = match Descendants::adopt(group) {
@@ -109,11 +111,11 @@ impl Job<'_> {
         }
     }
 
-    /// The time since boot until which the lock is held, even if this process dies before its next check.
+    /// How long the lock stays held even if this process dies before its next check, as a time since boot.
     fn held_until(&self) -> Duration {
         let now = BootTime::now().since_boot();
         let lost_at = self.held.lease().lost_at().since_boot();
-        // A detached lease has its full ttl, but it can attach at any moment, and the grace period then applies.
+        // A detached lease has its full ttl. But the lease can attach at any moment, and the grace period then applies.
         let graced = self.args.grace().map(|grace| now + grace - grace / GRACE_MARGIN_PART);
         graced.map_or(lost_at, |graced| graced.min(lost_at))
     }

@@ -21,7 +21,7 @@ use crate::output::{Code, Exit, Failure, Format, Outcome, Output};
 
 /// After this time in the queue, a "waiting for lock" note is printed.
 const QUIET_MAX: Duration = Duration::from_secs(2);
-/// How long a caller that does not run its command tries to leave the queue, or to release the lock.
+/// Timeout for leaving the queue or releasing the lock, when the command is not going to run.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 
 /// One `holdfast lock NAME -- COMMAND`.
@@ -75,7 +75,7 @@ impl Holder<'_> {
     async fn acquire(&self, signals: &mut Signals) -> Result<HeldLock, Skip> {
         let Some(period) = &self.period else { return self.hold(signals).await?.ok_or(Skip::Busy) };
         let record = signals.unless(Record::open(self.connection, self.name, period)).await??;
-        // If this period already has a run, do not wait for it to finish.
+        // If this period already has a run, do not wait for that run to finish.
         if let Some(run) = signals.unless(record.find(self.connection)).await?? {
             return Err(Skip::AlreadyRun(run));
         }
@@ -152,8 +152,8 @@ impl Holder<'_> {
     /// Waits until `until`, if given, or until interrupted.
     async fn wait(&self, until: Option<Instant>, interrupted: &Notify) {
         let mut is_noted = self.args.quiet;
-        // Check the clock first: even an expired timer is not ready at once, and a caller that does not wait must not
-        // join the queue.
+        // Check the clock first, because even an expired timer does not fire at once. A caller that does not want to
+        // wait must not join the queue.
         while until.is_none_or(|until| Instant::now() < until) {
             tokio::select! {
                 () = interrupted.notified() => return,

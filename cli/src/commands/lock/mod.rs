@@ -47,14 +47,14 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
 
 /// The command line that shows a lock.
 pub(crate) fn show_line(name: &str) -> String {
-    // `--` cannot escape the name, because it would turn the name into a command to run.
+    // The name cannot be escaped with `--`, because the word after `--` is the command to run.
     let name =
         if name.starts_with('-') { shell::option("--lock", name) } else { shell::word(name) };
     format!("holdfast lock show {name}")
 }
 
-/// Releases a lock by ending its holders' leases, so that they notice. A lease that is also used for something else is
-/// kept.
+/// Releases a lock by ending its holders' leases, so that the holders notice. A lease that is also used for something
+/// else is kept.
 async fn release(
     connection: &Connection,
     name: &str,

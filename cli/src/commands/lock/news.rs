@@ -1,8 +1,8 @@
 //! Messages from a lock's holder to its guard.
 //!
-//! The socket between them is the guard's standard input, so that the command inherits no extra descriptor. The first
-//! message passes the caller's standard input for the command (SCM_RIGHTS, unix(7)). Further messages are lines of
-//! text.
+//! The socket between the two is the guard's standard input, so that the command inherits no extra descriptor. The
+//! first message passes the caller's standard input, which the command will read (SCM_RIGHTS, unix(7)). Further
+//! messages are lines of text.
 
 use std::io::{self, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;

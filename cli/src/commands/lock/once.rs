@@ -23,8 +23,9 @@ use crate::cluster::{Connection, connect};
 use crate::output::{Code, Failure, Outcome};
 
 const CLASS: &str = "once-per";
-/// Number of periods kept for each length. A clock that lags by more periods than this repeats runs. A clock that was
-/// ahead by fewer has run those periods early, so they are skipped when their time comes.
+/// Number of periods kept for each period length. A host whose clock lags by more periods than this repeats runs. If a
+/// clock was ahead by fewer periods than this, its host has run those periods early. They are then skipped when their
+/// time comes.
 const PERIODS_MAX: usize = 16;
 /// Pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -33,7 +34,7 @@ const LOOKS_MAX: u32 = 10;
 
 /// One period, by this machine's clock.
 pub(super) struct Period {
-    /// Its start and its length.
+    /// The period's start and length.
     pub(super) key: String,
     length: PeriodLength,
 }
@@ -52,7 +53,7 @@ pub(super) struct Run {
     pub(super) host: String,
     pid: u32,
     fence: String,
-    /// The start time, by that host's clock.
+    /// The start time, by the clock of the host that ran the command.
     started: String,
 }
 
@@ -100,7 +101,8 @@ impl<'a> Record<'a> {
         Ok(None)
     }
 
-    /// Records the period for this caller, or returns another caller's run. Retries while the lock is held.
+    /// Records the period for this caller. If another caller was first, returns that caller's run. Retries while the
+    /// lock is held.
     pub(super) async fn claim(&self, held: &HeldLock) -> Outcome<Option<Run>> {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let run = Run {

@@ -33,7 +33,7 @@ pub(super) struct Descendants {
     callers_group: i32,
     /// The pid and start time of each process that existed before the command.
     strangers: BTreeSet<(i32, u64)>,
-    /// A process group that contains only pre-existing processes. It also identifies their later orphans.
+    /// A process group that contains only pre-existing processes. Their later orphans are recognised by this group.
     strangers_group: Option<i32>,
 }
 
@@ -47,7 +47,7 @@ struct Process {
 
 impl Descendants {
     /// Makes this process adopt its orphaned descendants, so that they can still be found. The command will run in
-    /// `command_group`, or in a new group if that is 0.
+    /// `command_group`. A `command_group` of 0 means a new group.
     pub(super) fn adopt(command_group: i32) -> io::Result<Descendants> {
         set_child_subreaper(Some(getpid()))?;
         let mut this = Descendants {
@@ -63,7 +63,7 @@ impl Descendants {
         Ok(this)
     }
 
-    /// Kills them all, and waits until they are gone.
+    /// Kills all of the command's processes, and waits until they are gone.
     pub(super) async fn kill(&self) -> io::Result<()> {
         while reap(|_, _| ())? {
             self.chase();
@@ -76,7 +76,7 @@ impl Descendants {
         Ok(())
     }
 
-    /// Sends each of them the signal once; returns whether there were any.
+    /// Sends the signal once to each of the command's processes. Returns whether there were any.
     pub(super) fn send(&self, signal: Signal) -> io::Result<bool> {
         let (ours, others) = self.search()?;
         let mut groups: BTreeSet<i32> = ours.iter().map(|it| it.group).collect();
@@ -96,8 +96,9 @@ impl Descendants {
 
     /// Kills the command's newest processes, until no new one has been forked.
     ///
-    /// A chain of processes that fork and exit outruns a scan of all processes. Signalling its group would stop it, but
-    /// not if that group is the caller's or each process starts a new group.
+    /// A chain of processes that fork and exit is faster than a scan of all processes. A signal to the chain's process
+    /// group would stop the chain. That does not work if the group is the caller's, or if each process starts a new
+    /// group.
     fn chase(&self) {
         let mut checked = 0;
         for _ in 0..CHASE_ROUNDS_MAX {
@@ -150,8 +151,8 @@ impl Process {
     /// Returns `None` if the process has exited, or if `pid` is the id of a non-main thread.
     fn read(pid: i32) -> Option<Process> {
         let stat = Stat::read(pid)?;
-        // A non-main thread has no exit signal. Its id is not listed as pre-existing, but a signal to it hits its
-        // process.
+        // A non-main thread has no exit signal. The thread's id is not listed as pre-existing, but a signal to that id
+        // hits the whole process.
         if stat.field(38) == Some(-1) {
             return None;
         }
@@ -168,16 +169,17 @@ fn own_group() -> Option<i32> {
     Process::read(Pid::as_raw(Some(getpid()))).map(|me| me.group)
 }
 
-/// The process group for the command: this process's group if it has a terminal, otherwise 0 for a new group.
+/// The process group for the command. With a terminal, that is this process's group. Otherwise the result is 0, which
+/// means a new group.
 ///
-/// Under cron or a service manager, this process's group is orphaned. It would stop being orphaned while the guard's
-/// child runs in it. When that child exits, the kernel sends SIGHUP to the newly orphaned group if it has a stopped
-/// member (_exit(2)).
+/// Under cron or a service manager, this process's group is orphaned. The group would stop being orphaned while the
+/// guard's child runs in it. When that child exits, the group is orphaned again, and the kernel sends it SIGHUP if any
+/// member is stopped (_exit(2)).
 pub(super) fn group_for_command() -> i32 {
     fs::File::open("/dev/tty").ok().and_then(|_| own_group()).unwrap_or(0)
 }
 
-/// This program, even if an upgrade has replaced its file during a long wait.
+/// A command that runs this program, even if an upgrade has replaced the executable during a long wait.
 pub(super) fn this_program() -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("holdfast");

@@ -26,12 +26,12 @@ pub(super) struct Signals {
 #[derive(Clone, Copy)]
 pub(super) struct Caught {
     pub(super) signal: Signal,
-    /// Whether it came from Ctrl-C or Ctrl-\, which the terminal sends to the whole process group.
+    /// Whether the signal came from Ctrl-C or Ctrl-\, which the terminal sends to the whole process group.
     pub(super) is_typed: bool,
 }
 
 impl Signals {
-    /// Starts catching the signals. An ignored signal (as under `nohup`) stays ignored, for the command too.
+    /// Starts catching the signals. A signal that is ignored, as under `nohup`, stays ignored here and in the command.
     pub(super) fn catch() -> io::Result<Signals> {
         let status = fs::read_to_string("/proc/self/status")?;
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -84,7 +84,7 @@ impl Signals {
     }
 }
 
-/// The exit code that a shell reports for a process that this signal has ended.
+/// The exit code that a shell reports for a process killed by this signal.
 pub(super) fn exit_code(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }

@@ -24,7 +24,7 @@ use crate::output::{Audience, Code, Exit, Failure, Outcome, Output, Progress};
 /// The Python package's report.
 #[derive(Debug, Deserialize)]
 struct Written {
-    /// How many rows were not in the database, or had another value there.
+    /// How many rows were missing from the database or had a different value in it.
     written: u64,
     /// How many change sources are in groups, which Buildbot does not support.
     ungrouped: u64,
@@ -90,7 +90,7 @@ fn no_room(error: &io::Error) -> Failure {
     Failure::file("write", &env::temp_dir(), error)
 }
 
-/// A run of the package.
+/// One run of the Python package.
 struct Python {
     interpreter: OsString,
     command: Command,
@@ -133,7 +133,7 @@ impl Python {
     }
 }
 
-/// Picks the interpreter: the named one, else the one in this command's environment, else any.
+/// Picks the interpreter. In order of preference: the named one, the one in this command's environment, any other.
 fn interpreter(named: Option<OsString>, exe: io::Result<PathBuf>) -> OsString {
     if let Some(named) = named.filter(|named| !named.is_empty()) {
         return named;

@@ -218,7 +218,7 @@ async fn list_objects(connection: &Connection, output: Output) -> Outcome<Exit> 
     Ok(Exit::Done)
 }
 
-/// The object state of the connection, and the id of an object that must exist.
+/// Returns the connection's object state API and the id of `object`. Fails if the object does not exist.
 async fn existing(connection: &Connection, object: &ObjectName) -> Outcome<(State, i64)> {
     let state = connection.client.state();
     let id = connection.call(state.find_object_id(&object.name, &object.class)).await?;

@@ -21,7 +21,7 @@ use crate::words::ObjectName;
 
 /// Maximum number of rows in one import call.
 const ROWS_MAX: usize = 1000;
-/// A batch is sent once its names and values reach this many bytes. The cluster accepts twice that.
+/// A batch is sent once its names and values reach this many bytes. The cluster accepts twice as many.
 const BYTES_MAX: usize = 1 << 20;
 /// The hint for an import that ended early.
 const GO_ON: &str = "earlier lines may have been imported; run the command again to continue";
@@ -131,7 +131,7 @@ pub(super) struct Imported {
     pub(super) written: u64,
 }
 
-/// Imports all rows of a file, which messages call `name`.
+/// Imports all rows of a file. Messages refer to the file as `name`.
 pub(super) async fn import_rows(
     connection: &Connection,
     mut file: Replay,
@@ -227,7 +227,7 @@ impl<'a> Batches<'a> {
         }
     }
 
-    /// The error for a row that conflicts with an existing one. It names both.
+    /// The error for a row that conflicts with an existing row. The error names both rows.
     fn conflict(&self, fields: &BTreeMap<String, String>, lines: &[u64]) -> Failure {
         let field = |name: &str| fields.get(name).map_or("?", String::as_str);
         let nth = field("nth").parse().ok().and_then(|nth: usize| lines.get(nth));

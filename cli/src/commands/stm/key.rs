@@ -4,17 +4,17 @@ use holdfast_client::stm::{Key, KeyError, Part};
 
 use crate::output::{Code, Failure};
 
-/// Parses a variable's key as a Python literal, or else as a plain string.
+/// Parses a variable's key as a Python literal. Any other word is a plain string.
 ///
 /// A word that looks like a number is accepted only in the number's canonical form. `7` and `1.5` are numbers. `007`,
-/// `1.10` and `12e4567` are refused, because they may be names that would collide with others. The same applies inside
-/// a tuple.
+/// `1.10` and `12e4567` are refused: they may be meant as names, and as numbers they would collide with other keys.
+/// This rule also applies inside a tuple.
 pub(super) fn parse_key(word: &str) -> Result<Key, String> {
     let key = word.parse().map_err(|error: KeyError| error.to_string())?;
     check_numbers(word).map(|()| key)
 }
 
-/// Parses the key at the start of a text, and returns it with the remaining text.
+/// Parses the key at the start of a text. Returns the key and the remaining text.
 pub(super) fn split_key(text: &str) -> Result<(Key, &str), String> {
     let (key, rest) = Key::split_from(text).map_err(|error| error.to_string())?;
     check_numbers(&text[..text.len() - rest.len()])?;

@@ -1,8 +1,8 @@
 //! `holdfast stm`: variables with versions.
 //!
-//! A key is a Python literal or plain text: `balance`, `7`, `'7'`, `('account', 7)`; `key` has the rule. A prefix is
-//! also a key. It matches the texts that start with it, or the tuples that start with its parts. Values are JSON by
-//! default. A pickle is shown as bytes and never decoded.
+//! A key is a Python literal or plain text: `balance`, `7`, `'7'`, `('account', 7)`. The module `key` has the exact
+//! rule. A prefix is written like a key. A text prefix matches the texts that start with it, and a tuple prefix matches
+//! the tuples that start with its parts. Values are JSON by default. A pickle is shown as bytes and never decoded.
 
 mod args;
 mod key;
@@ -29,7 +29,7 @@ use script::plan;
 
 pub(crate) use args::StmArgs;
 
-/// More than any script needs: 4,096 keys of 1 KiB twice, and 8 MiB of values.
+/// Maximum size of a script. No script needs more than twice 4,096 keys of 1 KiB, plus 8 MiB of values.
 const SCRIPT_BYTES_MAX: u64 = 32 << 20;
 
 /// Runs `holdfast stm …`.
@@ -126,7 +126,7 @@ fn put_text(committed: &Result<u64, Conflict>) -> String {
     }
 }
 
-/// A store that retries a commit on a busy cluster for as long as a call may take.
+/// A store that retries a commit on a busy cluster until the call timeout has passed.
 fn writer(connection: &Connection) -> Store {
     connection.client.stm().with_budget(connection.client.call_timeout())
 }

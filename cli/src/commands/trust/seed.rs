@@ -50,7 +50,7 @@ pub(super) fn new(dir: &Path, named: &[String], output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// Returns the cluster's seed. If the cluster cannot have one, returns an invalid seed without names.
+/// Returns the cluster's seed. If the cluster cannot have a seed, the result is an invalid seed that lists no names.
 pub(crate) async fn stored(connection: &Connection) -> Outcome<v1::GetSeedResponse> {
     if credential::chosen().is_none() {
         return Ok(Default::default());

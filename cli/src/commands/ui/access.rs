@@ -2,10 +2,11 @@
 //!
 //! A link works once, and gives the browser a secret path and a cookie. A request needs both. The path alone is not
 //! enough, because it shows in the address bar and the history. Cookies ignore ports (RFC 6265, section 8.5), so an
-//! unrestricted cookie would reach every server on this host. It is therefore restricted to the path, which those
-//! servers do not know.
+//! unrestricted cookie would reach every server on this host. The cookie is therefore restricted to the secret path,
+//! which those servers do not know.
 //!
-//! Invariant: the link in a browser's arguments, which other users can read, expires after [`ARGUMENT_LIFE`].
+//! Invariant: a link that is passed to a browser as an argument expires after [`ARGUMENT_LIFE`], because other users
+//! can read a process's arguments.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,8 @@ use holdfast_proto::secrets::sha256;
 
 /// The beginning of every link's path.
 pub(super) const LINKS: &str = "/open/";
-/// Long enough for a browser to start. After that, the link in the terminal still works.
+/// How long the link passed to a browser is valid: long enough for the browser to start. The link in the terminal still
+/// works afterwards.
 const ARGUMENT_LIFE: Duration = Duration::from_secs(20);
 
 pub(super) struct Access {
@@ -39,7 +41,7 @@ impl Access {
         Access { path, cookie, terminal: None, browser: None }
     }
 
-    /// The path of a new link to print; `None` while the last one is unused.
+    /// The path of a new link to print. Returns `None` while the last printed link is unused.
     pub(super) fn terminal_link(&mut self) -> Option<String> {
         self.terminal.is_none().then(|| self.terminal.insert(link()).clone())
     }

@@ -38,7 +38,7 @@ pub(super) async fn open(commands: Vec<String>, link: String, output: Output) {
     }
 }
 
-/// Splits a command into at least one word, with the link in place of `%s` or else at the end.
+/// Splits a command into at least one word. The link replaces `%s`, or is appended if there is no `%s`.
 fn words(command: &str, link: &str) -> Vec<String> {
     // A program's path may contain spaces, like those of Windows browsers under WSL.
     let mut words: Vec<String> =

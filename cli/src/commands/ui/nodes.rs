@@ -26,13 +26,13 @@ use crate::cluster::{Probe, credential, status};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::human;
 
-/// Delay before the next node is asked too. A node that waits for an unresponsive peer needs half of this time.
+/// Delay before the next node is asked too. A node that waits for an unresponsive peer answers in half this time.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
 /// Timeout for one node, even a distant one.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// How often the members are looked up again.
 const MEMBERS_EVERY: Duration = Duration::from_secs(30);
-/// Far larger than a page with the longest names.
+/// Maximum size of a page. Even a page with the longest names is far smaller.
 const PAGE_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Nodes {
@@ -71,7 +71,7 @@ impl Nodes {
             }))
     }
 
-    /// Keeps up with nodes that join or move.
+    /// Keeps the endpoints up to date as nodes join or move.
     pub(super) async fn follow_members(&self) -> Infallible {
         loop {
             tokio::time::sleep(MEMBERS_EVERY).await;
@@ -167,19 +167,19 @@ async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
     Ok(page)
 }
 
-/// Makes one request on a new connection, so that a broken one is never reused.
+/// Makes one request on a new connection, so that a broken connection is never reused.
 async fn get(
     endpoint: &str,
     target: &str,
 ) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
     let stream = TcpStream::connect(endpoint).await?;
     stream.set_nodelay(true)?;
-    // Every node accepts this host name, regardless of the name used to reach it.
+    // Every node accepts this host name, regardless of the name used to reach the node.
     let request = Request::get(format!("http://localhost{target}"));
     let (stream, request): (Box<dyn Transport>, _) = match credential::chosen() {
         None => (Box::new(stream), request),
         Some(chosen) => {
-            // The file may have been rotated. It is missing for a moment while it is replaced.
+            // The credential may have been rotated. Its file is missing for a moment while it is replaced.
             let file = match chosen.path().is_file() {
                 true => CredentialFile::read(chosen.path())?,
                 false => chosen.file().clone(),
@@ -192,7 +192,7 @@ async fn get(
     };
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-    // The connection task ends when the sender is dropped. Its errors are reported through the request.
+    // The connection task ends when the sender is dropped. Connection errors are reported through the request.
     tokio::spawn(connection);
     let (head, body) = sender.send_request(request.body(Body::empty())?).await?.into_parts();
     Ok(Response::from_parts(head, to_bytes(Body::new(body), PAGE_BYTES_MAX).await?))

@@ -7,7 +7,7 @@ use crate::system::Stat;
 /// The tick unit of `/proc/PID/stat`, independent of the kernel's timer (USER_HZ, times(2)).
 const TICK: Duration = Duration::from_millis(10);
 
-/// Total user and system time of all threads of a process, with 10 ms resolution. `None` if it has exited.
+/// Total user and system time of all threads of a process, with 10 ms resolution. `None` if the process has exited.
 pub(super) fn used(pid: u32) -> Option<Duration> {
     total(&Stat::read(pid)?)
 }

@@ -27,7 +27,7 @@ const CSV_HEADER: &str = "workload,nodes,value_bytes,rate,clients,seconds,ops,er
 pub(super) struct Report {
     args: BenchArgs,
     nodes: usize,
-    /// Whether it was ended early.
+    /// Whether the benchmark was ended early.
     pub(super) interrupted: bool,
     pub(super) runs: Vec<Run>,
 }
@@ -41,7 +41,7 @@ pub(super) struct Run {
     /// How many calls failed, and with which codes.
     errors: Vec<(&'static str, u64)>,
     unfinished: u64,
-    /// In the order of [`QUANTILES`].
+    /// The latencies, in the order of [`QUANTILES`].
     latency_us: [u64; 5],
     node_cpu_us_per_op: Option<f64>,
     client_cpu_us_per_op: Option<f64>,

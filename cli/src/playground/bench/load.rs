@@ -1,8 +1,8 @@
 //! Schedules the benchmark's calls and measures them.
 //!
 //! The measurement window begins after the warm-up. A closed loop counts the calls answered within the window. An open
-//! loop counts every call that was due within it, and waits one more window length for late answers. Calls still
-//! unanswered then count as unfinished, with their wait so far as their latency.
+//! loop counts every call that was due within the window, and waits one more window length for late answers. A call
+//! that is still unanswered then counts as unfinished. Its latency is the time that it has waited so far.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,7 +81,7 @@ impl Measured {
     }
 }
 
-/// State shared by all clients. Its std lock is held only to record one call.
+/// State shared by all clients. The std lock inside is held only to record one call.
 #[derive(Debug)]
 struct Tally {
     begin: Instant,
@@ -115,7 +115,7 @@ impl Tally {
     }
 }
 
-/// Runs the clients for the length of the step, or until stopped, and returns them.
+/// Runs the clients for the length of the step, or until stopped. Returns the clients.
 ///
 /// # Errors
 /// The last call's error, if no call succeeded.
@@ -202,7 +202,7 @@ async fn closed(mut caller: Caller, tally: Arc<Tally>) -> Caller {
     caller
 }
 
-/// Makes each call when it is due, or as soon as the previous one is answered if that is later.
+/// Makes each call when it is due. If the previous call is still unanswered then, waits for that answer first.
 async fn open(
     mut caller: Caller,
     mut dues: mpsc::UnboundedReceiver<Instant>,
@@ -240,8 +240,8 @@ impl Schedule {
         self.first + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Tells the clients when their calls are due, until the window ends. Runs on its own thread, because async timers
-    /// are as coarse as the duration of a fast call.
+    /// Tells the clients when their calls are due, until the window ends. Runs on its own thread, because the
+    /// resolution of async timers is about as long as a fast call.
     fn keep(&self, queues: &[mpsc::UnboundedSender<Instant>], tally: &Tally) {
         let mut next = queues.iter().cycle();
         for number in 0.. {
@@ -266,7 +266,7 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of which calls count, and from when their latency is measured.
+    //! Tests of which calls count, and of when a call's latency starts.
     use super::*;
 
     #[test]

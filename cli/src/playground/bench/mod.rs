@@ -14,8 +14,8 @@
 //! (`--rate`), calls are due at fixed times. Each is measured from its due time, even if it is sent late.
 //!
 //! # Invariants
-//! A failed call counts as an error, not as an operation. Ctrl-C ends a run early with the results so far and exit code
-//! 130. Afterwards the written data, or the whole temporary cluster, is deleted.
+//! A failed call counts as an error, not as an operation. Ctrl-C ends a run early with the results so far and exit
+//! code 130. Afterwards the written data, or the whole temporary cluster, is deleted.
 
 mod args;
 mod cpu;
@@ -43,7 +43,7 @@ pub(crate) async fn run(args: &BenchArgs, output: Output) -> Outcome<Exit> {
     if cfg!(debug_assertions) {
         output.note("This build is not optimised. For real figures: cargo build --profile dist");
     }
-    // Each client has a connection to each node. Clients beyond the limit fail, and report that.
+    // Each client has a connection to each node. Clients beyond the descriptor limit fail and report the error.
     program::raise_descriptor_limit();
     let stop = Stop::listen()?;
     let scratch = args.local.then(Scratch::make).transpose()?;

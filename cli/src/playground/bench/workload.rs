@@ -18,11 +18,11 @@ const NAMESPACE: &str = "_bench";
 pub(super) const CALL_MAX: Duration = Duration::from_secs(10);
 /// How long tidying up may take.
 const CLEAN_WITHIN: Duration = Duration::from_secs(10);
-/// Keys of one client, used in turn.
+/// How many keys each client has. The client uses them in turn.
 const KEYS: u64 = 10;
 /// Reads for each write of the mixed workload.
 const READS_PER_WRITE: u64 = 3;
-/// Long enough that no lease is lost on a busy machine.
+/// The lease duration, long enough that no lease is lost on a busy machine.
 const LEASE: Duration = Duration::from_secs(60);
 
 /// One client, ready to call.
@@ -224,8 +224,8 @@ impl Failed {
     }
 }
 
-/// Ends the clients' sessions and leases, and deletes their data unless the cluster is temporary. A failure to delete
-/// does not fail the run.
+/// Ends the clients' sessions and leases. Also deletes the clients' data, unless the cluster is temporary. A failure to
+/// delete does not fail the run.
 pub(super) async fn clean_up(callers: Vec<Caller>, is_scratch: bool) {
     let clients: Vec<Client> = callers.iter().map(|caller| caller.client.clone()).collect();
     let mut cleaning = JoinSet::new();
@@ -256,7 +256,7 @@ pub(super) async fn clean_up(callers: Vec<Caller>, is_scratch: bool) {
         });
     }
     let _left = tokio::time::timeout(CLEAN_WITHIN, cleaning.join_all()).await;
-    // Callers may share a session, so it ends only after all their writes.
+    // Callers may share a session, so sessions are closed only after all callers have finished writing.
     let closing = clients.into_iter().map(|client| async move { connect::close(&client).await });
     closing.collect::<JoinSet<()>>().join_all().await;
 }

@@ -14,7 +14,7 @@ use crate::playground::local::nodes::{kill_quietly, leader_node};
 use crate::playground::local::ready::NAMESPACE;
 use crate::words::{measured, millis, node_name};
 
-/// Writes before the kill, and as many after it.
+/// The number of writes before the kill, and also the number after it.
 const WRITES: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -69,7 +69,7 @@ pub(super) async fn run(places: &Places, endpoints: &[String]) -> Outcome<Killed
     });
     let killed = Instant::now();
     kill_quietly(places, &node).await?;
-    // Sent after the kill, so that its answer proves a new leader.
+    // This write is sent after the kill, so its answer proves that there is a new leader.
     connection.call(state.set(object, &key(WRITES + 1), b"1".to_vec())).await?;
     let took = killed.elapsed();
     acknowledged.insert(key(WRITES + 1));

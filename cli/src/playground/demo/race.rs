@@ -1,4 +1,4 @@
-//! Act one: callers on all nodes race to create one value, and exactly one of them does.
+//! Act one: callers on all nodes race to create one value, and exactly one of them succeeds.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

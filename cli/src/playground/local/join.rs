@@ -65,7 +65,7 @@ pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> O
     Ok(())
 }
 
-/// Starts the new node, numbered after the last one.
+/// Starts the new node, which gets the next node id.
 async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;

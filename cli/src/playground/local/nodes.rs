@@ -15,7 +15,7 @@ use crate::cluster::{Probe, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{NodeRef, node_name};
 
-/// How long a killed process may take to exit, or a started one to answer.
+/// How long a killed process may take to exit, and how long a started process may take to answer.
 const DONE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Kills a node with SIGKILL.
@@ -173,8 +173,8 @@ async fn launch(places: &Places, id: u64) -> Outcome<(LocalNode, Vec<Started>)> 
     Ok((node, started))
 }
 
-/// Stops a removed member and forgets it. Its data is kept, and its path is returned. Returns `None` if no node of this
-/// cluster has that endpoint.
+/// Stops a removed member and forgets it. Keeps the member's data directory and returns that directory's path. Returns
+/// `None` if no node of this cluster has `endpoint`.
 pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<PathBuf>> {
     let cluster = LocalCluster::require(places)?;
     let Some(node) = cluster.nodes.iter().find(|node| node.endpoint == endpoint) else {

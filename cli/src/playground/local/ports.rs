@@ -1,8 +1,8 @@
 //! Assigns ports to the nodes of a local cluster.
 //!
-//! With base port B, node i serves clients on B + 10 i, and peers on the next port. Base port 0 picks free ports. They
-//! lie below the kernel's ephemeral range, so that a restarted node finds its port free. The block of ports is derived
-//! from the pid, so that clusters started at the same time do not collide.
+//! With base port B, node i serves clients on B + 10 i, and peers on the next port. Base port 0 picks free ports. These
+//! ports lie below the kernel's ephemeral range, so that a restarted node finds its port free. The block of ports is
+//! derived from the pid, so that clusters started at the same time do not collide.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::{fs, io};
@@ -38,7 +38,7 @@ pub(crate) fn from_base(base: u16, count: u8) -> Outcome<Vec<Pair>> {
         })
 }
 
-/// The ports of the node after the last one.
+/// The ports for a new node, which follow the ports of the last node.
 pub(crate) fn behind(last_client_port: u16) -> Outcome<Pair> {
     from_base(last_client_port, 2).map(|pairs| pairs[1])
 }
@@ -62,7 +62,7 @@ pub(crate) fn pick_free(count: u8) -> Outcome<Vec<Pair>> {
         .help("name a first port with --base-port"))
 }
 
-/// Fails if one of these ports is in use, and names the first.
+/// Fails if any of these ports is in use. The error names the first such port.
 pub(crate) fn require_free(ports: &[u16]) -> Outcome<()> {
     for port in ports.iter().copied() {
         if let Err(error) = try_bind(port) {

@@ -28,7 +28,7 @@ pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// `network` is null without a network, and while it does not answer.
+/// The `network` field is null if there is no network process, or if that process does not answer.
 fn row(node: &LocalNode, rules: Option<&Rules>, all: &[u64]) -> Value {
     json!({
         "node": node.name(),

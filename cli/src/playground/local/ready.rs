@@ -91,7 +91,8 @@ impl Startup<'_> {
     }
 }
 
-/// Assesses the cluster until it is healthy and `is_enough`. After `within`, the error is the last assessment.
+/// Assesses the cluster until it is healthy and `is_enough` returns true. After `within`, fails with the last
+/// assessment.
 pub(crate) async fn until_healthy(
     probe: &Probe,
     within: Duration,
@@ -146,7 +147,7 @@ fn all_vote(seen: &[NodeStatus], wanted: &[u64]) -> Result<(), String> {
     voters.iter().chain(wanted).try_for_each(|id| follows(seen, leader, *id))
 }
 
-/// A leader that can commit.
+/// Finds a leader that can commit.
 fn leading(seen: &[NodeStatus]) -> Result<&NodeStatus, String> {
     let leader = probe::leader(seen).ok_or("no node leads yet")?;
     match leader.ready {
@@ -176,7 +177,7 @@ fn has_applied(seen: &[NodeStatus], id: u64, revision: u64) -> Result<(), String
     }
 }
 
-/// The voters as one node knows them.
+/// The voters according to one node.
 pub(crate) fn voters(status: &NodeStatus) -> BTreeSet<u64> {
     status.members.iter().filter(|m| m.voter).map(|m| m.node_id).collect()
 }

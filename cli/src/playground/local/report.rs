@@ -1,4 +1,4 @@
-//! The output of a start: the nodes, the time taken, how many can fail, and what to do next.
+//! The output of a start: the nodes, the time taken, how many nodes can fail, and what to do next.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,9 +22,9 @@ pub(crate) struct NodeLine {
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
     pub(crate) places: Places,
-    /// Where its data is.
+    /// Where the cluster's data is.
     pub(crate) data_dir: PathBuf,
-    /// All its nodes.
+    /// All nodes of the cluster.
     pub(crate) nodes: Vec<NodeLine>,
     /// The number of voters.
     pub(crate) voters: usize,
@@ -45,7 +45,7 @@ impl NodeLine {
         format!("  {}  {}  pid {}  {role}", node.name(), node.endpoint, or_dash(*pid))
     }
 
-    /// As JSON.
+    /// Formats the line as JSON.
     pub(crate) fn json(&self) -> Value {
         json!({
             "node": self.node.name(),
@@ -65,7 +65,7 @@ impl Report {
         self.voters.saturating_sub(1) / 2
     }
 
-    /// "Ready in 1.3 s: a write committed on 3 of 3 nodes. One node can fail."
+    /// The summary, as in "Ready in 1.3 s: a write committed on 3 of 3 nodes. One node can fail."
     pub(crate) fn sentence(&self) -> String {
         format!(
             "Ready in {}: a write committed on {voters} of {voters} {}. {}",
@@ -83,8 +83,8 @@ impl Report {
         lines.join("\n")
     }
 
-    /// The address of the status page. Every node serves it. A follower is chosen, because the "Break" hint kills the
-    /// leader.
+    /// The address of the status page. Every node serves the page. A follower is chosen, because the printed "Break"
+    /// hint tells the user to kill the leader.
     fn page(&self) -> String {
         let follower = self.nodes.iter().find(|node| node.role == "follower");
         let line = follower.or(self.nodes.first()).expect("a cluster has a node");
@@ -117,7 +117,7 @@ impl Report {
         })
     }
 
-    /// Prints it all.
+    /// Prints the whole report.
     pub(crate) fn print(&self, output: Output) {
         output.answer_lines(self.text().lines(), || self.json());
     }

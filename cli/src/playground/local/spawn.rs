@@ -15,7 +15,7 @@ use crate::output::{Code, Failure, Outcome};
 use crate::system::program;
 use crate::words::node_name;
 
-/// Settings of one particular node; a local node must not inherit them.
+/// Environment variables that configure one particular node. A local node must not inherit them.
 const ENV_OF_ONE_NODE: &[&str] = &[
     "HOLDFAST_CONFIG",
     "HOLDFAST_DATA_DIR",
@@ -34,7 +34,7 @@ const LAST_WORDS_BYTES: u64 = 64 * 1024;
 /// A node that was just started and is still being watched.
 #[derive(Debug)]
 pub(crate) struct Started {
-    /// Its node id.
+    /// The node id.
     pub(crate) id: u64,
     child: Child,
     log: PathBuf,
@@ -95,7 +95,7 @@ impl Started {
 
     /// Kills the node and waits for it. Used when a start is aborted.
     pub(crate) fn kill(mut self) {
-        // An error means that it has already exited.
+        // An error means that the process has already exited.
         let _gone = self.child.kill();
         let _gone = self.child.wait();
     }
@@ -144,7 +144,7 @@ fn arguments(node: &LocalNode, start: &Start, links: Links) -> Outcome<Vec<Strin
     Ok(arguments)
 }
 
-/// Opens a log for appending, and returns its current length.
+/// Opens a log for appending. Also returns the log's current length.
 fn open_log(path: &Path) -> Outcome<(File, u64)> {
     let open = || -> io::Result<(File, u64)> {
         if let Some(dir) = path.parent() {

@@ -23,14 +23,14 @@ use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 use crate::output::{Code, Exit, Failure, Outcome, is_node};
 use sink::Sink;
 
-/// The target of this module's own lines, which `HOLDFAST_LOG` and readers of a JSON log match on.
+/// The log target of this module's own lines. `HOLDFAST_LOG` and readers of a JSON log match on this target.
 const TARGET: &str = "holdfast::log";
-/// The default log filter, unless `HOLDFAST_LOG` is set. openraft would warn about an absent node twenty times a
-/// second.
+/// The log filter used unless `HOLDFAST_LOG` is set. It hides openraft's warnings, because openraft warns about an
+/// absent node twenty times a second.
 const LEVELS_DEFAULT: &str = "warn,openraft=error,holdfast=info";
 /// The levels that `HOLDFAST_LOG` may name.
 const LEVELS: &str = "off, error, warn, info, debug or trace";
-/// How long an exiting node waits for its log, and then again for its error message.
+/// How long an exiting node waits for its log to be written. It then waits as long again for its error message.
 const LAST_LINES_WITHIN: Duration = Duration::from_secs(1);
 
 static SINK: OnceLock<Sink> = OnceLock::new();
@@ -45,7 +45,7 @@ pub(crate) fn start(format: LogFormat, is_noise: fn(&Metadata<'_>) -> bool) -> O
     let sink = SINK.get_or_init(|| sink);
     let is_wanted = move |event: &Metadata<'_>| !is_noise(event);
     let colours = io::stderr().is_terminal() && env::var_os("NO_COLOR").is_none();
-    // It would report its own errors with `eprintln!`, which panics if stderr is closed.
+    // The subscriber would report its own errors with `eprintln!`, which panics if stderr is closed.
     let log = tracing_subscriber::fmt().log_internal_errors(false);
     let log = log.with_env_filter(filter);
     match format {
@@ -67,8 +67,8 @@ pub(crate) fn start(format: LogFormat, is_noise: fn(&Metadata<'_>) -> bool) -> O
     Ok(())
 }
 
-/// Call this before the process prints its last message. A node flushes its log, and exits with `exit` if that message
-/// cannot be written in time.
+/// Flushes a node's log. Call this before the process prints its last message. If that message cannot be written in
+/// time, the node exits with `exit`.
 pub(crate) fn finish(exit: Exit) {
     if !is_node() {
         return;
@@ -83,7 +83,7 @@ pub(crate) fn finish(exit: Exit) {
     }
 }
 
-/// Builds the filter for a value of `HOLDFAST_LOG`. Also returns any word in it that may be a mistyped level.
+/// Builds the filter for a value of `HOLDFAST_LOG`. Also returns any word of the value that may be a mistyped level.
 fn levels(wanted: &str) -> Outcome<(EnvFilter, Option<&str>)> {
     let mut parts: Vec<&str> =
         wanted.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
@@ -103,7 +103,7 @@ fn levels(wanted: &str) -> Outcome<(EnvFilter, Option<&str>)> {
     Ok((filter, doubtful))
 }
 
-/// The notice that replaces dropped lines. It is written regardless of the levels.
+/// The notice that replaces dropped lines. It is written regardless of the log levels.
 fn notice(log_format: LogFormat, dropped: u64) -> String {
     let message = "log lines were dropped, because standard error was full or could not be written";
     let mut now = String::new();

@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - While the output works, a line has been written when its call returns, so even SIGKILL loses none.
-//! - When the output stalls, calls in progress wait for [`WAIT_MAX`]. Later calls do not wait until the thread has
-//!   caught up.
+//! - While the output works, a logging call returns only after its line is written, so even SIGKILL loses no line.
+//! - When the output stalls, calls in progress wait for [`WAIT_MAX`]. Later calls return without waiting, for as long
+//!   as the thread is behind.
 //! - Lines keep their order. Dropped lines are counted, and each run of them is replaced by a notice.
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use rustix::io::Errno;
 
 /// New lines are dropped once this many bytes are queued: several thousand lines.
 const WAITING_BYTES_MAX: usize = 1 << 20;
-/// How long a call waits for its line: less than a heartbeat.
+/// How long a logging call waits for its line to be written. This is less than a heartbeat interval.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// A handle to the log output. Each `write` is one line, and never fails.
@@ -156,7 +156,7 @@ fn write_all(output: impl AsFd, mut bytes: &[u8]) -> Result<(), Errno> {
             Ok(0) => return Err(Errno::IO),
             Ok(written) => bytes = &bytes[written..],
             Err(Errno::INTR) => {}
-            // The parent has made the pipe non-blocking, and it is full.
+            // The parent process has made the pipe non-blocking, and the pipe is full.
             Err(Errno::AGAIN) => std::thread::sleep(WAIT_MAX),
             Err(error) => return Err(error),
         }
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn failed_writes_are_reported_when_the_output_works_again() {
-        // A socket fails until it is connected.
+        // Writes to a socket fail until the socket is connected.
         let (dir, output) = (tempfile::tempdir().unwrap(), UnixDatagram::unbound().unwrap());
         let sink = start(output.try_clone().unwrap());
         (0..3).for_each(|_| log(&sink, "lost\n"));

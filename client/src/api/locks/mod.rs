@@ -37,7 +37,7 @@ pub struct LockOptions {
     pub slots: Slots,
     /// How long the lock stays taken after its holder has died, 500 ms to 24 h.
     pub ttl: Duration,
-    /// How long it stays taken after a node has seen its holder's connection break: 500 ms to `ttl`, or zero for
+    /// How long the lock stays taken after a node has seen the holder's connection break: 500 ms to `ttl`. Zero means
     /// the whole ttl. See [`LeaseHolder::open_with_grace`](crate::LeaseHolder::open_with_grace) for the risk.
     pub grace: Duration,
 }

@@ -12,9 +12,9 @@ use super::{Grant, Lock, LockHolder, Slots};
 pub struct LockUse {
     /// Its name.
     pub name: String,
-    /// How many holders it can have. For a lock with a capacity, this is the capacity, capped at 1,024.
+    /// How many holders the lock can have. For a lock with a capacity, this is the capacity, capped at 1,024.
     pub slots: Slots,
-    /// Its number of units, if a current holder or waiter has specified a capacity.
+    /// The lock's number of units, if a current holder or waiter has specified a capacity.
     pub capacity: Option<u64>,
     /// Its holders, by slot.
     pub holders: Vec<(LockHolder, LockUser)>,
@@ -28,12 +28,12 @@ pub struct LockUse {
 pub struct LockUser {
     /// Its lease.
     pub lease: u64,
-    /// The units that it holds or waits for, all of them if it is exclusive; `None` if the lock has no capacity.
+    /// The units held or waited for; an exclusive request takes all units. `None` if the lock has no capacity.
     pub weight: Option<u64>,
     /// `None` if the client or a node ran an older release at the time of the request.
     pub requester: Option<Requester>,
-    /// When it got the lock or began to wait, by the leader's wall clock. `None` if a node ran an older release at the
-    /// time of the request.
+    /// When this user got the lock or began to wait, by the leader's wall clock. `None` if a node ran an older release
+    /// at the time of the request.
     pub since: Option<SystemTime>,
 }
 
@@ -60,7 +60,7 @@ impl From<proto::Lock> for LockUse {
             };
             (held, user(proto::LockWaiter { lease_id, weight, requester, since_unix_ms }))
         };
-        // Older nodes name only the leases.
+        // Older nodes report only the leases of the holders and waiters.
         let unknown = |lease| LockUser { lease, ..LockUser::default() };
         LockUse {
             name: lock.name,

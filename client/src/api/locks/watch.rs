@@ -27,7 +27,7 @@ pub struct LockChange {
 }
 
 impl Locks {
-    /// Watches one lock, or all of them, from a revision on; `None` means from now on.
+    /// Watches one lock or all locks, starting at a revision. Without a revision, the watch starts now.
     ///
     /// # Errors
     /// As [`Client::watch`](crate::Client::watch).

@@ -15,8 +15,8 @@ impl State {
     ///
     /// # Errors
     /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, as `NOT_A_NUMBER` if the value is
-    /// not a 64-bit integer, and as `NUMBER_TOO_LARGE` if the sum would overflow. While a node runs a release without
-    /// this call, that node refuses it as `UNIMPLEMENTED`, and the others as `UPGRADE_PENDING`.
+    /// not a 64-bit integer, and as `NUMBER_TOO_LARGE` if the sum would overflow. A node whose release lacks this call
+    /// refuses it as `UNIMPLEMENTED`. While such a node runs, the other nodes refuse the call as `UPGRADE_PENDING`.
     pub async fn add(&self, object: i64, name: &str, number: i64) -> Result<i64, Error> {
         let response = self.edit(object, name, Edit::Add(number), None).await?;
         Ok(response.sum.unwrap_or_default())

@@ -3,8 +3,8 @@
 //! Objects are identified by `(name, class)`. The cluster treats values as bytes, and Buildbot's masters store JSON in
 //! them by convention. Each key records the revision that last wrote it.
 //!
-//! The cluster limits values to 1 MiB and names to 1 KiB. The client checks only the value size, because a far too
-//! large value would not even reach the node's check.
+//! The cluster limits values to 1 MiB and names to 1 KiB. The client checks only the value size, because a very large
+//! value would be rejected before the node could check it.
 
 mod edit;
 pub(super) mod listing;
@@ -21,7 +21,8 @@ use crate::ground::{Cause, Deadline, Error, grouped};
 
 /// Longest value, in bytes (1 MiB).
 const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Number of retries without a pause. The leader reserves the next turn on a value for a loser that retries at once.
+/// Number of retries without a pause. After a failed comparison, the leader reserves the value's next write for a
+/// caller that retries at once.
 pub(crate) const ROUNDS_AT_ONCE: u32 = 3;
 /// Pause after a failed comparison in [`State::update`]. Doubles up to 64 times this value.
 const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
@@ -37,7 +38,7 @@ pub struct State {
 pub struct Value {
     /// The bytes as they were written.
     pub bytes: Vec<u8>,
-    /// The revision that wrote them. [`State::set_if`] compares with it.
+    /// The revision that wrote the value. [`State::set_if`] compares against this revision.
     pub mod_revision: u64,
     /// The revision at which the key was read.
     pub revision: u64,
@@ -46,8 +47,8 @@ pub struct Value {
 /// The result of an overwriting write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Written {
-    /// Whether the value was written. False if a concurrent write of another session was applied first, or
-    /// the comparison failed; then nothing changed.
+    /// Whether the value was written. False if the comparison failed, or if a concurrent write of another session was
+    /// applied first. In both cases nothing changed.
     pub written: bool,
     /// The current value, if `written` is false; `None` if the key does not exist.
     pub value: Option<Vec<u8>>,
@@ -64,7 +65,7 @@ pub struct Created {
     pub created: bool,
     /// The current value, written by this caller or another one.
     pub value: Vec<u8>,
-    /// The revision that wrote it.
+    /// The revision that wrote the value.
     pub mod_revision: u64,
     /// The revision at which the write was decided.
     pub revision: u64,
@@ -77,7 +78,7 @@ pub struct StateItem {
     pub name: String,
     /// The bytes as they were written.
     pub bytes: Vec<u8>,
-    /// The revision that wrote them.
+    /// The revision that wrote the value.
     pub mod_revision: u64,
 }
 
@@ -129,11 +130,11 @@ impl State {
         self.get_with(object, name, true).await
     }
 
-    /// Returns several values of one object at one revision: those that exist, in the requested order. Up
-    /// to 256 names. Linearizable.
+    /// Reads up to 256 values of one object at one revision. Returns the values that exist, in the requested order.
+    /// Linearizable.
     ///
     /// # Errors
-    /// As for any read; refused if there are more names.
+    /// As for any read; refused if there are more than 256 names.
     pub async fn get_many(&self, object: i64, names: &[&str]) -> Result<Vec<StateItem>, Error> {
         let request = proto::GetStateManyRequest {
             read: self.client.read_options(),
@@ -145,12 +146,12 @@ impl State {
         Ok(response.items.into_iter().map(StateItem::from).collect())
     }
 
-    /// Overwrites a value, unless a concurrent write of another session was applied first. A write that
-    /// starts after another one was acknowledged never loses to it.
+    /// Overwrites a value, unless a concurrent write of another session was applied first. A write that was
+    /// acknowledged before this call started does not count as concurrent.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, and as `VALUE_TOO_LARGE`
-    /// above 1 MiB.
+    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, and as `VALUE_TOO_LARGE` above 1
+    /// MiB.
     pub async fn set(
         &self,
         object: i64,
@@ -215,9 +216,8 @@ impl State {
         self.create_with(object, name, bytes.into(), Some(fence.into()), None).await
     }
 
-    /// Returns the value of a key, or writes the one that `create` returns. `create` does not run if the
-    /// key has a value. If several callers run their `create` at the same time, all get the value that was
-    /// written first.
+    /// Returns the value of a key. If the key has no value, runs `create` and writes its result. If several callers run
+    /// their `create` at the same time, all get the value that was written first.
     ///
     /// # Errors
     /// As [`State::set`].
@@ -236,8 +236,8 @@ impl State {
     }
 
     /// Replaces a value with the result of `change`, which gets the current value (`None` if the key does not exist).
-    /// Runs `change` again after a concurrent write, so it should have no side effects. If this returns `Ok`, only the
-    /// last run of `change` has been applied. Nothing is written if `change` returns the value unchanged.
+    /// `change` runs again after a concurrent write, so it should have no side effects. If the call returns `Ok`, only
+    /// the last run of `change` has been applied. Nothing is written if `change` returns the value unchanged.
     ///
     /// # Errors
     /// As [`State::set`]; [`Error::NotApplied`] if concurrent writes kept interfering until the time-out.

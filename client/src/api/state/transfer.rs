@@ -14,7 +14,7 @@ use crate::ground::{Error, Header};
 pub enum Row {
     /// A master; imported as inactive.
     Master {
-        /// Its id: 1 to 2^53, like all ids here.
+        /// The master's id. Like the ids of all rows, it is 1 to 2^53.
         id: i64,
         /// Its name, unique within the namespace.
         name: String,
@@ -144,7 +144,7 @@ fn from_wire(row: proto::Row) -> Option<Row> {
 numbered! {
     ExportRequest {}
     ExportResponse {}
-    // The ids in its rows are for the cluster to adopt, so they are not checked.
+    // The cluster adopts the ids in imported rows, so the client does not check them.
     ImportRequest {}
     ImportResponse {}
 }

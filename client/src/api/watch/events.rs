@@ -101,8 +101,8 @@ pub enum Event {
         id: u64,
         /// Its class; empty if it was removed.
         class_name: String,
-        /// The revision that made it visible, which may be slightly earlier than that of the change; `None`
-        /// if it was removed.
+        /// The revision that made the object visible, which may be slightly earlier than the revision of the change.
+        /// `None` if the object was removed.
         mod_revision: Option<u64>,
     },
     /// An STM variable was written or deleted.
@@ -137,7 +137,7 @@ pub(super) fn filter(filter: &WatchFilter) -> proto::WatchFilter {
     proto::WatchFilter { what: Some(what) }
 }
 
-/// `None` for an event of a lock, which `locks::watch` hands out, or of a kind that this release does not know.
+/// Returns `None` for an unknown kind of event, and for a lock event, which `locks::watch` delivers instead.
 pub(super) fn change(event: proto::WatchEvent) -> Option<Change> {
     use proto::watch_event::Event as Wire;
     let revision = event.revision;

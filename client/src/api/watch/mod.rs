@@ -49,7 +49,7 @@ pub struct Watch {
     /// All matching changes up to this revision have been delivered. `None` until the first stream reports where it
     /// starts.
     cursor: Option<u64>,
-    /// Changes after the cursor that were received but not yet delivered, and the cursor's position once they all are.
+    /// Changes that were received but not yet delivered, and where the cursor will be after their delivery.
     received: VecDeque<proto::WatchEvent>,
     through: u64,
     stream: Option<Stream>,
@@ -76,7 +76,7 @@ impl Client {
 }
 
 impl Watch {
-    /// Opens a watch of these changes, for [`Watch::next_event`]. Without a revision, it starts now.
+    /// Opens a watch of these changes, for [`Watch::next_event`]. Without a revision, the watch starts now.
     pub(crate) async fn open_for(
         client: Client,
         what: proto::watch_filter::What,
@@ -85,7 +85,7 @@ impl Watch {
         Watch::open(client, vec![proto::WatchFilter { what: Some(what) }], from_revision).await
     }
 
-    /// Every change that is acknowledged after this returns will be handed out.
+    /// Opens the watch. Every change that is acknowledged after this function returns will be delivered.
     async fn open(
         client: Client,
         filters: Vec<proto::WatchFilter>,
@@ -113,14 +113,14 @@ impl Watch {
         self.cursor.unwrap_or(0)
     }
 
-    /// Waits for the next change and returns it. The future can be dropped and the call repeated without
-    /// losing changes.
+    /// Waits for the next change and returns it. The future can be dropped and the call repeated without losing
+    /// changes.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if no node could be reached within the client's call time-out; calling again
-    /// continues at the same position. [`Error::Refused`] with reason `COMPACTED` if no node still has the
-    /// changes from there on, or if another cluster has replaced the watched one: read the state and start
-    /// a new watch from its revision.
+    /// [`Error::Unavailable`] if no node could be reached within the client's call time-out; calling again continues at
+    /// the same position. [`Error::Refused`] with reason `COMPACTED` if no node still has the next changes, or if
+    /// another cluster has replaced the watched one. After `COMPACTED`, read the state and start a new watch from the
+    /// revision of that read.
     pub async fn next(&mut self) -> Result<Change, Error> {
         loop {
             if let Some(change) = change(self.next_event().await?) {
@@ -232,7 +232,7 @@ impl Watch {
     }
 
     /// Returns all endpoints in random order, so that watches spread over the nodes. Recently failed endpoints come
-    /// after the others, and the one that just failed comes last.
+    /// after the others, and the endpoint that just failed comes last.
     fn in_order(&self, pool: &Pool) -> Vec<Arc<Endpoint>> {
         let mut endpoints = pool.in_order();
         endpoints.sort_by_cached_key(|endpoint| {

@@ -1,11 +1,11 @@
 //! Checks that a client's configured endpoints belong to one cluster.
 //!
 //! The first answer decides which cluster a client uses. Before that answer is returned, the other configured endpoints
-//! are asked once for their cluster id. If one differs, the call fails and names both clusters. Otherwise a program
-//! would use one of them at random.
+//! are asked once for their cluster id. If an id differs, the call fails and names both clusters. Without this check, a
+//! program would use one of the two clusters at random.
 //!
 //! Endpoints that answer much more slowly than the first are skipped, so that they delay no call. A slow first answer
-//! may have waited for an election, so its node is asked again to measure the round-trip time.
+//! may have waited for an election, so the node that gave it is asked again to measure the round-trip time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,7 +36,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct EndpointCheck {
     is_certain: AtomicBool,
-    /// The time and error of the last failed check. Held during a check, so that other callers wait for its result.
+    /// The time and error of the last failed check. Locked during a check, so that other callers wait for the result.
     divided: Mutex<Option<(Instant, Error)>>,
 }
 
@@ -45,7 +45,7 @@ impl EndpointCheck {
         self.is_certain.load(Ordering::Acquire)
     }
 
-    /// Runs the check. Call it after the first answer, which took `first_took`.
+    /// Runs the check. Call it after the first answer; `first_took` is how long that answer took.
     ///
     /// # Errors
     /// Refused as `TWO_CLUSTERS`.
@@ -75,7 +75,8 @@ impl EndpointCheck {
             pool.forget_cluster();
             return Err(error);
         }
-        // Record their cluster, so that a cluster restored there is recognised even if the first endpoint stays down.
+        // Record each endpoint's cluster, so that a restored cluster is recognised even if the first endpoint stays
+        // down.
         for (endpoint, _) in ours {
             endpoint.note_cluster(&own, true);
         }
@@ -100,7 +101,7 @@ async fn patience(first: Arc<Endpoint>, wait: Duration) {
     tokio::time::sleep_until(began + needed.unwrap_or(wait).clamp(WAIT_MIN, wait)).await;
 }
 
-/// Returns an endpoint's cluster, if it answers before `patience` completes. That takes at most `wait`.
+/// Returns an endpoint's cluster, if the endpoint answers before `patience` completes. Takes at most `wait`.
 async fn ask_for_cluster(
     endpoint: Arc<Endpoint>,
     wait: Duration,

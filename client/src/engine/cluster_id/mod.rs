@@ -1,4 +1,4 @@
-//! Keeps a client with one cluster.
+//! Ensures that a client talks to only one cluster at a time.
 //!
 //! `tracker` knows the client's cluster, and notices when another one replaces it. `check` makes sure that the
 //! configured endpoints belong to one cluster. `numbers` keeps ids of a replaced cluster out of the new one.

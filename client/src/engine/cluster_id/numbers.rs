@@ -73,7 +73,7 @@ impl KnownNumbers {
         if self.has(sort, first, last) {
             return;
         }
-        // When full, treat the gap as returned rather than forget a number.
+        // At the limit of ranges, count the numbers in the gap as returned, so that no returned number is forgotten.
         let is_full = self.ranges.len() >= RANGES_MAX;
         let (mut first, mut last) = (first, last);
         match self.before(sort, first) {
@@ -140,8 +140,8 @@ impl<M: Numbered> Numbered for Vec<M> {
     }
 }
 
-/// Declares which fields of a message are numbers and, after a semicolon, which are nested messages with numbers. Each
-/// service does this in its own file. A call whose messages are not declared does not compile.
+/// Declares which fields of a message are numbers. The fields after a semicolon are nested messages with numbers. Each
+/// service declares its messages in its own file. A call whose messages are not declared does not compile.
 macro_rules! numbered {
     ($($message:ident { $($field:ident: $sort:ident),* $(; $($part:ident),+)? })*) => {
         $(impl $crate::engine::Numbered for holdfast_proto::v1::$message {

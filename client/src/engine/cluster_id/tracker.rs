@@ -1,13 +1,13 @@
-//! Tracks which cluster a client talks to, and detects when another has replaced it.
+//! Tracks which cluster a client talks to, and detects when another cluster has replaced it.
 //!
-//! The client adopts the first cluster that answers. Calls carry its id, and any other cluster refuses them. The client
-//! switches to a new cluster at the same addresses when all of these hold:
+//! The client adopts the first cluster that answers. Calls carry that cluster's id, and any other cluster refuses them.
+//! The client switches to a new cluster at the same addresses when all of these hold:
 //! - Most of the configured endpoints answer for the new cluster.
-//! - At least one of them used to answer for the old cluster.
-//! - The old cluster answers nowhere.
+//! - At least one of those endpoints used to answer for the old cluster.
+//! - No endpoint answers for the old cluster.
 //!
-//! The client stays with the old cluster as long as it might only be unreachable. It always prefers a recovered cluster
-//! to the one it was recovered from.
+//! The client does not switch while the old cluster might merely be unreachable. The client always prefers a recovered
+//! cluster to the original cluster.
 //!
 //! Invariants:
 //! - A client never returns to a cluster that it has left. So it does not alternate between two clusters that share an
@@ -109,11 +109,11 @@ impl Tracker {
         }
     }
 
-    /// Returns the cluster that a watch must be sent to. `watched` is the cluster it has watched so far, if any.
+    /// Returns the cluster that a watch must be sent to. `watched` is the cluster watched so far, if any.
     ///
     /// # Errors
-    /// Refused as `COMPACTED` if the revision to resume from belongs to a cluster that was replaced, and as
-    /// `OTHER_CLUSTER` if the ids in its filters do.
+    /// Refused as `COMPACTED` if the revision to resume from belongs to a cluster that was replaced. Refused as
+    /// `OTHER_CLUSTER` if the ids in the watch's filters belong to such a cluster.
     pub(crate) fn of_watch(
         &self,
         watched: Option<&ClusterId>,
@@ -151,22 +151,22 @@ impl Tracker {
     }
 }
 
-/// Whether `new` has replaced `old`: it was recovered from `old`, or it answers at the addresses of `old` while `old`
-/// answers nowhere.
+/// Whether `new` has replaced `old`. This is true if `new` was recovered from `old`. It is also true if `new` answers
+/// at the addresses of `old`, and no endpoint answers for `old`.
 fn is_replaced(old: &ClusterId, new: &ClusterId, endpoints: &[Arc<Endpoint>]) -> bool {
     if succeeds(new, old) || succeeds(old, new) {
         return succeeds(new, old);
     }
     let is_there = |endpoint: &&Arc<Endpoint>| endpoint.cluster().as_ref() == Some(new);
     let configured = || endpoints.iter().filter(|endpoint| !endpoint.is_learned());
-    // Require a majority: otherwise the rest might be a quorum that is briefly unreachable.
+    // Require a majority, or the other endpoints might be a quorum of the old cluster that is briefly unreachable.
     2 * configured().filter(is_there).count() > configured().count()
         && endpoints.iter().any(|e| is_there(&e) && e.own_cluster().as_ref() == Some(old))
         && endpoints.iter().all(|endpoint| is_there(&endpoint) || endpoint.is_avoided())
 }
 
-/// The error for a watch of cluster `watched` when the client now talks to `present`. The watcher must recover as after
-/// any other gap, so it gets the same reason.
+/// The error for a watch of cluster `watched` when the client now talks to `present`. The watcher must recover as it
+/// does from any other gap in the history, so the reason is also `COMPACTED`.
 fn watched_other(watched: &str, present: &str) -> Error {
     let message = format!(
         "the watched cluster {watched} has been replaced by cluster {present}; read the state and \

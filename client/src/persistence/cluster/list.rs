@@ -3,7 +3,7 @@
 //! # Invariants
 //! - All results of one listing are from the same revision, even if nodes fail.
 //! - The cluster can only read its latest revision. A listing that breaks after returning some results therefore
-//!   resumes only if the revision is unchanged. Otherwise it fails.
+//!   resumes only if the revision is unchanged. If the revision has changed, the listing fails.
 
 use std::collections::VecDeque;
 
@@ -86,7 +86,7 @@ impl ClusterStore {
         detail: Detail,
         read: fn(proto::ObjectRecord) -> Result<T, Error>,
     ) -> BoxStream<'_, Result<T, Error>> {
-        // No object has an empty class name, but the cluster would treat it as "list all".
+        // No object has an empty class name, but the cluster would treat an empty name as "list all".
         let is_empty = filter.class_name.as_deref() == Some("");
         let listing = (!is_empty).then(|| Listing::new(filter, detail));
         stream::unfold(listing, move |listing| async move {
@@ -136,7 +136,7 @@ impl ClusterStore {
         }
     }
 
-    /// Continues with a stream that starts after the last returned object. Fails if its revision differs.
+    /// Continues with a stream that starts after the last returned object. Fails if the stream is at another revision.
     fn go_on(&self, listing: &mut Listing, parts: Parts<Response>) -> Result<(), Error> {
         let (revision, parts) = (parts.header().revision, Source::Open(Box::new(parts)));
         let before = std::mem::replace(&mut listing.source, parts);

@@ -17,8 +17,8 @@ use crate::persistence::tree::{Growing, Stored, Tree};
 const IDS_MAX: usize = 65_536;
 /// Maximum tries for a load whose objects change concurrently.
 const TRIES_MAX: u32 = 16;
-/// Maximum tries for a load that finds a dangling reference. The object may have been removed only after its parent was
-/// read.
+/// Maximum tries for a load that finds a dangling reference. A retry can help, because the object may have been removed
+/// after its parent was read.
 const ABSENT_MAX: u32 = 3;
 
 /// Objects at one revision.
@@ -96,7 +96,7 @@ impl ClusterStore {
                 Ok(level) => return Ok(level),
                 Err(error) => error,
             };
-            // An unreachable cluster has been retried long enough already, but a broken stream has not.
+            // Retry only a broken stream. A call to an unreachable cluster has already been retried long enough.
             if deadline.has_passed() || !is_worth_another(&error) {
                 return Err(self.explain(began, error));
             }

@@ -1,14 +1,14 @@
 //! An object store on a cluster.
 //!
-//! `location` parses URIs. `save` writes objects. `upload` handles saves that exceed one request, split up by `pieces`.
-//! `load` reads objects, and `list` lists them.
+//! `location` parses URIs. `save` writes objects. `upload` handles saves that exceed one request, and `pieces` splits
+//! them into messages. `load` reads objects, and `list` lists them.
 //!
 //! # Invariants
 //! - Nothing is sent before the first call. Each call is retried until the store's timeout. If the cluster is
 //!   unreachable for longer, any call fails as *unavailable*.
 //! - Connections, sessions and ids belong to one process. A forked child creates its own.
-//! - A load sees a single revision, although it reads level by level. It restarts if an object changed after the root
-//!   was read.
+//! - A load sees a single revision, although it reads level by level. The load restarts if an object changed after the
+//!   root was read.
 
 mod list;
 mod load;
@@ -37,8 +37,8 @@ use super::uri::Uri;
 use crate::engine::{Client, ClusterId, Credential, Numbered, Sort, Write, numbered};
 use crate::ground::{ClientConfig, locked};
 
-/// Default time that a store waits for its cluster. It outlasts an election, a restart or a short network failure, so
-/// that callers need not notice them.
+/// Default time that a store waits for its cluster. The wait outlasts an election, a restart or a short network
+/// failure, so that callers need not notice these events.
 pub(super) const WAIT: Duration = Duration::from_secs(60);
 
 /// A store of objects on a cluster. Clones share connections, session and ids.
@@ -125,16 +125,15 @@ impl ClusterStore {
         store
     }
 
-    /// Creates the store that a URI names: `holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE`. The default port
-    /// is 7480, the default namespace `default`. One reachable node is enough; the client learns the
-    /// others.
+    /// Creates the store that a URI names: `holdfast://HOST:PORT[,HOST:PORT…]/NAMESPACE`. The default port is 7480, and
+    /// the default namespace is `default`. One reachable node is enough; the client learns the others.
     ///
-    /// Parameters: `peers=HOST:PORT,…` further nodes; `timeout_s=SECONDS` how long calls wait for the
+    /// The parameter `peers=HOST:PORT,…` adds further nodes. `timeout_s=SECONDS` sets how long calls wait for the
     /// cluster (default 60).
     ///
-    /// A secured cluster has the scheme `holdfast+tls`. The parameter `credential=PATH`, or else the variable
-    /// `HOLDFAST_CREDENTIAL`, names the credential file, which is read now. Its endpoints are the default hosts,
-    /// and its only namespace is the default namespace.
+    /// A secured cluster has the scheme `holdfast+tls`. The parameter `credential=PATH` names the credential file;
+    /// without that parameter, the variable `HOLDFAST_CREDENTIAL` does. The file is read now. The file's endpoints are
+    /// the default hosts. If the credential is limited to one namespace, that namespace is the default.
     ///
     /// # Errors
     /// [`Error::BadUri`].
@@ -195,7 +194,7 @@ impl ClusterStore {
 }
 
 impl Session {
-    /// Makes a preparatory write for a save. No object is saved yet, regardless of its outcome.
+    /// Makes a preparatory write for a save. Whatever the outcome of this write, no object is saved yet.
     async fn prepare<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         self.write(request).await.map_err(|error| {
             if let crate::Error::OutcomeUnknown { cause, header } = error {
@@ -205,7 +204,7 @@ impl Session {
         })
     }
 
-    /// Makes a write, exactly once. If its session had expired, it was not executed and is retried.
+    /// Makes a write, exactly once. If the session had expired, the write was not executed and is retried.
     async fn write<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         match self.client.write(request.clone()).await {
             Err(crate::Error::SessionExpired { .. }) => self.client.write(request).await,

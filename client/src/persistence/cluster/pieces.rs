@@ -28,7 +28,7 @@ pub(super) enum Piece {
 /// The send queue for pieces, which are acknowledged in order.
 pub(super) struct Queue<'a> {
     pieces: &'a [Piece],
-    /// The number of pieces sent before this queue's.
+    /// The number of pieces that were sent before this queue began.
     before: usize,
     answered: usize,
     /// Sizes of the pieces in flight.

@@ -17,7 +17,7 @@ use crate::persistence::record::Record;
 pub(super) const OBJECTS_MAX: usize = 1024;
 /// Maximum bytes of bodies, classes and metadata in one request (1 MiB).
 pub(super) const BYTES_MAX: usize = 1 << 20;
-/// Minimum number of ids leased at a time, so that only one save in 256 pays for a lease.
+/// Minimum number of ids leased at a time, so that only one save in 256 has to ask the cluster for ids.
 const BLOCK: usize = 256;
 /// Maximum number of ids in one lease.
 const LEASE_MAX: usize = 65_536;

@@ -1,9 +1,9 @@
-//! Uploads objects that do not fit into one request. They are staged in pieces, then committed atomically.
+//! Uploads objects that do not fit into one request. The objects are staged in pieces, then committed atomically.
 //!
 //! # The model
-//! Pieces are numbered. The cluster acknowledges them in order, each once it is durable, so the acknowledged pieces
-//! always form a prefix. If a stream breaks or stalls, a new one is opened, to another node if possible. It resumes at
-//! the first unacknowledged piece. Duplicate pieces have no effect.
+//! Pieces are numbered. The cluster acknowledges the pieces in order, each once it is durable, so the acknowledged
+//! pieces always form a prefix. If a stream breaks or stalls, a new stream is opened, to another node if possible. The
+//! upload resumes at the first unacknowledged piece. Duplicate pieces have no effect.
 //!
 //! `pieces` decides what to send. Large bodies are sent as chunks, identified by their hashes. Objects that refer to
 //! chunks are sent only after all chunks are acknowledged, so a referenced chunk always exists, even after broken

@@ -11,9 +11,11 @@
 //! # Invariants
 //! - Objects are written and synced under `aside`. A single object is then renamed into place. Several objects are
 //!   committed atomically by renaming their directory to `commit`.
-//! - A lock holder never sees `commit`: the process that finds it first moves its objects into place.
+//! - A lock holder never sees the `commit` directory, because the first process to find that directory moves the
+//!   objects into place.
 //! - An unlocked directory under `aside` is abandoned, and gets removed.
-//! - Acknowledged writes survive a power cut: files are synced before the rename, and the directory after it.
+//! - Acknowledged writes survive a power cut: files are synced before the rename, and the directory is synced
+//!   afterwards.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -39,7 +41,7 @@ pub(super) struct Dir {
     pub(super) path: PathBuf,
 }
 
-/// A read or write lock on a directory, held until dropped. A stalled process that holds it blocks the others.
+/// A read or write lock on a directory, held until dropped. A stalled holder blocks other processes.
 #[derive(Debug)]
 pub(super) struct Locked<'a> {
     dir: &'a Dir,
@@ -57,7 +59,7 @@ pub(super) struct Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // Already gone if committed. If removal fails, a later sweep cleans up.
+        // The directory is already gone after a commit. If removal fails, a later sweep cleans up.
         let _left = fs::remove_dir_all(&self.path);
     }
 }
@@ -323,7 +325,7 @@ fn sync_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Syncs all files in a directory. On Linux, one `syncfs(2)` for the whole file system is much cheaper than syncing
-/// thousands of files. Since Linux 5.8 it also reports write errors.
+/// thousands of files. Since Linux 5.8, `syncfs(2)` also reports write errors.
 fn sync_all_of(path: &Path) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::syncfs(File::open(path)?)?);
@@ -392,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_next_finishes_what_is_in() -> TestResult {
+    fn the_next_caller_finishes_a_committed_save() -> TestResult {
         let temp = tempfile::tempdir()?;
         let dir = dir(&temp);
         let old = dir.stage(&records("old", 3))?;

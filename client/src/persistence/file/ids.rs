@@ -1,9 +1,10 @@
 //! Id allocation for an object directory.
 //!
 //! The file `next-id` holds the first id that has not been issued. Ids are taken in blocks under the directory's lock,
-//! and the file is synced before a block is used. The clock guards against a lost file or a restored older copy of the
-//! directory. Blocks never start below a floor that rises with wall-clock time, much faster than ids are issued. Ids
-//! issued since the copy was made are therefore below the floor.
+//! and the file is synced before a block is used. The wall clock prevents duplicate ids if the file is lost or an older
+//! copy of the directory is restored. Blocks never start below a floor that rises with wall-clock time, much faster
+//! than ids are issued. After a restore, the ids that were issued since the copy was made are therefore below the
+//! floor.
 
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -14,8 +15,8 @@ use crate::persistence::id::Id;
 
 const FILE: &str = "next-id";
 const MAGIC: &str = "holdfast-ids 1";
-/// How fast the floor rises. This is faster than a directory can issue ids, and slow enough for ids to last until the
-/// year 2112.
+/// How fast the lower bound for new ids rises. The rate is higher than a directory can issue ids, but low enough for
+/// ids to last until the year 2112.
 const IDS_PER_SECOND: u64 = 2_000_000;
 
 /// Takes `count` ids that were never issued before and never will be again.

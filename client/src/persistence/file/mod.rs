@@ -31,9 +31,9 @@ use crate::ground::locked;
 /// Number of ids taken from the directory at a time. Each block costs two syncs.
 const BLOCK: u64 = 64;
 
-/// A store of objects in a directory, which is created by the first save.
+/// A store of objects in a directory. The first save creates the directory.
 ///
-/// Each object is one file, named by its id. It is written to a temporary location, synced and renamed. A save is
+/// Each object is one file, named by its id. The file is written to a temporary location, synced and renamed. A save is
 /// atomic, however many objects it writes, and is durable once it returns. No reader sees a partial save. Loads and
 /// lists show the store at one moment. Saves wait while a load or a list is running, and vice versa.
 ///
@@ -141,7 +141,7 @@ impl Store for FilesystemStore {
 
     fn remove(&self, id: Id) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.blocking(move |inner| {
-            // Do not create a missing directory just for this.
+            // Do not create a missing directory just to remove an object.
             let is_there = inner.dir.read()?.is_some();
             if is_there { inner.dir.write()?.remove(id).map(drop) } else { Ok(()) }
         }))

@@ -1,8 +1,8 @@
 //! A node that does what a test tells it to, and records what it was asked.
 //!
-//! It serves every call of the API on a real TCP port (`server`). Without a script it carries calls out as a small
-//! cluster would (`state`, `objects`). A script sees each request first, and may answer, refuse, delay or swallow
-//! it, or break all connections.
+//! The node serves every call of the API on a real TCP port (`server`). Without a script, the node executes calls as a
+//! small cluster would (`state`, `objects`). A script sees each request first, and may answer, refuse, delay or ignore
+//! the request, or break all connections.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -36,7 +36,7 @@ pub(crate) const SHORT: Duration = Duration::from_secs(1);
 /// What a script does with a request.
 #[derive(Clone)]
 pub(crate) enum Action {
-    /// Carries it out, as without a script.
+    /// Executes the request, as if there were no script.
     Grant,
     /// Answers with this encoded response.
     Reply(Vec<u8>),
@@ -45,11 +45,11 @@ pub(crate) enum Action {
     Hang,
     /// Cuts all connections to the node, without an answer.
     Cut,
-    /// Breaks the stream of its answer after this many parts.
+    /// Breaks the response stream after this many parts.
     BreakAfter(usize),
-    /// Executes the call, and then does this instead of answering.
+    /// Executes the call, and then takes the inner action instead of answering.
     Applied(Box<Action>),
-    /// Waits for the gate to open, and then does this.
+    /// Waits for the gate to open, and then takes the inner action.
     Wait(Gate, Box<Action>),
 }
 
@@ -59,7 +59,7 @@ impl Action {
     }
 }
 
-/// Holds requests until it is opened, and then stays open.
+/// A gate that holds requests until it is opened. Once opened, the gate stays open.
 #[derive(Clone, Default)]
 pub(crate) struct Gate(watch::Sender<bool>);
 
@@ -104,12 +104,12 @@ impl Node {
         Node { address, server: server::spawn(shared.clone(), listener), shared }
     }
 
-    /// Puts `script` in front of all further requests, in place of the last one.
+    /// Runs `script` on all further requests, replacing the previous script.
     pub(crate) fn script(&self, script: impl FnMut(&Seen) -> Action + Send + 'static) {
         *self.shared.script.lock().unwrap() = Box::new(script);
     }
 
-    /// A script that takes these actions for the next calls of one name, and then repeats the last one.
+    /// Sets a script that takes these actions for the next calls with this name, and then repeats the last action.
     pub(crate) fn on(&self, call: &'static str, actions: impl IntoIterator<Item = Action>) {
         let mut actions = VecDeque::from_iter(actions);
         self.script(move |seen| match actions.len() {
@@ -182,7 +182,7 @@ impl Shared {
 
     fn cut(&self) {
         for connection in self.connections.lock().unwrap().drain(..) {
-            // The client may have closed it.
+            // The client may have closed the connection.
             let _ = connection.shutdown(Shutdown::Both);
         }
     }
@@ -230,7 +230,7 @@ impl Shared {
     }
 }
 
-/// A status as a node makes it. The call was not applied, unless `fields` say otherwise.
+/// Builds a status like a real node's. The status says "not applied", unless `fields` say otherwise.
 pub(crate) fn status(
     header: &v1::ResponseHeader,
     code: Code,
@@ -260,7 +260,7 @@ pub(crate) fn client_of(endpoints: Vec<String>) -> Client {
     Client::connect(patient(endpoints))
 }
 
-/// A client that soon sends a second attempt of a call that a node does not answer.
+/// A client that soon sends a second attempt if a node does not answer a call.
 pub(crate) fn hedging_client(nodes: &[&Node]) -> Client {
     let endpoints = nodes.iter().map(|node| node.address.clone()).collect();
     Client::connect(ClientConfig { attempt_timeout: SHORT / 2, ..patient(endpoints) })

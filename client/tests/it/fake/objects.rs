@@ -20,13 +20,13 @@ type Stored = (v1::ObjectRecord, Vec<u8>);
 
 #[derive(Default)]
 pub(crate) struct Objects {
-    /// Each load is followed by a new revision of all objects.
+    /// Whether all objects get a new revision after each load.
     pub(crate) is_restless: bool,
-    /// The open ones, by id.
+    /// The open uploads, by id.
     pub(crate) uploads: BTreeMap<u64, Upload>,
     last_upload: u64,
     leased: u64,
-    /// By namespace and id.
+    /// The stored objects, by namespace and id.
     stored: BTreeMap<(String, u64), Stored>,
 }
 

@@ -27,11 +27,11 @@ pub(crate) struct Seen {
     /// The method, such as `set_state`.
     pub(crate) call: &'static str,
     pub(crate) context: Option<v1::WriteContext>,
-    /// Zero if it has none.
+    /// The request's timeout; zero if it has none.
     pub(crate) timeout: Duration,
-    /// The cluster that it was meant for, if it named one.
+    /// The cluster that the request named, if any.
     pub(crate) cluster: Option<String>,
-    /// How many requests came before it on its stream.
+    /// How many requests came before this request on its stream.
     pub(crate) position: usize,
     message: Bytes,
 }
@@ -117,7 +117,7 @@ async fn reply(node: Arc<Shared>, seen: Seen) -> Replies {
     vec![Ok(v1::ExchangeResponse { answers }.encode_to_vec())]
 }
 
-/// The method of a path, and the context of its request if that is a write.
+/// Returns the method that a path names, and the request's write context if the request is a write.
 fn identify(path: &str, message: &[u8]) -> (&'static str, Option<v1::WriteContext>) {
     macro_rules! call {
         ($kind:ident $path:literal $name:literal $server:ident::$service:ident $module:ident::$client:ident

@@ -1,4 +1,4 @@
-//! What the fake node stores, and how it carries out calls that no script has taken.
+//! What the fake node stores, and how it executes calls that no script handles.
 
 use std::collections::HashMap;
 
@@ -11,10 +11,10 @@ use super::{CLUSTER, OBJECT, Replies, Seen};
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// Of every response.
+    /// The header of every response.
     pub(crate) header: v1::ResponseHeader,
     pub(crate) session_idle_ms: u64,
-    /// Whether it takes many calls on one stream.
+    /// Whether the node accepts many calls on one stream.
     pub(crate) has_pipeline: bool,
     pub(crate) objects: Objects,
     next_session: u64,
@@ -38,7 +38,8 @@ impl State {
         (self.values, self.variables, self.outcomes) = Default::default();
     }
 
-    /// Puts the header before a response. It is field 1 of all of them, and protobuf merges what follows into it.
+    /// Prepends the header to a response. The header is field 1 of every response, and protobuf merges concatenated
+    /// messages.
     pub(super) fn headed(&self, response: Vec<u8>) -> Vec<u8> {
         let only_header = v1::CloseSessionResponse { header: Some(self.header.clone()) };
         [only_header.encode_to_vec(), response].concat()

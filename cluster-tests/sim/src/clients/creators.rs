@@ -7,7 +7,7 @@ use holdfast_node::sim;
 
 use super::{Client, NAMESPACE};
 
-/// Another item is raced for every so often.
+/// How often the clients race for a new item.
 const ROUND: Duration = Duration::from_millis(400);
 
 pub(super) async fn race(mut client: Client) {
@@ -21,7 +21,7 @@ pub(super) async fn race(mut client: Client) {
             fence: None,
             token: None,
         };
-        // The history has what came of it.
+        // The history records the outcome.
         let _ = client.write(Command::State(command)).await;
         client.pause(ROUND / 3).await;
     }

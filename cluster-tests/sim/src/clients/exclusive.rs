@@ -1,5 +1,5 @@
-//! Clients of which one at a time is to create a value: they ask for the right, wait for it, take
-//! their time over it, and some never come to the end (S5).
+//! Clients that create values exclusively (S5). They ask for the right to create, wait for that right and hold it for a
+//! while. Some clients never finish.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use rand::RngExt as _;
 
 use super::{Client, NAMESPACE};
 
-/// Another value is to be created every so often.
+/// How often a new value is created.
 const ROUND: Duration = Duration::from_millis(1500);
-/// How long it is waited for the right.
+/// How long a client waits for the right to create.
 const WAIT_MS: u64 = 4000;
-/// How often one who waits asks how it stands.
+/// How often a waiting client polls its status.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) async fn create(mut client: Client) {
@@ -21,7 +21,7 @@ pub(super) async fn create(mut client: Client) {
     while client.goes_on() {
         let round = sim::now().as_millis() / ROUND.as_millis();
         if last.replace(round) != Some(round) {
-            // Whoever lost the right, or the race, comes back in the next round.
+            // A client that lost the right to create, or lost the race, tries again in the next round.
             let _ = take_part(&mut client, format!("exclusive-{round}")).await;
         }
         client.pause(ROUND / 5).await;
@@ -49,7 +49,7 @@ async fn take_part(client: &mut Client, name: String) -> Option<()> {
             _ => return None,
         }
     };
-    // What creating takes, renewed as long as it has to be.
+    // Simulate the time that creating takes, renewing the right as needed.
     for _ in 0..client.random.random_range(0..4) {
         client.pause(Duration::from_millis(ttl_ms / 3)).await;
         let kept = keep(client, &name, token).await?;
@@ -58,7 +58,7 @@ async fn take_part(client: &mut Client, name: String) -> Option<()> {
         }
     }
     match client.random.random_range(0..100) {
-        // It dies, or takes longer than it said.
+        // The client sometimes dies, or takes longer than it announced.
         0..25 => return None,
         25..40 => client.pause(Duration::from_millis(2 * ttl_ms)).await,
         40..50 => {

@@ -1,5 +1,5 @@
-//! Clients that take locks with one slot, with more, and by weight, and write under them: most behave, some fall
-//! silent and write all the same (L1, L2, L4).
+//! Clients that take locks (single-slot, multi-slot and weighted) and write under them. Most behave, but some stall and
+//! then write anyway (L1, L2, L4).
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ const SHARED: (&str, u64) = ("shared", 3);
 pub(super) async fn hold(mut client: Client) {
     while client.goes_on() {
         let (name, slots) = LOCKS[client.random.random_range(0..LOCKS.len())];
-        // Whoever has lost its lock, or does not know, begins again.
+        // A client that has lost its lock, or is unsure, starts over.
         let _ = take(&mut client, name, Want::Slots(Slots::Count(slots))).await;
         client.pause(Duration::from_millis(200)).await;
     }
 }
 
-/// Takes some units of one lock, or all of it without naming its capacity.
+/// Takes some units of one lock, or takes the whole lock without naming its capacity.
 pub(super) async fn share(mut client: Client) {
     let (name, capacity) = SHARED;
     while client.goes_on() {
@@ -47,7 +47,7 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
     let open = Command::Locks(locks::Command::OpenLease { namespace, ttl_ms, grace_ms: 0 });
     let opened = client.write(open).await?;
     let Ok(Reply::Locks(locks::Reply::Lease { lease })) = opened else { return None };
-    // It asks until it has the lock, so a waiter that is never served keeps the run from its end.
+    // Ask until the lock is granted, so that a starved waiter prevents the run from finishing.
     let token = loop {
         let acquire = acquire(client, name, want.clone(), lease);
         match client.write(Command::Locks(acquire)).await?.ok()? {
@@ -58,17 +58,17 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
     };
     for _ in 0..client.random.random_range(1..5) {
         if client.random.random_bool(0.1) {
-            // Longer than the lease lasts, and then as if nothing had been.
+            // Stall for longer than the lease lasts, then continue as if nothing had happened.
             sim::sleep(ttl.mul_f64(client.random.random_range(0.9..2.0))).await;
         } else {
             client.pause(ttl / 5).await;
             keep_alive(client, lease).await?;
         }
-        // Refused if the lock is lost.
+        // The write is refused if the lock is lost.
         let _ = client.write(write(client, name, token)).await?;
     }
     let end = match client.random.random_range(0..10) {
-        // It dies.
+        // The client dies.
         0 => return None,
         1..4 => {
             let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
@@ -80,14 +80,15 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
         }),
     };
     let _ = client.write(end).await?;
-    // Now and then it forgets that it gave the lock back.
+    // Sometimes the client forgets that it released the lock.
     if client.random.random_bool(0.3) {
         let _ = client.write(write(client, name, token)).await?;
     }
     Some(())
 }
 
-/// A request for a lock; for slots, half of them as a node sends them that has not seen the last upgrade.
+/// Builds a lock request. Half of the slot requests use the older form, as sent by a node that has not seen the last
+/// upgrade.
 fn acquire(client: &mut Client, name: &str, want: Want, lease: u64) -> locks::Command {
     let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
     let (waits, first_lease, requester) = (client.random.random_bool(0.8), 0, None);

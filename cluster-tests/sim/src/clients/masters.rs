@@ -1,5 +1,5 @@
-//! Clients that hold leases and claim the same change sources: most behave, some fall silent and
-//! come back late (M3, C6).
+//! Clients that hold leases and compete for the same change sources. Most behave, but some stall and resume late (M3,
+//! C6).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use rand::RngExt as _;
 
 use super::{Client, NAMESPACE};
 
-/// One who holds a lease.
+/// The holder of a lease.
 struct Holder {
     lease: u64,
     ttl: Duration,
-    /// Change sources that it was granted, with their tokens.
+    /// The change sources granted to this holder, with their tokens.
     held: BTreeMap<i64, u64>,
 }
 
@@ -45,7 +45,7 @@ async fn open(client: &mut Client) -> Option<Holder> {
     }
 }
 
-/// One thing that a holder does. None once its lease is over, or nobody knows.
+/// Performs one action of a holder. Returns `None` once its lease has ended or an outcome is unknown.
 async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
     let namespace = || NAMESPACE.to_owned();
     let (lease, ttl) = (holder.lease, holder.ttl);
@@ -89,12 +89,12 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
                 fence,
                 noted_revision: None,
             };
-            // Refused once the claim has moved on; the lease may live all the same.
+            // The write is refused once the claim has ended, even if the lease is still live.
             let _ = client.write(Command::State(command)).await?;
             Some(())
         }
         90..95 => {
-            // Silent for longer than the lease lasts, and then as if nothing had been.
+            // Stall for longer than the lease lasts, then continue as if nothing had happened.
             sim::sleep(ttl.mul_f64(client.random.random_range(0.9..2.0))).await;
             if client.random.random_bool(0.5) {
                 release(client, holder).await?;
@@ -103,9 +103,9 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
         }
         95..98 => {
             let command = masters::Command::CloseLease { namespace: namespace(), lease };
-            // Whatever came of it, this client is done with the lease.
+            // Regardless of the outcome, this client is done with the lease.
             let _ = client.write(Command::Masters(command)).await;
-            // Now and then it forgets that it was.
+            // Sometimes the client forgets that it closed the lease.
             if client.random.random_bool(0.3) { keep_alive(client, lease).await } else { None }
         }
         _ => {

@@ -1,5 +1,5 @@
-//! Clients as the client library is one: sessions, and writes that are sent again under the same seq
-//! until there is an answer or their time is over.
+//! Simulated clients that behave like the client library. They use sessions, and resend a write with the same seq until
+//! it is answered or times out.
 
 mod creators;
 mod exclusive;
@@ -22,13 +22,13 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::history::{Answer, Call, Recorder};
 
-/// Where all clients are.
+/// The namespace of all clients.
 pub(crate) const NAMESPACE: &str = "default";
-/// How long a write is tried before the caller is told that nobody knows.
+/// How long a write is retried before its outcome is reported as unknown.
 const CALL_MAX: Duration = Duration::from_secs(6);
 /// Pause before another node is tried.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Sessions do not idle out in a run.
+/// Long enough that no session expires during a run.
 const IDLE_MS: u64 = 600_000;
 
 /// What all clients share.
@@ -40,11 +40,11 @@ pub(crate) struct Shared {
     pub(crate) object: i64,
     /// The change sources that are claimed.
     pub(crate) sources: Vec<i64>,
-    /// How often a client has less patience than an election takes, of 1.
+    /// The probability that a client gives up sooner than an election takes.
     pub(crate) gives_up: f64,
-    /// Told when the run is over.
+    /// Set when the run is over.
     pub(crate) stop: Arc<AtomicBool>,
-    /// How many clients are not done.
+    /// How many clients are still running.
     pub(crate) busy: Arc<AtomicU64>,
 }
 
@@ -89,7 +89,8 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
     for number in 1..=2 {
         shared.start(40 + number, random, readers::read);
         shared.start(50 + number, random, exclusive::create);
-        // Two uploads with one id are a fault, which ends a run before this defect shows elsewhere.
+        // With this planted defect, two uploads could get the same id. That fault would end the run before the defect
+        // shows elsewhere.
         if !plant::is(Plant::RevisionPerEntry) {
             shared.start(70 + number, random, stored::keep);
         }
@@ -102,7 +103,7 @@ pub(crate) struct Client {
     pub(crate) shared: Shared,
     pub(crate) random: SmallRng,
     node: u64,
-    /// 0 before it has one.
+    /// 0 until a session is open.
     session: u64,
     seq: u64,
 }
@@ -118,7 +119,7 @@ impl Client {
         self.shared.goes_on()
     }
 
-    /// Waits for about this long.
+    /// Waits for approximately the given time.
     async fn pause(&mut self, about: Duration) {
         let pause = about.mul_f64(self.random.random_range(0.5..1.5));
         sim::sleep(pause).await;
@@ -129,12 +130,12 @@ impl Client {
         format!("{}.{}", self.number, self.seq + 1)
     }
 
-    /// Some node, for a call or from here on.
+    /// Picks a random node, for one call or for all further ones.
     fn any_node(&mut self) -> u64 {
         self.shared.any_node(&mut self.random)
     }
 
-    /// Carries out a write exactly once. None if nobody knows what came of it, or nothing did.
+    /// Makes a write exactly once. Returns `None` if it was not applied or its outcome is unknown.
     pub(crate) async fn write(&mut self, command: Command) -> Option<Result<Reply, Refusal>> {
         let patience = match self.random.random_bool(self.shared.gives_up) {
             true => Duration::from_millis(self.random.random_range(20..1000)),
@@ -144,7 +145,7 @@ impl Client {
         self.have_session(given_up).await?;
         self.seq += 1;
         let began = sim::now();
-        // All before it have been answered, or given up.
+        // All earlier writes have been answered or abandoned.
         let origin = Origin {
             session: self.session,
             seq: self.seq,
@@ -167,7 +168,7 @@ impl Client {
         known
     }
 
-    /// Sends a write again and again until it has an answer.
+    /// Resends a write until it is answered.
     async fn send(&mut self, mut request: Request, given_up: Duration) -> Answer {
         let mut is_unknown = false;
         loop {
@@ -175,7 +176,7 @@ impl Client {
             if left.is_zero() {
                 return if is_unknown { Answer::Unknown } else { Answer::NotApplied };
             }
-            // Mostly long enough for an election; sometimes so short that copies overlap.
+            // The timeout is usually long enough for an election, but sometimes so short that attempts overlap.
             let timeout = match self.random.random_bool(0.8) {
                 true => Duration::from_secs(2),
                 false => Duration::from_millis(self.random.random_range(3..300)),
@@ -189,7 +190,7 @@ impl Client {
                     ));
                     return match response.outcome {
                         Ok(reply) => Answer::Reply { revision: response.revision, reply },
-                        // A session that is gone says nothing of copies sent before.
+                        // An expired session says nothing about earlier attempts.
                         Err(Refusal::SessionExpired { .. } | Refusal::StaleSeq { .. })
                             if is_unknown =>
                         {

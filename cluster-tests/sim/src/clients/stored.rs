@@ -1,5 +1,5 @@
-//! Clients that keep pairs of stored objects (P1, P2, P3): both of a pair are saved, staged or removed together,
-//! and bear the same stamp, so that whoever sees one of them alone, or two stamps, has seen a part.
+//! Clients that keep pairs of stored objects (P1, P2, P3). Both objects of a pair are saved, staged or removed
+//! together, and carry the same stamp. Seeing only one of them, or two different stamps, reveals a partial write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::history::{Answer, Done, Pairs, StoredCall};
 const PAUSE: Duration = Duration::from_millis(120);
 /// How many pairs each client has.
 const PAIRS: u64 = 3;
-/// The name under which an object's metadata has its stamp.
+/// The metadata key for an object's stamp.
 const STAMP: &str = "stamp";
-/// The name under which it has the id of the first of its pair.
+/// The metadata key for the id of the pair's first object.
 const PAIR: &str = "pair";
 
 pub(super) async fn keep(mut client: Client) {
@@ -50,7 +50,7 @@ fn record(id: u64, pair: u64, stamp: &str) -> Record {
     Record { id, class_name: "Simulated".to_owned(), metadata }
 }
 
-/// The body of an object of this stamp; some are of several chunks, and some chunks are everybody's.
+/// The body of an object with this stamp. Some bodies have several chunks, and some chunks are shared by all bodies.
 fn chunks(stamp: &str) -> [Bytes; 2] {
     [stamp.as_bytes().into(), b"shared by all".as_slice().into()]
 }
@@ -101,7 +101,7 @@ impl Client {
         }
         if self.random.random_bool(0.15) {
             let abandon = objects::Command::AbandonUpload { namespace: namespace(), upload };
-            // Its idle time ends it if nothing comes of this.
+            // If this fails, the upload expires after its idle time.
             let _ = self.write(Command::Objects(abandon)).await;
             return;
         }
@@ -110,7 +110,7 @@ impl Client {
         self.note_stored(pair, Some(stamp), committed.map(|committed| committed.ok()));
     }
 
-    /// Stages something, without a session. None if nobody knows that it is staged, or it is refused.
+    /// Stages data without a session. Returns `None` if it is refused or its outcome is unknown.
     async fn stage(&mut self, command: objects::Command) -> Option<()> {
         let request = Request { origin: None, command: Command::Objects(command) };
         match self.send(request, sim::now() + CALL_MAX).await {
@@ -119,8 +119,7 @@ impl Client {
         }
     }
 
-    /// Notes what came of a change of a pair; `answer` is none if nobody knows, and holds none if it was
-    /// refused.
+    /// Records the outcome of a change to a pair. `answer` is `None` if unknown, and `Some(None)` if refused.
     fn note_stored(&mut self, pair: u64, stamp: Option<String>, answer: Option<Option<Reply>>) {
         let done = match answer {
             None => Done::Perhaps,
@@ -133,7 +132,7 @@ impl Client {
         self.shared.recorder.lock().stored.push(StoredCall { pair, stamp, done });
     }
 
-    /// Looks at all objects, at some node, linearizably or not.
+    /// Reads all objects from a random node, linearizably or locally.
     async fn look(&mut self) {
         let (node, local) = (self.any_node(), self.random.random_bool(0.5));
         let timeout = Duration::from_millis(500);
@@ -144,7 +143,7 @@ impl Client {
     }
 }
 
-/// All objects of a state by the pair that they belong to.
+/// All objects of a state, grouped by pair.
 pub(crate) fn pairs(state: &holdfast_machine::State) -> Pairs {
     let mut pairs: BTreeMap<u64, Vec<(u64, String, u64)>> = BTreeMap::new();
     let listed = objects::list(state, NAMESPACE, 0, &objects::Filter::default()).unwrap();

@@ -1,5 +1,6 @@
-//! Clients that share variables through optimistic transactions: they move amounts between two accounts,
-//! and go on call and off again so that one of two always is. Each compares all that it has read (T2).
+//! Clients that share variables through optimistic transactions. They move amounts between two accounts. They also set
+//! and clear two on-call flags, and always leave at least one flag set. Each transaction compares everything it read
+//! (T2).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,22 +12,22 @@ use rand::RngExt as _;
 use super::{Client, NAMESPACE};
 use crate::history::Together;
 
-/// What is in both accounts together.
+/// The sum of both accounts.
 pub(crate) const TOTAL: u64 = 1000;
 /// The accounts.
 pub(crate) const ACCOUNTS: [&str; 2] = ["account-0", "account-1"];
-/// 1 for who is on call, else 0.
+/// Each of these variables is 1 if on call, else 0.
 pub(crate) const ON_CALL: [&str; 2] = ["on-call-0", "on-call-1"];
 const PAUSE: Duration = Duration::from_millis(70);
 
-/// What all transactions begin with.
+/// The command that creates the initial variables.
 pub(crate) fn first() -> Command {
     let accounts = ACCOUNTS.map(|key| put(key, TOTAL / 2));
     let on_call = ON_CALL.map(|key| put(key, 1));
     commit(Vec::new(), accounts.into_iter().chain(on_call).collect())
 }
 
-/// What all variables are in a state; no values before they are created.
+/// The values of all variables in a state. Empty before they are created.
 pub(crate) fn values(state: &State) -> BTreeMap<String, u64> {
     let found = ACCOUNTS.into_iter().chain(ON_CALL).filter_map(|key| {
         let found = stm::get(state, NAMESPACE, key.as_bytes()).unwrap()?;
@@ -38,7 +39,7 @@ pub(crate) fn values(state: &State) -> BTreeMap<String, u64> {
 pub(super) async fn share(mut client: Client) {
     while client.goes_on() {
         let node = client.any_node();
-        // A state that is behind leads to a conflict, and to nothing worse.
+        // A stale read can only cause a conflict.
         let is_local = client.random.random_bool(0.3);
         let timeout = Duration::from_millis(client.random.random_range(200..3000));
         if let Ok(state) = client.shared.world.read(node, is_local, timeout).await {
@@ -50,7 +51,7 @@ pub(super) async fn share(mut client: Client) {
                     true => transfer(&mut client, &state, &values),
                     false => go_on_or_off_call(&mut client, &state, &values),
                 };
-                // The history has what came of it.
+                // The history records the outcome.
                 let _ = client.write(command).await;
             }
         }
@@ -67,7 +68,7 @@ fn transfer(client: &mut Client, state: &State, values: &BTreeMap<String, u64>) 
     commit(compared.into(), written.into())
 }
 
-/// Writes one of the variables that it has read: what the other one is by then counts all the same.
+/// Writes only one of the two variables that were read. A change to the other variable must still cause a conflict.
 fn go_on_or_off_call(
     client: &mut Client,
     state: &State,

@@ -1,5 +1,4 @@
-//! Clients that watch everything, and go on at another node when one is gone or they feel like it
-//! (W1).
+//! Clients that watch all changes, and resume on another node after a failure or at random (W1).
 
 use std::time::Duration;
 
@@ -9,12 +8,12 @@ use rand::RngExt as _;
 use super::Client;
 use crate::history::Segment;
 
-/// How long a watcher that has nowhere to go waits.
+/// How long a watcher waits when no node is available.
 const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn watch(mut client: Client) {
     let mut cursor = 0;
-    // At the end it waits until it has seen what the nodes have.
+    // At the end, keep watching until caught up with the nodes.
     while client.goes_on() || client.is_behind(cursor) {
         let node = client.any_node();
         let Ok(mut watching) = client.shared.world.watch(node, cursor).await else {
@@ -41,8 +40,7 @@ pub(super) async fn watch(mut client: Client) {
         client.shared.recorder.lock().segments.push(segment);
         if let Some(oldest) = oldest_kept {
             client.pause(PAUSE).await;
-            // Another node may remember more; now and then it takes what there is, as a client does
-            // that reads the state anew.
+            // Another node may have more history. Sometimes skip the gap instead, like a client that rereads the state.
             if client.random.random_bool(0.3) {
                 cursor = oldest - 1;
             }

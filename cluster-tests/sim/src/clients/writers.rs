@@ -1,5 +1,4 @@
-//! Clients that write the same registers, now values of their own, now the same one again and again
-//! as pollers do.
+//! Clients that write the same registers. Some writes have a unique value, and others repeat one value, as pollers do.
 
 use std::time::Duration;
 
@@ -30,9 +29,10 @@ pub(super) async fn write(mut client: Client) {
             fence: None,
             noted_revision: None,
         };
-        // The history has what came of it.
+        // The history records the outcome.
         let _ = client.write(Command::State(command)).await;
-        // Who writes again soon tells the cluster that all before is done with; not everybody does.
+        // The next write tells the cluster that earlier writes are finished. Sometimes delay that write with a long
+        // pause.
         let pause = if client.random.random_bool(0.15) { 30 * PAUSE } else { PAUSE };
         client.pause(pause).await;
     }

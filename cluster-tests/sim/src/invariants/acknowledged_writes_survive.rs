@@ -1,4 +1,4 @@
-//! G1: a write that was acknowledged is there for good, whatever crashed since.
+//! G1: an acknowledged write survives any later crash.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::clients::NAMESPACE;
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut broken = Vec::new();
-    // By name: the newest revision that was acknowledged, and the value if it was this write's.
+    // For each name: the newest acknowledged revision, and the value if the write at that revision supplied one.
     let mut newest: BTreeMap<&str, (u64, Option<&[u8]>)> = BTreeMap::new();
     for (call, reply, _) in history.replies() {
         let (Command::State(command), Reply::State(reply)) = (&call.command, reply) else {

@@ -1,5 +1,5 @@
-//! G1: nothing takes effect that a majority of the voters does not have on disk. So what was
-//! acknowledged is there as long as no majority loses its disks.
+//! G1: nothing takes effect unless a majority of voters has it on disk. So acknowledged writes survive unless a
+//! majority loses its disks.
 
 use crate::History;
 

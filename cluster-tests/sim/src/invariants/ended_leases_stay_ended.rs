@@ -7,7 +7,7 @@ use holdfast_machine::{Command, Event, Refusal, Reply, masters};
 use crate::{Answer, History};
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // The revision from which on a lease is known to be over.
+    // The revision from which each lease is known to have ended.
     let mut over: BTreeMap<u64, u64> = BTreeMap::new();
     let mut present: BTreeMap<i64, u64> = BTreeMap::new();
     for (revision, events) in history.events() {
@@ -43,7 +43,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// Once a client was told that a lease is lost, nobody renews it.
+/// Checks that no renewal succeeds after a client was told that the lease is lost.
 fn as_told(history: &History) -> Vec<String> {
     let mut lost = BTreeMap::new();
     for call in &history.calls {

@@ -1,8 +1,8 @@
-//! C4, M5: a change source has one owner at a time, also by the watches of those who own it.
+//! C4, M5: a change source has one owner at a time. This also holds by the owners' own clocks.
 //!
-//! Who was granted a source owns it until their lease is over by their own reckoning: counted from
-//! before the last renewal was sent, less a hundredth and 10 ms. That is enough only while clocks
-//! are right to within a hundredth; with worse ones only the cluster's own word is looked at.
+//! An owner relies on its grant until its lease expires by its own clock. The owner counts from just before it sent the
+//! last renewal, and subtracts a margin of 1 % and 10 ms. That margin suffices only if clocks are accurate to within 1
+//! %. With worse clocks, only the cluster's view is checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// No source passes from one owner to the next without being free between.
+/// Checks that no source passes from one owner to the next without being freed in between.
 fn by_the_cluster(history: &History) -> Vec<String> {
     let mut owners: BTreeMap<i64, (u64, Option<(i64, u64)>)> = BTreeMap::new();
     let mut broken = Vec::new();
@@ -44,7 +44,7 @@ fn by_the_cluster(history: &History) -> Vec<String> {
     broken
 }
 
-/// No two clients took themselves for owners of one source, or of one group, at once.
+/// Checks that no two clients believed at the same time that they owned one source or group.
 fn by_the_owners(history: &History) -> Vec<String> {
     let renewals = renewals(history);
     let mut owned: BTreeMap<i64, Vec<Tenure>> = BTreeMap::new();
@@ -66,8 +66,8 @@ fn by_the_owners(history: &History) -> Vec<String> {
     broken.flatten().collect()
 }
 
-/// When a client began to give a grant back, or to end its lease: closing it, or opening another one,
-/// which is for those who take themselves for owners no more.
+/// When a client began to release a grant or end its lease. Opening another lease counts too, because a client opens
+/// one only after it has stopped relying on its grants.
 fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duration {
     let opened = history.replies().find(|(_, reply, _)| {
         matches!(reply, Reply::Masters(masters::Reply::Lease { lease: opened, .. })
@@ -75,7 +75,7 @@ fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duratio
     });
     let opened = opened.map_or(Duration::ZERO, |(call, _, _)| call.ended);
     let gives_up = |call: &&Call| match &call.command {
-        // With a member of a group all of it is given back.
+        // Releasing one member of a group releases the whole group.
         Command::ChangeSources(changesources::Command::Release { token: given, .. }) => {
             *given == token
         }

@@ -1,4 +1,4 @@
-//! S8: a write with a fence takes effect only while the claim it names stands.
+//! S8: a fenced write takes effect only while its claim is held.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use holdfast_machine::{Command, Event, Reply, changesources, values};
 use crate::History;
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // Who owned each source from which revision on.
+    // The owner of each source, from each revision on.
     let mut owners: BTreeMap<i64, BTreeMap<u64, Option<u64>>> = BTreeMap::new();
     for (revision, events) in history.events() {
         for event in events {

@@ -1,5 +1,4 @@
-//! C5: each grant of a change source has a fence that is above all before it; no two grants share
-//! one.
+//! C5: each grant of a change source has a unique fence, higher than all earlier ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,8 +40,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// The same for what clients were told: a grant that was asked for after another was known has no
-/// lower token, and none of another lease has the same.
+/// Checks the fences in the clients' answers. A grant requested after another was known never has a lower token, and
+/// grants to different leases never share a token.
 fn as_told(history: &History) -> Vec<String> {
     struct Grant {
         began: Duration,

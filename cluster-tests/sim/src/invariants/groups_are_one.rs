@@ -1,4 +1,4 @@
-//! C7: change sources that share a group belong to one master under one token, or to none.
+//! C7: the change sources of a group belong to one master under one token, or are all unowned.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let mut last = 0;
     for (revision, events) in history.events() {
         if !(last + 1..=revision).all(|between| history.is_watched(between)) {
-            // Nobody was told what happened between.
+            // No watcher saw the revisions in between.
             members.clear();
         }
         last = revision;

@@ -1,7 +1,7 @@
-//! M4: a lease whose deadline has passed is over, whether or not anything has cleared it away.
+//! M4: a lease is over once its deadline has passed, even if it has not been cleaned up yet.
 //!
-//! While one node leads one term and is ready, the cluster clock runs on: a renewal that is sent more than
-//! the lease's time after the last one was answered comes too late.
+//! The cluster clock advances while one node is the ready leader of one term. In such a period, a renewal must be
+//! refused if it is sent more than one TTL after the answer to the previous renewal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
             (_, masters::Reply::Lease { lease, ttl_ms, .. }) => (*lease, *ttl_ms),
             _ => continue,
         };
-        // Clocks are right to half a percent.
+        // Clocks are accurate to half a percent.
         let lasts = Duration::from_millis(ttl_ms + ttl_ms / 100 + 1);
         if let Some(before) = renewed.insert(lease, call.ended)
             && call.began > before + lasts
@@ -45,8 +45,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// Whether one node was the ready leader of one term from before to after this time, and no later term had begun by then:
-/// a leader that is cut off does not know that it leads no more.
+/// Whether one node was the ready leader of one term for this whole interval, and no later term had begun. Later terms
+/// matter because a partitioned leader does not know that it has been replaced.
 fn one_led(history: &History, from: Duration, to: Duration) -> bool {
     let led = |led: &Led| led.ready.is_some_and(|ready| ready <= from) && led.last >= to;
     let Some((lead, _)) = history.leads.iter().rfind(|(_, times)| led(times)) else {

@@ -1,5 +1,4 @@
-//! G2, S3, S4: what clients were told of each item fits into one order of the calls, each carried out
-//! at some moment between its beginning and its answer (`holdfast_history`).
+//! G2, S3, S4: the calls on each item are linearizable (`holdfast_history`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +37,8 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap()
 }
 
-/// A write of an item, but for those under a fence, which the order of an item alone does not decide.
+/// Converts a write of an item. Fenced writes are skipped, because the item's history alone does not determine their
+/// outcome.
 fn write(call: &crate::Call) -> Option<Call> {
     let Command::State(command) = &call.command else { return None };
     let (name, op) = match command {

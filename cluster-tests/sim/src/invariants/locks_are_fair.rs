@@ -1,6 +1,8 @@
-//! L1, L4: nobody starves. No lease gets a lock while another one waits that already waited when it was opened.
+//! L1, L4: no waiter starves. A lease never gets a lock ahead of a waiter that was already queued when the lease was
+//! opened.
 //!
-//! That the first waiter is served at all shows elsewhere: its client asks until then, and the run waits for it.
+//! This invariant does not check that the first waiter is served at all. The run itself does: the waiter's client keeps
+//! asking, and the run waits for that client.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +12,7 @@ use holdfast_machine::{Reply, locks};
 use crate::History;
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // By lock and lease. These clients never leave a queue, and take one grant under a lease.
+    // The waits, by lock and lease. These clients never leave a queue, and take only one grant per lease.
     let mut waits: BTreeMap<(&str, u64), Range<u64>> = BTreeMap::new();
     let mut tokens: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     for (call, reply, revision) in history.replies() {

@@ -1,5 +1,5 @@
-//! L1, L2: a slot of a lock has one holder at a time, also by the holders' own reckoning, and a write under a
-//! lock takes effect only while its grant stands.
+//! L1, L2: a slot of a lock has one holder at a time. This also holds by the holders' own clocks. A write under a lock
+//! takes effect only while its grant is held.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// No slot was granted that the lock has not, and none to two at once.
+/// Checks that only existing slots were granted, and never to two holders at once.
 fn slots(history: &History) -> Vec<String> {
     let (renewals, mut broken) = (renewals(history), Vec::new());
     let mut held: BTreeMap<(&str, u64), Vec<Tenure>> = BTreeMap::new();
@@ -41,7 +41,7 @@ fn slots(history: &History) -> Vec<String> {
     broken
 }
 
-/// When a client began to give a slot back, or to end its lease.
+/// When a client began to release a slot or end its lease.
 fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duration {
     let gives_up = |call: &&Call| match &call.command {
         Command::Locks(locks::Command::Release { token: given, .. }) => *given == token,
@@ -52,9 +52,9 @@ fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duratio
     calls.filter(gives_up).map(|call| call.began).min().unwrap_or(Duration::MAX)
 }
 
-/// No write took effect after its grant was over.
+/// Checks that no write took effect after its grant had ended.
 fn writes(history: &History) -> Vec<String> {
-    // The grants, and from when on they were over.
+    // The grants, and the revisions at which they ended.
     let mut slots: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     let mut over: BTreeMap<u64, u64> = BTreeMap::new();
     for (revision, events) in history.events() {

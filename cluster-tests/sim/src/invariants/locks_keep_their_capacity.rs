@@ -8,14 +8,14 @@ use holdfast_machine::locks::{self, Slots, Want};
 use crate::{Call, History};
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // Each lease asks for one lock, and always for the same part of it.
+    // Each lease asks for one lock, and always for the same share of it.
     let asked = history.calls.iter().filter_map(Call::asks_for_lock);
     let wants: BTreeMap<u64, Want> = asked.map(|(_, lease, want)| (lease, want)).collect();
     let mut held: BTreeMap<&str, BTreeMap<u64, u64>> = BTreeMap::new();
     let (mut broken, mut last) = (Vec::new(), 0);
     for (revision, events) in history.events() {
         if !(last + 1..revision).all(|between| history.is_watched(between)) {
-            // Any holder may have left while nobody watched.
+            // Any holder may have left during the unwatched revisions.
             held.clear();
         }
         last = revision;

@@ -1,8 +1,8 @@
-//! What must hold in every run, one file each, with the rule that it proves; and `tenure`, which two
-//! of them share.
+//! The invariants that must hold in every run. Each invariant has its own file, which names the rule that it proves.
+//! Two invariants share the module `tenure`.
 //!
-//! An invariant looks at nothing but the [`History`]: what clients and watchers saw, and how it
-//! ended. It says what it found wrong, or nothing.
+//! An invariant sees only the [`History`]: what clients and watchers saw, and how the run ended. The invariant returns
+//! the violations that it finds.
 
 mod acknowledged_writes_survive;
 mod committed_by_a_majority;
@@ -33,16 +33,16 @@ use std::fmt;
 
 use crate::History;
 
-/// Something that must hold.
+/// A property that must hold in every run.
 #[derive(Clone, Copy)]
 pub struct Invariant {
-    /// Its file.
+    /// The name of the invariant's file.
     pub name: &'static str,
-    /// What does not hold of a history.
+    /// Returns the violations in a history.
     pub check: fn(&History) -> Vec<String>,
 }
 
-/// Something that did not hold.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Which invariant.
@@ -60,7 +60,7 @@ impl fmt::Display for Violation {
 /// Makes the table of invariants from the names of their files.
 macro_rules! invariants {
     ($($name:ident),* $(,)?) => {
-        /// All of them.
+        /// All invariants.
         pub const ALL: &[Invariant] =
             &[$(Invariant { name: stringify!($name), check: $name::check }),*];
     };
@@ -92,7 +92,7 @@ invariants![
     writes_take_effect_once,
 ];
 
-/// Everything that does not hold of a history.
+/// Returns all violations in a history.
 #[must_use]
 pub fn check(history: &History) -> Vec<Violation> {
     let checked = ALL.iter().flat_map(|invariant| {

@@ -1,4 +1,4 @@
-//! G8: no node has a reason to stop by itself, and nothing in a node panics.
+//! G8: no node stops by itself or panics.
 
 use crate::History;
 

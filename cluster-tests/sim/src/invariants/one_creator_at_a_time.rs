@@ -1,5 +1,5 @@
-//! S5: of all callers that would create a value, one at a time has the right to, also by its own
-//! reckoning: counted from before it last asked, less a hundredth and 10 ms.
+//! S5: only one caller at a time has the right to create a value. This also holds by each caller's own clock. A caller
+//! counts from just before its last request, and subtracts a margin of 1 % and 10 ms.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken.flatten().collect()
 }
 
-/// When whoever had this token began to create the value, or to give the right up.
+/// When the holder of this token began to write the value or to give up the right.
 fn given_up(history: &History, token: u64) -> Duration {
     let ends = history.calls.iter().filter(|call| match &call.command {
         Command::Creators(creators::Command::Abandon { token: given, .. })

@@ -1,5 +1,5 @@
-//! Raft's election safety (dissertation, section 3.2): a term has at most one leader, since a vote
-//! that was given is never forgotten (G1).
+//! Raft's election safety (dissertation, section 3.2): a term has at most one leader, because a node never forgets its
+//! vote (G1).
 
 use std::collections::BTreeMap;
 

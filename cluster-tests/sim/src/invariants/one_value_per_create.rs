@@ -1,4 +1,4 @@
-//! S4: of all creates of one item, one creates it, and everybody gets that one's value.
+//! S4: exactly one create of an item succeeds, and all callers get its value.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,14 @@
-//! N5: a cluster whose nodes all run and reach each other takes writes again, soon.
+//! N5: once all nodes run and reach each other, the cluster soon accepts writes again.
 
 use std::time::Duration;
 
 use crate::History;
 
-/// From the end of the last fault to the first acknowledged write. Nodes that have just been started
-/// elect, and the slowest clocks are a third too slow.
+/// Time limit from the end of the last fault to the first acknowledged write. The limit allows for an election among
+/// just-started nodes whose clocks run up to a third too slow.
 const MAX: Duration = Duration::from_secs(5);
-/// What distance adds: new connections, an election, and a session and a write through a follower.
+/// Extra round trips allowed for distant nodes. They cover new connections, an election, and opening a session and
+/// writing through a follower.
 const ROUND_TRIPS: u32 = 16;
 
 pub(super) fn check(history: &History) -> Vec<String> {

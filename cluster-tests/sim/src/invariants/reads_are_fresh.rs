@@ -1,5 +1,4 @@
-//! G2: a read sees every write that was acknowledged before it began, and none that a later read
-//! does not see.
+//! G2: a read sees every write that was acknowledged before the read began. A later read sees at least the same writes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use holdfast_machine::{Command, Reply, values};
 use crate::History;
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // What became known when: that a state of this revision was committed.
+    // The times at which clients learned that each revision was committed.
     let replied = history.replies().map(|(call, _, revision)| (call.ended, revision));
     let read = history.reads.iter().map(|read| (read.ended, read.revision));
     let mut known: Vec<(Duration, u64)> = replied.chain(read).collect();
@@ -37,7 +36,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// The same for each register by itself: values, not only numbers.
+/// Checks that reads of each register are fresh, comparing values and not only revisions.
 fn items(history: &History) -> Vec<String> {
     let mut written: BTreeMap<&str, BTreeMap<u64, &[u8]>> = BTreeMap::new();
     for (call, reply, _) in history.replies() {

@@ -1,5 +1,4 @@
-//! G8: nodes that have applied the same entries have the same rows, and their rows agree with each
-//! other.
+//! G8: nodes that have applied the same entries have the same rows, and those rows are consistent.
 
 use crate::History;
 

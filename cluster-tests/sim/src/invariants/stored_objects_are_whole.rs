@@ -1,5 +1,5 @@
-//! P1, P2, P3: ids are given out once; of what belongs together all is seen or nothing; what was acknowledged is
-//! there in the end, with its bodies, on every node.
+//! P1, P2, P3: ids are issued once, and objects saved together become visible together. In the end, every node has all
+//! acknowledged objects with their bodies.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ fn leases(history: &History) -> Vec<String> {
     broken
 }
 
-/// What is seen in part.
+/// Finds pairs that are only partly visible.
 fn parts(seen: &Pairs) -> Vec<String> {
     let is_whole = |members: &[(u64, String, u64)]| match members {
         [(_, one, at), (_, other, also_at)] => one == other && at == also_at,
@@ -49,7 +49,7 @@ fn parts(seen: &Pairs) -> Vec<String> {
     parts.map(|(pair, members)| format!("of pair {pair} {members:?} is seen")).collect()
 }
 
-/// What was acknowledged and is not there. Each pair is one client's, which changes it one time after the other.
+/// Finds acknowledged changes that are missing. Each pair belongs to one client, which changes it sequentially.
 fn lost(history: &History, ended: &Pairs) -> Vec<String> {
     let mut calls: BTreeMap<u64, Vec<&StoredCall>> = BTreeMap::new();
     for call in &history.stored {

@@ -1,4 +1,5 @@
-//! Rights that one client at a time may take itself to have, each under a token of its own.
+//! Checks exclusive rights: no two clients may believe at the same time that they hold one right under different
+//! tokens.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use holdfast_machine::{Command, Reply, locks, masters};
 
 use crate::History;
 
-/// From when to when a client took itself to have a right.
+/// The interval in which a client believed that it held a right.
 pub(super) struct Tenure {
     pub(super) client: usize,
     pub(super) token: u64,
@@ -15,8 +16,8 @@ pub(super) struct Tenure {
     pub(super) until: Duration,
 }
 
-/// What is wrong with the tenures of one right, of which no two with different tokens may overlap:
-/// `right` is what it is a right to, `holders` what those who have it are.
+/// Reports overlaps between tenures of one right that have different tokens. `right` and `holders` name the resource
+/// and its holders in the messages.
 pub(super) fn overlaps(right: &str, holders: &str, tenures: &[Tenure]) -> Vec<String> {
     let mut broken = Vec::new();
     for (at, one) in tenures.iter().enumerate() {
@@ -36,10 +37,10 @@ impl std::fmt::Display for Tenure {
     }
 }
 
-/// An answer to who opened or renewed a lease.
+/// An answer to opening or renewing a lease.
 pub(super) struct Renewal {
     known: Duration,
-    /// When the lease is over without another one, by its holder's reckoning.
+    /// When the lease expires by its holder's clock, unless it is renewed again.
     over: Duration,
 }
 
@@ -69,8 +70,8 @@ pub(super) fn renewals(history: &History) -> BTreeMap<u64, Vec<Renewal>> {
     renewals
 }
 
-/// Until when a lease was relied on by one who was granted something at this time: it was renewed
-/// again and again, as long as each renewal was known in time.
+/// The time until which a holder relied on its lease, after getting a grant at `from`. Each renewal extends this time,
+/// provided that the renewal's answer arrived before the expiry.
 pub(super) fn relied_on(renewals: &[Renewal], from: Duration) -> Duration {
     let before = renewals.iter().filter(|renewal| renewal.known <= from);
     let mut until = before.map(|renewal| renewal.over).max().unwrap_or_default();

@@ -1,6 +1,7 @@
-//! T1, T2, G4: transactions run as if one behind the other. What moves from one variable to the other is
-//! never lost or doubled, who decides by two variables and writes one has not missed a change of the
-//! other, and each commit that succeeded counts once.
+//! T1, T2, G4: transactions are serializable.
+//!
+//! Amounts moved between variables are never lost or doubled. A transaction that reads two variables and writes one
+//! never misses a change to the other. Each successful commit counts once.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// What does not fit together of what was read together.
+/// Reports an inconsistency among values that were read together.
 fn apart(who: &str, values: &BTreeMap<String, u64>) -> Option<String> {
     let sum = |keys: [&str; 2]| keys.iter().filter_map(|key| values.get(*key)).sum::<u64>();
     match (sum(ACCOUNTS), sum(ON_CALL)) {
@@ -37,7 +38,7 @@ fn apart(who: &str, values: &BTreeMap<String, u64>) -> Option<String> {
     }
 }
 
-/// A version rises by one with each write: no other version is ever seen behind it.
+/// Checks that each write raises a version by exactly one.
 fn versions(history: &History) -> Vec<String> {
     let mut last: BTreeMap<&[u8], (u64, u64)> = BTreeMap::new();
     let mut broken = Vec::new();
@@ -58,7 +59,7 @@ fn versions(history: &History) -> Vec<String> {
     broken
 }
 
-/// In the end a version counts the commits that succeeded, and perhaps those nobody knows of.
+/// Checks that each final version counts all successful commits. It may also count commits with an unknown outcome.
 fn counts(history: &History) -> Vec<String> {
     let mut commits: BTreeMap<&[u8], (u64, u64)> = BTreeMap::new();
     for call in &history.calls {

@@ -1,5 +1,5 @@
-//! W1: a watch hands out every event behind where it began, each once, in order, all of a revision
-//! together, wherever it is; what was acknowledged is among them.
+//! W1: a watch on any node delivers every event after its start, once and in order. The events of a revision arrive
+//! together. The events include all acknowledged writes.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// Who watches learns of every write that was acknowledged.
+/// Checks that watchers see every acknowledged write.
 fn acknowledged(history: &History) -> Vec<String> {
     let events = history.events();
     let mut broken = Vec::new();

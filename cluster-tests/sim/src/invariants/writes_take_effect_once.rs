@@ -1,5 +1,4 @@
-//! G4, G5, S3: a write takes effect once, at the revision that its caller is told, however often it was
-//! sent.
+//! G4, G5, S3: a write takes effect once, at the revision reported to its caller, however often it was sent.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use crate::{Answer, History};
 struct Writes {
     /// The revisions that callers were told.
     told: Vec<u64>,
-    /// How many more may have taken effect, each once.
+    /// How many more writes may have taken effect, each at most once.
     unknown: usize,
 }
 

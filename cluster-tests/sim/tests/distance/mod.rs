@@ -1,4 +1,4 @@
-//! Nodes that are far apart, disks that stall and hand-overs that fail, case by case and with the default timers (N10).
+//! Scenarios with distant nodes, stalled disks and failed hand-overs, using the default timers (N10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Puts these nodes so far from all others.
+/// Sets the round trip between these nodes and all others.
 fn place(world: &World, far: &[u64], round_trip: Duration) {
     for (one, other) in
         far.iter().flat_map(|one| world.ids().into_iter().map(|other| (*one, other)))
@@ -22,7 +22,7 @@ fn place(world: &World, far: &[u64], round_trip: Duration) {
     }
 }
 
-/// Writes at a node until that is acknowledged, then reads there. Returns how long the write took.
+/// Retries a write at a node until it is acknowledged, then reads at that node. Returns how long the write took.
 async fn work(world: &Arc<World>, node: u64) -> Duration {
     let began = sim::now();
     let open = Command::Session(sessions::Command::Open { idle_ms: 10_000 });
@@ -33,7 +33,7 @@ async fn work(world: &Arc<World>, node: u64) -> Duration {
     took
 }
 
-/// Ends a node without closing its connections, so that only the election timeout can replace it.
+/// Stops a node without closing its connections, so that the node is replaced only after the election timeout.
 fn switch_off(world: &World, id: u64) {
     world.ids().into_iter().for_each(|other| world.cut(id, other));
     world.crash(id);
@@ -52,7 +52,7 @@ fn a_delay_that_begins_causes_no_election_and_a_dead_leader_is_replaced() {
         layouts.iter().flat_map(|far| [ms(60), ms(160), FARTHEST].map(|it| (far, it)))
     {
         story(3, async |world| {
-            // All nodes have met.
+            // Let all nodes connect to each other.
             sim::sleep(ms(2_000)).await;
             let (leader, term) = settled_leader(world).await;
             place(world, far, round_trip);
@@ -60,7 +60,7 @@ fn a_delay_that_begins_causes_no_election_and_a_dead_leader_is_replaced() {
                 let took = work(world, node).await;
                 assert!(took < 3 * round_trip + ms(500), "{far:?} at {round_trip:?}: {took:?}");
             }
-            // Idle, only heartbeats keep the term.
+            // While the cluster is idle, only heartbeats prevent a new term.
             sim::sleep(ms(3_000)).await;
             assert_eq!(settled_leader(world).await, (leader, term), "{far:?} at {round_trip:?}");
             switch_off(world, leader);
@@ -98,7 +98,7 @@ fn a_late_answer_does_not_confirm_a_later_read() {
         let (leader, _) = settled_leader(world).await;
         place(world, &[leader], FARTHEST);
         sim::sleep(ms(1_000)).await;
-        // Answers arrive all the time, but none to a heartbeat that was sent since the read began.
+        // Heartbeat answers keep arriving, but the read must wait for a heartbeat that was sent after the read began.
         let began = sim::now();
         world.read(leader, false, ms(10_000)).await.unwrap();
         assert!(sim::now() - began >= FARTHEST, "{:?}", sim::now() - began);
@@ -108,7 +108,7 @@ fn a_late_answer_does_not_confirm_a_later_read() {
 #[test]
 fn a_far_node_learns_that_its_disk_is_outdated_before_it_takes_calls() {
     story(3, async |world| {
-        // The members are in the state on disk.
+        // Wait until the membership is in the state on disk.
         sim::sleep(ms(2_000)).await;
         let older = world.copy_disk(2).unwrap();
         world.crash(2);
@@ -123,13 +123,13 @@ fn a_far_node_learns_that_its_disk_is_outdated_before_it_takes_calls() {
     });
 }
 
-// The leader refused all writes from then on, and its heartbeats kept the others from electing.
+// Regression: the leader then refused all writes, while its heartbeats prevented an election.
 #[test]
 fn a_hand_over_to_a_node_that_dies_ends_in_an_election() {
     story(3, async |world| {
         let (leader, _) = settled_leader(world).await;
         let others = || (1..=3).filter(|id| *id != leader);
-        // Whichever is the heir, it hears nothing of that.
+        // Whichever node is the successor, the hand-over does not reach it.
         others().for_each(|id| world.cut(leader, id));
         let moving = Arc::clone(world);
         sim::spawn(async move { moving.move_lead(leader).await });

@@ -1,4 +1,4 @@
-//! Nodes that come back elsewhere or on another disk, and members that change, case by case (G1, N5).
+//! Scenarios in which nodes restart at another address or on another disk, or members change (G1, N5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_node::sim::{self, Away, World};
 use holdfast_sim::{story, until};
 
-/// Whether a leader knows where all these nodes are, and is followed by each.
+/// Whether a leader knows the addresses of all these nodes, and each of them follows it.
 fn are_together(world: &World, nodes: &[u64]) -> bool {
     let Some(leader) = world.leader() else { return false };
     let applied = |id: &u64| world.applied(*id).map(|state| state.header().applied);
@@ -17,7 +17,7 @@ fn are_together(world: &World, nodes: &[u64]) -> bool {
     nodes.iter().all(is_here)
 }
 
-/// Restarts nodes at new addresses; each is told where some others are.
+/// Restarts nodes at new addresses, and tells each the addresses of some peers.
 async fn restart(world: &Arc<World>, moves: &[(u64, &str, &[u64])]) {
     for (id, address, _) in moves {
         world.crash(*id);
@@ -33,7 +33,8 @@ async fn restart(world: &Arc<World>, moves: &[(u64, &str, &[u64])]) {
 #[test]
 fn a_node_may_come_back_under_another_name() {
     story(3, async |world| {
-        // Its old address leads to it as well; it was taken for a copy of itself, and stopped.
+        // Regression: the node's old address still routes to it, so the node was mistaken for a copy of itself and
+        // stopped.
         restart(world, &[(2, "other-name", &[])]).await;
         until("n2 is found", || are_together(world, &[1, 2, 3])).await;
     });
@@ -98,7 +99,7 @@ fn a_moved_disk_may_be_older_than_the_leader() {
             let leader = world.leader().unwrap_or(1);
             world.move_lead(leader).await;
         }
-        // n3 knows nothing of n4, and waited for n1 or n2 to lead.
+        // Regression: n3 does not know n4, and used to wait for n1 or n2 to lead.
         world.start(3, false).await;
         until("n3 takes part", || !world.is_in_doubt(3) && are_together(world, &[1, 2, 3, 4]))
             .await;
@@ -116,7 +117,7 @@ fn a_change_that_its_leader_has_left_is_completed() {
         let has_heard = |id| id != leader && world.is_changing(id);
         until("another one has heard of the change", || (1..4).any(has_heard)).await;
         world.crash(leader);
-        // The three voters of before the change went on counting by themselves as well.
+        // Regression: the three previous voters kept counting as a separate quorum.
         let is_complete = |id| world.voters(id).contains(&4) && !world.is_changing(id);
         until("the change is complete", || world.leader().is_some_and(is_complete)).await;
     });
@@ -133,7 +134,7 @@ fn an_unfinished_change_needs_the_voters_of_before() {
         until("n1 begins the change", || world.is_changing(1)).await;
         world.crash(2);
         until("n3 has heard of the change", || world.is_changing(3)).await;
-        // Two of these three voters answer, which is no majority of the two before.
+        // Two of the three new voters answer, but that is not a majority of the two previous voters.
         assert_eq!(world.voters(1), [1, 2, 3]);
         sim::sleep(Duration::from_secs(5)).await;
         assert!([1, 3].iter().all(|id| !world.settled_voters(*id).contains(&3)));

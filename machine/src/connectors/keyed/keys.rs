@@ -1,16 +1,17 @@
-//! The outcomes of writes by their keys.
+//! Stores the outcomes of writes by their idempotency keys.
 //!
 //! # Model
 //!
-//! A caller names a key for a write that it may repeat. If it names none, its node numbers the write, because the
-//! node itself repeats a write when the leader changes. A *sender* has one write in progress at a time, so one row
-//! serves all its writes.
+//! A caller that may repeat a write provides a key for the write. If the caller provides no key, the node numbers the
+//! write, because the node itself retries when the leader changes. Each numbered write belongs to a *sender*. A sender
+//! has only one write in progress at a time, so one row serves all writes of a sender.
 //!
 //! # Invariants
 //!
-//! - An outcome stays for at least [`KEY_KEPT_MS`] by the cluster clock. At the limit, new keys are refused.
+//! - An outcome is kept for at least [`KEY_KEPT_MS`] by the cluster clock. Once the limit on the number of keys is
+//!   reached, new keys are refused.
 //! - Each credential has its own keys and its own limit.
-//! - Each outcome has exactly one row in the index by time.
+//! - Each outcome has exactly one row in the time index.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,33 +23,33 @@ use crate::ground::limits::REQUESTS_PER_ENTRY_MAX;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Described, Table, Txn, Value, View};
 
-/// How long an outcome is kept, in milliseconds (1 h): longer than clients go on retrying.
+/// How long an outcome is kept, in milliseconds (1 h). This is longer than clients keep retrying.
 pub const KEY_KEPT_MS: u64 = 3_600_000;
-/// Most named keys of one credential. They take about 10 MiB.
+/// Maximum number of caller-provided keys per credential. That many keys take about 10 MiB.
 pub const KEYS_PER_CREDENTIAL_MAX: u64 = 100_000;
-/// Outcomes expire at multiples of this time, in milliseconds, so that they need few ticks.
+/// Outcomes expire at multiples of this many milliseconds, so that expiring them takes few ticks.
 const EXPIRY_STEP_MS: u64 = 60_000;
-/// Most outcomes that one entry removes: more than it can add.
+/// Maximum number of outcomes that one entry removes. This is more than an entry can add.
 const EXPIRED_PER_ENTRY_MAX: usize = 2 * REQUESTS_PER_ENTRY_MAX;
 
 /// Outcomes by [`Place`].
 const OUTCOMES: Table<Place, Record> = Table::new(0x14, "key");
 /// Outcomes by the time at which they expire.
 const EXPIRIES: Table<(u64, u8, u64, u64), ()> = Table::new(0x15, "key expiry");
-/// The number of named keys by credential, if it has any.
+/// The number of caller-provided keys by credential. A credential without keys has no row.
 const COUNTS: Table<u64, u64> = Table::new(0x16, "key count");
 
-/// [`NAMED`] with the credential and the hash, or [`NUMBERED`] with 0 and the sender.
+/// The row key of an outcome: either ([`NAMED`], credential, hash) or ([`NUMBERED`], 0, sender).
 type Place = (u8, u64, u64);
 const NAMED: u8 = 1;
 const NUMBERED: u8 = 2;
 
-/// What tells the copies of one write from other writes.
+/// Identifies a write, so that its copies can be recognised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Key {
-    /// The caller has named a key.
+    /// The caller provided a key.
     Named {
-        /// A hash of that key.
+        /// A hash of the caller's key.
         hash: u64,
         /// A hash of the key and the whole request. If two keys have the same `hash`, the second is refused.
         request: [u8; 16],
@@ -57,7 +58,7 @@ pub enum Key {
     Numbered {
         /// A random number.
         sender: u64,
-        /// Rises with each write of the sender.
+        /// Increases with each write of the sender.
         seq: u64,
     },
 }
@@ -65,20 +66,20 @@ pub enum Key {
 /// The outcome of a [`Write`](super::Write).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Of a write to a value.
+    /// The outcome of a write to a value.
     Value(ValueOutcome),
-    /// Of a write to a lock.
+    /// The outcome of a write to a lock.
     Lock(LockOutcome),
 }
 
 /// The revision of a write, and its outcome or refusal.
 pub(crate) type Stored = (u64, Result<Outcome, Refusal>);
 
-/// The write that a key was last used for. Only the next write of a sender replaces it.
+/// The last write that used a key. A record is only ever replaced by the next write of its sender.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     key: Key,
-    /// Where its row in the index is.
+    /// The time of the record's row in the expiry index.
     expires_ms: u64,
     stored: Stored,
 }
@@ -95,7 +96,7 @@ fn place(key: Key, owner: Option<u64>) -> Place {
     }
 }
 
-/// What an earlier copy of a write has stored; `None` if the write is to run.
+/// The outcome stored by an earlier copy of a write; `None` if the write should run.
 pub(crate) fn look_up(
     view: View<'_>,
     key: Key,
@@ -112,7 +113,7 @@ pub(crate) fn look_up(
         }
         (Some(_) | None, _) => {}
     }
-    // The node that checked the caller may not have applied its removal yet.
+    // The node that checked the caller may not know yet that the caller's credential was removed.
     if owner.is_some_and(|owner| !trust::exists(view, owner)) {
         return Err(Refusal::CredentialRemoved.into());
     }
@@ -123,7 +124,7 @@ pub(crate) fn look_up(
     Ok(None)
 }
 
-/// Stores the outcome of a write that [`look_up`] has let run.
+/// Stores the outcome of a write that [`look_up`] allowed to run.
 pub(crate) fn remember(
     txn: &mut Txn<'_>,
     key: Key,
@@ -152,7 +153,7 @@ pub(crate) fn first_expiry_ms(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(EXPIRIES.scan_all(view).next().transpose()?.map(|((expires_ms, ..), ())| expires_ms))
 }
 
-/// Removes expired outcomes; those beyond the bound wait for the next entry.
+/// Removes a limited number of expired outcomes. The rest wait for the next entry.
 pub(crate) fn expire(txn: &mut Txn<'_>) -> Result<(), Fault> {
     for _ in 0..EXPIRED_PER_ENTRY_MAX {
         let first = EXPIRIES.scan_all(txn.view()).next().transpose()?;
@@ -173,13 +174,13 @@ pub(crate) fn expire(txn: &mut Txn<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Spells a row of this file's tables.
+/// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     let outcome = OUTCOMES.describe(key, value);
     outcome.or_else(|| EXPIRIES.describe(key, value)).or_else(|| COUNTS.describe(key, value))
 }
 
-/// Appends what does not hold of this file's invariants.
+/// Appends any violations of this file's invariants.
 pub(crate) fn audit(view: View<'_>, _: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let (mut named, mut counted) = (0, 0);
     for row in OUTCOMES.scan_all(view) {

@@ -1,8 +1,9 @@
-//! Locks whose lease comes and goes with them, so that their holder needs to know only its fence.
+//! Locks with an implicit lease that starts and ends with the lock, so that the holder only needs its fence.
 //!
 //! Invariants:
-//! - Only such a lease is renewed or ended here. Other leases may have more locks, and a holder that renews them.
-//! - A renewal never shortens the time of a holder.
+//! - Only implicit leases are renewed or ended here. Any other lease may hold further locks, and is renewed by its own
+//!   holder.
+//! - A renewal never shortens a holder's remaining time.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +16,10 @@ use crate::ground::owners::Owned;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Txn, View};
 
-/// How long the lease of a waiter lives at most without a renewal, in milliseconds. If the waiter's node dies, the
-/// lock is not held for a long ttl by nobody.
+/// The longest that a waiter's lease lives without a renewal, in milliseconds. Without this limit, a waiter whose node
+/// has died could hold the lock for a long ttl.
 pub const WAITING_TTL_MS_MAX: u64 = 10_000;
-/// Marks the leases of this file. Other leases for locks have zeros, and those of masters a hash.
+/// The instance that identifies implicit leases. Other lock leases have zeros, and masters' leases have a hash.
 const OWN: Instance = Instance([1; 32]);
 
 /// A write to a lock.
@@ -32,15 +33,15 @@ pub struct Lock {
     pub write: LockWrite,
 }
 
-/// What can be done to a lock.
+/// The operations on a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are as in the commands of `locks`")]
 pub enum LockWrite {
-    /// Opens a lease, and asks for the lock under it.
+    /// Opens a lease, and requests the lock under it.
     Take { want: Want, ttl_ms: u64, waits: bool, requester: Requester },
-    /// Renews the lease of a holder or a waiter. Without `ttl_ms`, a holder gets the time that it first asked for.
+    /// Renews the lease of a holder or a waiter. Without `ttl_ms`, a holder gets its original ttl.
     Renew { lease: u64, ttl_ms: Option<u64> },
-    /// Ends the lease of a waiter. If it has become a holder, renews it.
+    /// Ends a waiter's lease, or renews it if the waiter has become a holder.
     GiveUp { lease: u64 },
     /// Releases the lock, if it is held under this token.
     Release { token: u64 },
@@ -50,15 +51,15 @@ pub enum LockWrite {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are as in the replies of `locks`")]
 pub enum LockOutcome {
-    /// The lease holds the lock, for at least `ttl_ms` from here.
+    /// The lease holds the lock for at least another `ttl_ms`.
     Held { lease: u64, token: u64, slot: u64, ttl_ms: u64 },
-    /// The lease waits, and lives for `ttl_ms` from here.
+    /// The lease is waiting, and lives for another `ttl_ms`.
     Waiting { lease: u64, ttl_ms: u64 },
-    /// Others have the lock, and no lease is left.
+    /// The lock is held by others, and no lease remains.
     Taken,
     /// The lock is released.
     Released,
-    /// The lease was opened by a client with a session, and is not renewed.
+    /// The lease was not renewed, because a client with a session opened it.
     Foreign,
 }
 
@@ -86,7 +87,7 @@ impl Lock {
         Ok(lease + self.command(0).growth(view)?)
     }
 
-    /// The nearest write of a client with a session. `lease` is the new lease of a take.
+    /// The closest equivalent command for a client with a session. For a `Take`, `lease` is the new lease.
     pub(super) fn command(&self, lease: u64) -> locks::Command {
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
         match self.write.clone() {
@@ -130,7 +131,7 @@ impl Lock {
         }
     }
 
-    /// Renews a holder, and a waiter that may stay; ends the lease of any other waiter.
+    /// Renews the lease of a holder, or of a waiter that may keep waiting. Ends the lease of any other waiter.
     fn renew(
         &self,
         txn: &mut Txn<'_>,
@@ -155,7 +156,7 @@ impl Lock {
             return Ok(LockOutcome::Taken);
         }
         if !locks::awaits(txn.view(), &self.name, lease) {
-            // Another client has released its lock by the fence.
+            // Another client has used the fence to release this lease's lock.
             return Err(Refusal::LeaseLost { lease }.into());
         }
         let ttl_ms = row.ttl_ms.min(WAITING_TTL_MS_MAX);

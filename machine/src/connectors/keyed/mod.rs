@@ -1,20 +1,20 @@
-//! Writes of callers without a session, such as those over HTTP. A key makes each of them run once.
+//! Writes from callers without a session, such as HTTP clients. A key makes each write run only once.
 //!
 //! # Model
 //!
-//! A client with a session builds its work from several writes: it gets an object's id and then sets a value, or
-//! opens a lease and then asks for a lock. Here each of these is one step, which names things by their names.
+//! A client with a session combines several writes: it gets an object's id and then sets a value, or opens a lease and
+//! then requests a lock. Here each such sequence is one step, which refers to things by name.
 //!
 //! | file | content |
 //! |---|---|
 //! | `keys.rs` | the outcomes by key, their limit and their expiry |
-//! | `value.rs` | writing or deleting a value under conditions |
-//! | `lock.rs` | locks that have a lease of their own |
+//! | `value.rs` | conditional writes and deletes of a value |
+//! | `lock.rs` | locks with an implicit lease |
 //!
 //! # Invariants
 //!
-//! - A write that is refused, or whose condition fails, leaves no object and no lease, and raises no revision.
-//! - A write whose key is remembered does not run again.
+//! - A write that is refused, or whose condition fails, creates no object or lease and does not raise the revision.
+//! - A write whose key is still stored does not run again.
 
 pub(crate) mod keys;
 mod lock;
@@ -32,13 +32,13 @@ use crate::ground::operation::{Context, Operation};
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{self, Txn, View};
 
-/// More than the key, the owner and the numbers of any write take, in bytes.
+/// An upper bound on the size of any write's key, owner and numbers, in bytes.
 const FIXED_BYTES: usize = 64;
 
 /// A write with its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// What tells its copies from other writes.
+    /// Identifies the write, so that its copies can be recognised.
     pub key: Key,
     /// The id of the caller's credential; `None` in a cluster that is not secured.
     pub owner: Option<u64>,
@@ -46,21 +46,21 @@ pub struct Command {
     pub write: Write,
 }
 
-/// What a caller without a session can do.
+/// The writes available without a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Write {
-    /// To a value.
+    /// A write to a value.
     Value(Value),
-    /// To a lock.
+    /// A write to a lock.
     Lock(Lock),
 }
 
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The outcome of its first copy.
+    /// The outcome of the write's first copy.
     pub outcome: Outcome,
-    /// Whether an earlier copy had that outcome.
+    /// Whether the outcome comes from an earlier copy of the write.
     pub is_repeat: bool,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Answer {
 }
 
 impl Command {
-    /// The answer, unless the write is to run.
+    /// The answer to give without running the write; `None` if the write should run.
     pub(crate) fn answer(&self, view: View<'_>) -> Result<Option<Answer>, Fault> {
         Ok(match keys::look_up(view, self.key, self.owner) {
             Ok(known) => known.map(|(revision, outcome)| Answer {
@@ -84,7 +84,7 @@ impl Command {
         })
     }
 
-    /// The lock that it writes to.
+    /// The lock that the command writes to.
     fn lock(&self) -> Option<&Lock> {
         if let Write::Lock(lock) = &self.write { Some(lock) } else { None }
     }
@@ -121,7 +121,7 @@ impl Operation for Command {
             Write::Value(value) => value.growth(view)?,
             Write::Lock(lock) => lock.growth(view)?,
         };
-        // Keys have a limit, like the outcomes of sessions, so they alone never stop a write.
+        // Keys have their own limit, like session outcomes, so a key alone never counts as growth.
         Ok(if growth == 0 { 0 } else { growth + table::of_rows(3, FIXED_BYTES) })
     }
 

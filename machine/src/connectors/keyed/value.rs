@@ -1,6 +1,6 @@
-//! Writing or deleting a value by its names, under the conditions of RFC 9110, section 13.
+//! Writes or deletes a value by name, with the conditions of RFC 9110, section 13.
 //!
-//! Such a write never loses a race: without a condition, the last one stands.
+//! Such a write never fails merely because another write is concurrent. Without a condition, the last write wins.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,10 +13,10 @@ use crate::ground::operation::{Context, Operation as _};
 use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
 use crate::ground::table::{Txn, View};
 
-/// Most revisions in the conditions of one write. Clients name one.
+/// Maximum number of revisions in the conditions of one write. Clients usually give one.
 pub const REVISIONS_MAX: usize = 64;
 
-/// A write to a value. Its object is created with its first value.
+/// A write to a value. The first write to an object creates the object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Value {
     /// The namespace.
@@ -27,11 +27,11 @@ pub struct Value {
     pub class_name: String,
     /// The name of the value.
     pub name: String,
-    /// What must be true of the present value.
+    /// The conditions on the current value.
     pub conditions: Conditions,
     /// The name and the token of a lock that the writer must hold.
     pub fence: Option<(String, u64)>,
-    /// Whether the value is deleted; `bytes` is empty then.
+    /// Whether to delete the value, in which case `bytes` is empty.
     pub deletes: bool,
     /// The new value.
     #[serde(with = "raw")]
@@ -50,9 +50,9 @@ pub struct Conditions {
 /// A set of revisions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Revisions {
-    /// All.
+    /// All revisions.
     Any,
-    /// These.
+    /// The listed revisions.
     Listed(Vec<u64>),
 }
 
@@ -61,7 +61,7 @@ pub enum Revisions {
 pub enum ValueOutcome {
     /// The value is stored.
     Written {
-        /// The revision that wrote it; an older one if it was equal to the present value.
+        /// The revision that wrote the value. If this write left the value unchanged, the revision is an older one.
         mod_revision: u64,
         /// Whether there was no value before.
         is_new: bool,
@@ -72,13 +72,13 @@ pub enum ValueOutcome {
     Absent,
     /// A condition failed.
     Unmet {
-        /// The revision of the present value; `None` if there is none.
+        /// The revision of the current value; `None` if it does not exist.
         mod_revision: Option<u64>,
     },
 }
 
 impl Conditions {
-    /// Whether `one_of` holds for the value of this revision, or for no value.
+    /// Whether `one_of` holds for a value with this revision. `None` means that there is no value.
     pub fn is_one_of(&self, mod_revision: Option<u64>) -> bool {
         self.one_of.as_ref().is_none_or(|set| set.contains(mod_revision))
     }
@@ -88,7 +88,7 @@ impl Conditions {
         self.none_of.as_ref().is_none_or(|set| !set.contains(mod_revision))
     }
 
-    /// How many revisions they list.
+    /// How many revisions the conditions list.
     pub fn listed(&self) -> usize {
         let listed = |set: &Revisions| if let Revisions::Listed(all) = set { all.len() } else { 0 };
         self.one_of.iter().chain(&self.none_of).map(listed).sum()
@@ -124,7 +124,7 @@ impl Value {
 
     pub(super) fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
         let object = if self.deletes { 0 } else { self.create_object().growth(view)? };
-        // No object has the id 0, so the value then counts as new.
+        // A missing object is given the id 0, which no object has, so the value counts as new.
         Ok(object + self.command(self.object_id(view)?.unwrap_or(0)).growth(view)?)
     }
 
@@ -154,8 +154,8 @@ impl Value {
 
     fn mod_revision(&self, view: View<'_>) -> Result<Option<u64>, Stop> {
         let Some(object) = self.object_id(view)? else { return Ok(None) };
-        let standing = values::standing(view, (&self.namespace, object, &self.name))?;
-        Ok(standing.map(|(mod_revision, _)| mod_revision))
+        let current = values::current(view, (&self.namespace, object, &self.name))?;
+        Ok(current.map(|(mod_revision, _)| mod_revision))
     }
 
     fn create_object(&self) -> values::Command {
@@ -163,7 +163,7 @@ impl Value {
         values::Command::GetObjectId { namespace: self.namespace.clone(), name, class_name }
     }
 
-    /// The same write of a client with a session.
+    /// The equivalent command for a client with a session.
     fn command(&self, object: i64) -> values::Command {
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
         if self.deletes {

@@ -1,21 +1,22 @@
-//! Stored objects: bodies of bytes under ids that the cluster gives out, with metadata to find them by.
+//! Stored objects: byte bodies with cluster-issued ids and searchable metadata.
 //!
 //! # Model
 //!
-//! Ids are given out in blocks, from one counter for all namespaces. An object has an id, a class, metadata and
-//! a body. A few small ones are saved in one step; more, or larger ones, are staged in an upload and become
-//! visible together when it is committed (`uploads.rs`). Which row of an object is seen is in `stored.rs`, and
-//! what becomes of bodies in `chunks.rs`.
+//! Ids are issued in blocks, from one counter for all namespaces. An object has an id, a class, metadata and a body. A
+//! few small objects can be saved in one step. More or larger objects are staged in an upload, and become visible
+//! together when the upload is committed (`uploads.rs`). `stored.rs` decides which row of an object is visible, and
+//! `chunks.rs` manages the bodies.
 //!
 //! # Invariants
 //!
-//! - An id is given out once, whatever becomes of the object that gets it; nothing is saved under any other.
-//! - A save, a removal and the commit of an upload take effect whole and at one revision.
-//! - Bodies are in no row: a row has their hashes.
+//! - An id is issued only once, whatever happens to its object. Objects can only be saved under issued ids.
+//! - A save, a removal and the commit of an upload each take effect atomically, at one revision.
+//! - Rows hold only the hashes of bodies, never the bodies themselves.
 //!
 //! # What it leaves out
 //!
-//! What a body means, what refers to what, and reading a body: whoever stores bodies reads them.
+//! This module knows neither the meaning of bodies nor the references between objects. Reading bodies is up to the code
+//! that stores them.
 
 pub(crate) mod stored;
 pub(crate) mod uploads;
@@ -40,21 +41,21 @@ use crate::ground::table::{self, Counter, Described, Txn, View};
 
 use stored::Object;
 
-/// What an object is, without its body.
+/// An object without its body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// Its id.
     pub id: u64,
     /// Its class.
     pub class_name: String,
-    /// What it can be found by.
+    /// Searchable metadata.
     pub metadata: BTreeMap<String, String>,
 }
 
 /// A small object to be saved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Small {
-    /// What it is.
+    /// Its id, class and metadata.
     pub record: Record,
     /// Its body.
     #[serde(with = "raw")]
@@ -64,18 +65,18 @@ pub struct Small {
 /// An object to be staged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staged {
-    /// What it is.
+    /// Its id, class and metadata.
     pub record: Record,
     /// Its body.
     pub body: Body,
 }
 
-/// A body on its way in.
+/// The body of an object to be staged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// These bytes, which are one chunk.
+    /// These bytes, as one chunk.
     Inline(#[serde(with = "raw")] Bytes),
-    /// These chunks of the upload, one behind the other.
+    /// These chunks of the upload, concatenated.
     Chunks(Vec<Hash>),
 }
 
@@ -83,13 +84,13 @@ pub enum Body {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
-    /// Gives out so many ids.
+    /// Issues `count` ids.
     LeaseIds { namespace: String, count: u64 },
-    /// Saves objects; those that are there are overwritten.
+    /// Saves objects, overwriting existing ones.
     Save { namespace: String, objects: Vec<Small> },
-    /// Removes objects; silent about those that are not there.
+    /// Removes objects, ignoring those that do not exist.
     Remove { namespace: String, ids: Vec<u64> },
-    /// Opens an upload that lives for so long after something was staged in it.
+    /// Opens an upload, which expires `idle_ms` after something was last staged in it.
     OpenUpload { namespace: String, idle_ms: u64 },
     /// Stages a chunk.
     StageChunk {
@@ -98,35 +99,35 @@ pub enum Command {
         #[serde(with = "raw")]
         bytes: Bytes,
     },
-    /// Stages objects; one that was staged before is replaced.
+    /// Stages objects, replacing any that were staged with the same id.
     StageObjects { namespace: String, upload: u64, objects: Vec<Staged> },
-    /// Makes all objects of an upload visible, if they are so many.
+    /// Makes all objects of an upload visible, if their number equals `objects`.
     CommitUpload { namespace: String, upload: u64, objects: u64 },
-    /// Ends an upload; silent if there is none.
+    /// Ends an upload, if it exists.
     AbandonUpload { namespace: String, upload: u64 },
 }
 
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Ids were given out.
+    /// Ids were issued.
     Leased {
-        /// The first of them; the others follow it.
+        /// The first id. The others follow consecutively.
         first: u64,
     },
     /// The objects are saved, or the upload is committed.
     Saved {
-        /// The revision of all of them.
+        /// The revision of all these objects.
         mod_revision: u64,
     },
-    /// How many objects there were to remove.
+    /// How many objects were removed.
     Removed(u64),
     /// An upload was opened.
     Opened {
         /// Its id.
         upload: u64,
     },
-    /// What was to be staged is staged.
+    /// The chunk or the objects were staged.
     Staged,
     /// Whether there was an upload to end.
     Abandoned(bool),
@@ -142,17 +143,17 @@ impl Record {
         check_bounds(Field::MetadataBytes, bytes.sum::<usize>() as u64, 0..=METADATA_BYTES_MAX)
     }
 
-    /// How many bytes its class and metadata take.
+    /// How many bytes the object's class and metadata take.
     fn text_bytes(&self) -> usize {
         let metadata = self.metadata.iter().map(|(name, value)| name.len() + value.len());
         self.class_name.len() + metadata.sum::<usize>()
     }
 
-    /// How many bytes it takes in an entry, at most.
+    /// The record's maximum size in a log entry, in bytes.
     fn encoded_bytes(&self) -> usize {
-        /// More than an id, the lengths of a class, metadata and a body, and a tag take.
+        /// An upper bound on the size of an id, a tag, and the lengths of a class, metadata and a body.
         const NUMBERS_BYTES: usize = 48;
-        /// The lengths of a name and a value.
+        /// The bytes that encode the lengths of a metadata entry's name and value.
         const ENTRY_BYTES: usize = 18;
         NUMBERS_BYTES + self.text_bytes() + self.metadata.len() * ENTRY_BYTES
     }
@@ -170,7 +171,7 @@ impl Body {
         }
     }
 
-    /// How many bytes it takes in a request.
+    /// How many bytes the body takes in a request.
     fn bytes(&self) -> usize {
         match self {
             Body::Inline(bytes) => bytes.len(),
@@ -179,7 +180,7 @@ impl Body {
     }
 }
 
-/// Refuses too many objects, too large ones, and one that comes twice.
+/// Refuses too many objects, oversized objects, and duplicates.
 fn check_objects<'a>(
     records: impl Iterator<Item = &'a Record> + Clone,
     body_bytes: usize,
@@ -261,7 +262,7 @@ impl Operation for Command {
 
     fn growth(&self, _: View<'_>) -> Result<u64, Fault> {
         let namespace = self.namespace().len();
-        // A row, and the names and values in it; for each chunk the hash in it, a row of its own, and its bytes.
+        // An object takes one row with its names and values. Each chunk adds a hash, a row and the chunk's bytes.
         let of_object = |record: &Record, chunks: usize, bytes: usize| {
             let text = namespace + record.encoded_bytes();
             table::of_rows(1 + chunks, text + 2 * chunks * size_of::<Hash>() + bytes)
@@ -278,7 +279,7 @@ impl Operation for Command {
                     Body::Inline(bytes) => of_object(record, 1, bytes.len()),
                     Body::Chunks(hashes) => of_object(record, hashes.len(), 0),
                 };
-                // And a row for each that says whose it is.
+                // Each staged object also needs a row that links the object to its upload.
                 objects.iter().map(|staged| of_staged(staged) + table::of_rows(1, 0)).sum()
             }
             Command::StageChunk { bytes, .. } => {
@@ -350,7 +351,7 @@ fn lease_ids(txn: &mut Txn<'_>, count: u64) -> Result<u64, Fault> {
     Ok(OBJECT_ID_FIRST + given)
 }
 
-/// Refuses an id that was never given out.
+/// Refuses an id that was never issued.
 fn check_issued(view: View<'_>, mut ids: impl Iterator<Item = u64>) -> Result<(), Stop> {
     let next = OBJECT_ID_FIRST + Counter::StoredObjects.get(view)?;
     match ids.find(|id| !(OBJECT_ID_FIRST..next).contains(id)) {
@@ -378,9 +379,8 @@ fn save(txn: &mut Txn<'_>, namespace: &str, objects: &[Small]) -> Result<Reply, 
     Ok(Reply::Saved { mod_revision: txn.revision })
 }
 
-/// The objects of committed uploads that a command would come upon before they have settled: by the revision
-/// that committed them, their upload and ids. They settle first, each upload's in a step of its own, so that
-/// those who watch learn of each in order.
+/// The committed but unsettled objects that a command would touch: an upload and object ids for each commit revision.
+/// These objects are settled before the command runs, one step per upload, so that watchers see them in order.
 pub(crate) fn unsettled_in_the_way(
     view: View<'_>,
     command: &Command,
@@ -401,16 +401,16 @@ pub(crate) fn unsettled_in_the_way(
     }
 }
 
-/// An object as it is read.
+/// An object as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// What it is.
+    /// Its id, class and metadata.
     pub record: Record,
-    /// The revision that made it visible.
+    /// The revision that made the object visible.
     pub mod_revision: u64,
-    /// How long its body is.
+    /// The length of its body in bytes.
     pub body_bytes: u64,
-    /// Its body: these chunks, one behind the other.
+    /// The chunks of its body, in order.
     pub chunks: Vec<Hash>,
 }
 
@@ -421,12 +421,12 @@ impl Found {
     }
 }
 
-/// Which objects a listing has: those that pass all of it.
+/// Selects the objects of a listing. An object must match all fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Of this class.
+    /// The class that the object must have.
     pub class_name: Option<String>,
-    /// With these values under these names.
+    /// The metadata entries that the object must have.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -438,22 +438,22 @@ impl Filter {
     }
 }
 
-/// A part of a listing.
+/// One page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// Those that pass the filter, in order of their ids.
+    /// The matching objects, sorted by id.
     pub objects: Vec<Found>,
-    /// If there may be more, the id that they come behind.
+    /// The id after which to continue, if there may be more objects.
     pub more_behind: Option<u64>,
 }
 
-/// One object. None if there is none that is visible.
+/// Gets one object; `None` if it does not exist or is not visible.
 pub fn get(state: &State, namespace: &str, id: u64) -> Result<Option<Found>, Fault> {
     Ok(stored::visible(state.view(), namespace, id)?.map(|object| Found::new(id, object)))
 }
 
-/// The objects of a namespace behind an id (0 for the first page) that pass a filter, in order of their ids.
-/// A page looks at [`PAGE_MAX`] ids.
+/// Lists a namespace's objects that match a filter, sorted by id. Starts after the id `after` (0 for the first page). A
+/// page scans [`PAGE_MAX`] ids.
 pub fn list(state: &State, namespace: &str, after: u64, filter: &Filter) -> Result<Page, Fault> {
     let run = stored::visible_behind(state.view(), namespace, after, PAGE_MAX)?;
     let passing = run.objects.into_iter().filter(|(_, object)| filter.passes(object));
@@ -461,23 +461,22 @@ pub fn list(state: &State, namespace: &str, after: u64, filter: &Filter) -> Resu
     Ok(Page { objects, more_behind: run.more_behind })
 }
 
-/// All chunks that a state names, whatever their namespaces, in order of their hashes, with their sizes in
-/// bytes.
+/// All chunks that a state refers to in any namespace, sorted by hash, with their sizes in bytes.
 pub fn chunks(state: &State) -> impl Iterator<Item = Result<(Hash, u64), Fault>> {
     chunks::all(state.view())
 }
 
-/// Whether a state names this chunk.
+/// Whether a state refers to this chunk.
 pub fn has_chunk(state: &State, hash: Hash) -> Result<bool, Fault> {
     chunks::has(state.view(), hash)
 }
 
-/// How many uploads there are, those included that are over and have left something behind.
+/// The number of uploads, including ended ones that still have leftover rows.
 pub fn upload_count(state: &State) -> Result<u64, Fault> {
     uploads::count(state.view())
 }
 
-/// What those who watch learn of a changed row.
+/// The event that watchers get for a changed row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Event {
@@ -486,7 +485,7 @@ pub enum Event {
         namespace: String,
         id: u64,
         class_name: String,
-        /// The revision that made it visible: this one, or that of the commit of its upload.
+        /// The revision that made the object visible: the event's own revision, or that of the upload's commit.
         mod_revision: u64,
     },
     /// An object was removed.
@@ -501,12 +500,12 @@ impl Event {
     }
 }
 
-/// Whether a row is one that those who watch learn of.
+/// Whether a change to this row is reported to watchers.
 pub(crate) fn is_event(key: &[u8]) -> bool {
     stored::is_event(key)
 }
 
-/// The event of a changed row; None if it is none of this connector's.
+/// The event for a changed row; `None` if it is not one of this connector's events.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     let changed = stored::event(key, value)?;
     Some(changed.map(|stored::Changed { namespace, id, object }| match object {
@@ -517,13 +516,13 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
     }))
 }
 
-/// Spells a row of this connector's tables.
+/// Describes a row of this connector's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     let of_object = stored::describe(key, value);
     of_object.or_else(|| uploads::describe(key, value)).or_else(|| chunks::describe(key, value))
 }
 
-/// Appends what does not hold of this connector's invariants.
+/// Appends any violations of this connector's invariants.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let named = stored::audit(view, revision, broken)?;
     if named.last >= OBJECT_ID_FIRST + Counter::StoredObjects.get(view)? {

@@ -1,17 +1,19 @@
-//! The rows of stored objects: which there are of an id, and which of them is seen.
+//! The rows of stored objects, and which of an id's rows is visible.
 //!
 //! # Model
 //!
-//! An id can have several rows: one that is *settled*, under upload 0, and one under each upload that has staged
-//! it. A staged row counts from the revision that committed its upload on, and is seen if no other one of
-//! the same id is newer. So committing an upload touches none of its rows, however many there are; afterwards
-//! they settle, some in each entry, which nobody sees: a settled row says the same.
+//! An id can have several rows: one *settled* row under upload 0, and one *staged* row under each upload that has
+//! staged the id. A staged row takes effect at the revision that commits its upload, and is visible unless the same id
+//! has a newer row. So committing an upload touches none of its rows, however many there are. Afterwards, each entry
+//! turns a few of the staged rows into settled rows. Readers do not notice the move, because a row's content stays the
+//! same.
 //!
 //! # Invariants
 //!
-//! - A settled row has the revision that made it visible; a staged one has 0, and its upload's row says more.
-//! - Every chunk of a row is there, and has a name for it.
-//! - Of two committed rows of one id the newer one is seen, whichever has settled.
+//! - A settled row stores the revision that made it visible. A staged row stores 0, and takes its revision from the
+//!   upload's row.
+//! - Every chunk that a row refers to exists, and the chunk's reference count includes that row.
+//! - If two committed rows have the same id, the newer row is visible. It does not matter which row is settled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,19 +29,19 @@ use crate::ground::table::{Described, Table, Txn, Value, View};
 /// Objects by namespace, id and upload.
 const OBJECTS: Table<(String, u64, u64), Object> = Table::new(0x60, "stored object");
 
-/// The upload of settled rows.
+/// The upload id of settled rows.
 const SETTLED: u64 = 0;
 
-/// A stored object, or what is to become one. It is written as a whole; only settling changes the revision.
+/// A stored or staged object. It is always written whole. Its revision changes only when its row is settled.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Object {
-    /// The revision that made it visible; 0 in a staged row.
+    /// The revision that made the object visible; 0 in a staged row.
     pub(crate) mod_revision: u64,
     pub(crate) class_name: String,
     pub(crate) metadata: BTreeMap<String, String>,
-    /// The sum of its chunks.
+    /// The total size of its chunks.
     pub(crate) body_bytes: u64,
-    /// Its body, in this order.
+    /// The chunks of its body, in order.
     pub(crate) chunks: Vec<Hash>,
 }
 
@@ -49,7 +51,7 @@ impl Value for Object {
 }
 
 impl Object {
-    /// An object whose chunks already have their names for it.
+    /// Builds an object. The reference counts of its chunks must already include the object.
     pub(crate) fn new(record: &Record, body_bytes: u64, chunks: Vec<Hash>) -> Object {
         let Record { class_name, metadata, .. } = record.clone();
         Object { mod_revision: 0, class_name, metadata, body_bytes, chunks }
@@ -67,7 +69,7 @@ pub(crate) fn save(
     put(txn, (namespace, id, SETTLED), &Object { mod_revision, ..object })
 }
 
-/// Writes what becomes an object with its upload; true if the upload had none of this id.
+/// Stages an object in an upload. Returns true if the upload had no object with this id.
 pub(crate) fn stage(
     txn: &mut Txn<'_>,
     (namespace, id, upload): (&str, u64, u64),
@@ -78,13 +80,13 @@ pub(crate) fn stage(
     Ok(is_new)
 }
 
-/// Removes a settled object; false if there is none.
+/// Removes a settled object. Returns false if it does not exist.
 pub(crate) fn remove(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<bool, Fault> {
     take(txn, (namespace, id, SETTLED))
 }
 
-/// Takes a staged row away: if its upload was committed, and nothing newer is settled, it is settled now.
-/// Gives the number of rows that this touches, at most.
+/// Removes a staged row. The row becomes the settled row if its upload was committed and no newer row is settled.
+/// Returns an upper bound on the number of rows touched.
 pub(crate) fn settle(
     txn: &mut Txn<'_>,
     (namespace, id, upload): (&str, u64, u64),
@@ -109,13 +111,14 @@ pub(crate) fn settle(
     Ok(rows as u64)
 }
 
-/// Writes a row whose chunks already have their names for it; those of the row before lose theirs.
+/// Writes a row, and releases the chunks of the previous row. The reference counts of the new row's chunks must already
+/// include the new row.
 fn put(txn: &mut Txn<'_>, key: (&str, u64, u64), object: &Object) -> Result<(), Fault> {
     take(txn, key)?;
     OBJECTS.put(txn, key, object)
 }
 
-/// Removes a row, and its chunks' names for it; false if there is none.
+/// Removes a row and releases its chunks. Returns false if it does not exist.
 fn take(txn: &mut Txn<'_>, key: (&str, u64, u64)) -> Result<bool, Fault> {
     let Some(object) = OBJECTS.get(txn.view(), key)? else { return Ok(false) };
     OBJECTS.delete(txn, key);
@@ -125,7 +128,7 @@ fn take(txn: &mut Txn<'_>, key: (&str, u64, u64)) -> Result<bool, Fault> {
     Ok(true)
 }
 
-/// An object as it is seen, its revision filled in.
+/// The visible version of an object, with its revision filled in.
 pub(crate) fn visible(view: View<'_>, namespace: &str, id: u64) -> Result<Option<Object>, Fault> {
     let mut newest: Option<Object> = None;
     for row in OBJECTS.scan(view, (namespace, id)) {
@@ -136,15 +139,15 @@ pub(crate) fn visible(view: View<'_>, namespace: &str, id: u64) -> Result<Option
     Ok(newest)
 }
 
-/// Some objects as they are seen.
+/// A range of visible objects.
 pub(crate) struct Run {
-    /// With their ids, in order.
+    /// The objects with their ids, in order.
     pub(crate) objects: Vec<(u64, Object)>,
-    /// If there may be more, the id that they come behind.
+    /// The id after which to continue, if there may be more objects.
     pub(crate) more_behind: Option<u64>,
 }
 
-/// The objects of a namespace behind an id as they are seen, in order of their ids. Looks at so many ids.
+/// A namespace's visible objects after an id, sorted by id. Scans a limited number of ids.
 pub(crate) fn visible_behind(
     view: View<'_>,
     namespace: &str,
@@ -168,7 +171,7 @@ pub(crate) fn visible_behind(
     Ok(Run { objects, more_behind: None })
 }
 
-/// A row as it is seen; None if it is staged only.
+/// The object that readers see for a row; `None` if the row's upload is not committed.
 fn seen(view: View<'_>, upload: u64, object: Object) -> Result<Option<Object>, Fault> {
     if upload == SETTLED {
         return Ok(Some(object));
@@ -187,8 +190,7 @@ fn newer(one: Option<Object>, other: Option<Object>) -> Option<Object> {
     }
 }
 
-/// Those rows of these ids that are committed and not settled: by the revision that committed them, their
-/// upload and ids.
+/// The committed but unsettled rows of these ids: an upload and object ids for each commit revision.
 pub(crate) fn unsettled(
     view: View<'_>,
     namespace: &str,
@@ -209,34 +211,34 @@ pub(crate) fn unsettled(
     Ok(unsettled)
 }
 
-/// Whether a row is one that those who watch learn of: a settled one.
+/// Whether a change to this row is reported to watchers. Only changes to settled rows are reported.
 pub(crate) fn is_event(key: &[u8]) -> bool {
     OBJECTS.has(key) && key.ends_with(&SETTLED.to_be_bytes())
 }
 
-/// A changed row that [`is_event`].
+/// A changed row for which [`is_event`] is true.
 pub(crate) struct Changed {
     pub(crate) namespace: String,
     pub(crate) id: u64,
-    /// None if it was removed.
+    /// `None` if the object was removed.
     pub(crate) object: Option<Object>,
 }
 
-/// What a changed row says; None if it is no event.
+/// Decodes a changed row; `None` if it is not an event.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Changed, Fault>> {
     let row = is_event(key).then(|| OBJECTS.row(key, value)).flatten()?;
     Some(row.map(|((namespace, id, _), object)| Changed { namespace, id, object }))
 }
 
-/// Spells a row of this file's table.
+/// Describes a row of this file's table.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     OBJECTS.describe(key, value)
 }
 
-/// What rows name, for whoever checks that it is there.
+/// Everything that the rows refer to, so that the caller can check that nothing is missing.
 #[derive(Default)]
 pub(crate) struct Named {
-    /// How often each chunk is named.
+    /// The number of references to each chunk.
     pub(crate) chunks: BTreeMap<Hash, u64>,
     /// The ids of each upload's rows, with their namespaces.
     pub(crate) staged: BTreeSet<(u64, u64, String)>,
@@ -244,7 +246,7 @@ pub(crate) struct Named {
     pub(crate) last: u64,
 }
 
-/// Appends what does not hold of this file's invariants; says what its rows name.
+/// Appends any violations of this file's invariants, and returns what its rows refer to.
 pub(crate) fn audit(
     view: View<'_>,
     revision: u64,

@@ -2,20 +2,20 @@
 //!
 //! # Model
 //!
-//! An upload is opened, and chunks and objects are staged in it; a staged object names chunks that the same
-//! upload has staged before. Committing it marks it, in one step of a fixed size, and from that revision on its
-//! objects are seen. It is over when it was committed or abandoned, or when nothing was staged in it for its
-//! idle time. What it leaves behind goes in the entries that follow, a bounded part in each: committed objects
-//! settle (`stored.rs`), the other rows go.
+//! A client opens an upload and stages chunks and objects in it. A staged object refers to chunks that were staged
+//! earlier in the same upload. A commit is one fixed-size step that only flags the upload as committed. The upload's
+//! objects are visible from that revision on. An upload ends when it is committed or abandoned, or when its idle time
+//! passes without any staging. Later entries each clean up a limited number of the upload's rows: committed objects are
+//! settled (`stored.rs`), and the other rows are removed.
 //!
 //! # Invariants
 //!
-//! - Staging can be repeated: the same twice is as once, but that it counts the idle time anew. So it needs no
-//!   session. Once the upload is over it is refused, so that a late copy changes nothing.
-//! - An upload commits only with as many objects as its client says that it has staged.
-//! - Committed uploads settle in the order in which they were committed.
-//! - An upload whose deadline is not above the clock is over, whether or not its rows are still there.
-//! - Every staged object has a row here under its upload, and each open upload a deadline.
+//! - Staging needs no session, because repeating it only restarts the idle time. Staging is refused once the upload has
+//!   ended, so a late copy of a request changes nothing.
+//! - An upload commits only if its number of objects equals the number that the client gives.
+//! - Committed uploads are settled in commit order.
+//! - An upload has ended once the clock reaches its deadline, even if its rows still exist.
+//! - Every staged object has a row here under its upload, and every open upload has a deadline.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ use crate::ground::owners::Owned;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 
-/// Uploads by id, which is the revision that opened it.
+/// Uploads by id. The id is the revision that opened the upload.
 const UPLOADS: Table<u64, Upload> = Table::new(0x61, "upload");
 /// The ids of staged objects by upload.
 const MEMBERS: Table<(u64, u64), ()> = Table::new(0x62, "upload member");
@@ -42,17 +42,17 @@ const DEADLINES: Table<(u64, u64), ()> = Table::new(0x65, "upload deadline");
 /// Committed uploads that have not settled, by the revision that committed them.
 const SETTLING: Table<u64, u64> = Table::new(0x66, "committed upload");
 
-/// An upload. Staging changes the deadline and the number of objects, and committing the last field.
+/// An upload. Staging updates the deadline and the number of objects, and committing sets the last field.
 #[derive(Debug, Serialize, Deserialize)]
 struct Upload {
     namespace: String,
-    /// How long it lives after something was staged.
+    /// How long the upload lives after something was last staged.
     idle_ms: u64,
-    /// The cluster clock at which it is over; 0 once it was abandoned. Of no meaning once it is committed.
+    /// The cluster time at which the upload ends; 0 once it is abandoned. Meaningless after a commit.
     deadline_ms: u64,
-    /// How many objects are staged. Whether it can be committed depends on it.
+    /// How many objects are staged. A commit must give the same number.
     objects: u64,
-    /// The revision that committed it. Whether its objects are seen depends on it.
+    /// The revision that committed the upload and so made its objects visible.
     committed: Option<u64>,
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn stage_chunk(
     Ok(go_on(txn, id, upload, 0)?)
 }
 
-/// Stages objects; one whose id was staged before takes its place.
+/// Stages objects, replacing any that were staged with the same id.
 pub(crate) fn stage_objects(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -124,7 +124,8 @@ pub(crate) fn stage_objects(
     Ok(go_on(txn, id, upload, more)?)
 }
 
-/// How long a body of these chunks is. Refused if the upload has not staged one, or if it is too long.
+/// The length of a body made of these chunks. Refused if a chunk is not staged in the upload, or if the body is too
+/// long.
 fn size(view: View<'_>, upload: u64, id: u64, hashes: &[Hash]) -> Result<u64, Stop> {
     let mut bytes = 0;
     for hash in hashes {
@@ -141,7 +142,7 @@ fn size(view: View<'_>, upload: u64, id: u64, hashes: &[Hash]) -> Result<u64, St
     }
 }
 
-/// Counts an upload's idle time from here, and its objects.
+/// Restarts an upload's idle time, and adds `more` to its object count.
 fn go_on(txn: &mut Txn<'_>, id: u64, upload: Upload, more: u64) -> Result<(), Fault> {
     DEADLINES.delete(txn, (upload.deadline_ms, id));
     let deadline_ms = txn.clock_ms.saturating_add(upload.idle_ms);
@@ -150,7 +151,7 @@ fn go_on(txn: &mut Txn<'_>, id: u64, upload: Upload, more: u64) -> Result<(), Fa
     UPLOADS.put(txn, id, &Upload { deadline_ms, objects, ..upload })
 }
 
-/// Makes all objects of an upload visible, if they are as many as its client says.
+/// Makes all objects of an upload visible, if the client has given the right number of objects.
 pub(crate) fn commit(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -168,7 +169,7 @@ pub(crate) fn commit(
     Ok(revision)
 }
 
-/// Ends an upload; false if there is none that is open.
+/// Ends an upload. Returns false if it is not open.
 pub(crate) fn abandon(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<bool, Stop> {
     let upload = match open_upload(txn.view(), namespace, id) {
         Ok(upload) => upload,
@@ -181,7 +182,7 @@ pub(crate) fn abandon(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<boo
     Ok(true)
 }
 
-/// An upload that is not over; else refused.
+/// Returns an upload. Refused unless the upload is open.
 fn open_upload(view: View<'_>, namespace: &str, id: u64) -> Result<Upload, Stop> {
     let upload = UPLOADS.get(view, id)?.filter(|upload| {
         upload.namespace == namespace
@@ -191,14 +192,14 @@ fn open_upload(view: View<'_>, namespace: &str, id: u64) -> Result<Upload, Stop>
     upload.ok_or(Refusal::UnknownUpload { upload: id }.into())
 }
 
-/// The revision that committed an upload; None if none did.
+/// The revision that committed an upload; `None` if it is not committed.
 pub(crate) fn committed(view: View<'_>, id: u64) -> Result<Option<u64>, Fault> {
     let upload = UPLOADS.get(view, id)?;
     let missing = Fault::Contradiction { what: "a staged object names missing upload", id };
     Ok(upload.ok_or(missing)?.committed)
 }
 
-/// When the next upload is over, by the cluster clock; 0 if one is committed and has not settled.
+/// The cluster time at which the next upload ends; 0 if any upload is committed but not settled.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<u64>, Fault> {
     if SETTLING.scan_all(view).next().is_some() {
         return Ok(Some(0));
@@ -206,7 +207,7 @@ pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(DEADLINES.scan_all(view).next().transpose()?.map(|((deadline_ms, _), ())| deadline_ms))
 }
 
-/// An upload that is over and has left something behind; those that were committed first, in their order.
+/// An ended upload that still has rows. Committed uploads come first, in commit order.
 pub(crate) fn first_over(view: View<'_>) -> Result<Option<u64>, Fault> {
     if let Some(row) = SETTLING.scan_all(view).next() {
         return Ok(Some(row?.1));
@@ -215,7 +216,7 @@ pub(crate) fn first_over(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(first.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms).map(|(_, id)| id))
 }
 
-/// Settles or clears away what an upload has left behind, for as long as `rows` last, and then the upload.
+/// Settles or removes an ended upload's rows, within the budget of `rows`, and finally removes the upload itself.
 pub(crate) fn clear(txn: &mut Txn<'_>, id: u64, rows: &mut u64) -> Result<(), Fault> {
     let missing = Fault::Contradiction { what: "a deadline names missing upload", id };
     let upload = UPLOADS.get(txn.view(), id)?.ok_or(missing)?;
@@ -261,12 +262,12 @@ pub(crate) fn settle(txn: &mut Txn<'_>, id: u64, objects: &BTreeSet<u64>) -> Res
     Ok(())
 }
 
-/// How many uploads there are, those included that are over and have left something behind.
+/// The number of uploads, including ended ones that still have rows.
 pub(crate) fn count(view: View<'_>) -> Result<u64, Fault> {
     Counter::Uploads.get(view)
 }
 
-/// Spells a row of this file's tables.
+/// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     UPLOADS
         .describe(key, value)
@@ -276,7 +277,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
         .or_else(|| SETTLING.describe(key, value))
 }
 
-/// Appends what does not hold of this file's invariants, nor of what the objects' rows name.
+/// Appends any violations of this file's invariants, and any broken references from the objects' rows.
 pub(crate) fn audit(
     view: View<'_>,
     mut named: Named,

@@ -1,20 +1,20 @@
-//! Change sources: each is owned by at most one master, and each grant has a fence.
+//! Change sources. Each is owned by at most one master, and each grant has a fence.
 //!
 //! # Model
 //!
-//! A change source is a name with an id, and perhaps a claim: the master that owns it and the token of the
-//! grant. Two ways lead to a claim. [`Command::SetMaster`] is Buildbot's: any present owner answers *already
-//! claimed*, and unsetting works for everybody. [`Command::Claim`] and [`Command::Release`] are for holders
-//! of a lease: a repeated claim gets its token again, and a release works only under the token it names.
-//! [`Command::Await`] is a claim that waits for its turn; see `queues.rs`. What is said here of a change source
-//! holds of all members of its group together, if it is in one; see `groups.rs`.
+//! A change source has a name, an id and an optional claim. A claim consists of the owning master and the token of the
+//! grant. There are two ways to claim a change source. [`Command::SetMaster`] follows Buildbot: it returns *already
+//! claimed* if there is any owner, and any caller may unset the owner. [`Command::Claim`] and [`Command::Release`] are
+//! for lease holders: a repeated claim returns the same token, and a release needs the right token. [`Command::Await`]
+//! is a claim that waits for its turn; see `queues.rs`. If a change source is in a group, these commands apply to the
+//! group as a whole; see `groups.rs`.
 //!
 //! # Invariants
 //!
-//! - A change source has at most one owner, and an owner never is a master whose lease has lapsed.
-//! - A token is the revision of its grant: it rises with every grant and is never given again.
-//! - When a master's lease ends, or it is set inactive, all its claims go in the same step.
-//! - A freed change source goes to whoever waits for it before anybody else can claim it.
+//! - A change source has at most one owner, and the owner is never a master whose lease has lapsed.
+//! - A token is the revision of its grant, so tokens increase with every grant and are never reused.
+//! - When a master's lease ends or the master is set inactive, all the master's claims end in the same step.
+//! - A freed change source is granted to its waiters before any other master can claim it.
 
 use serde::{Deserialize, Serialize};
 
@@ -48,19 +48,19 @@ pub struct Fence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
-    /// Finds a change source, or creates it, unowned.
+    /// Finds a change source, or creates it without an owner.
     FindId { namespace: String, name: String },
-    /// Gives a change source to a master if nobody owns it; without a master, takes it from whoever does.
+    /// Grants an unowned change source to a master. If `master` is `None`, removes the current owner.
     SetMaster { namespace: String, changesource: i64, master: Option<i64> },
-    /// Gives a change source to the master of a lease if nobody owns it.
+    /// Grants an unowned change source to the master of a lease.
     Claim { namespace: String, changesource: i64, lease: u64 },
-    /// Gives a change source back, if it is owned under this token.
+    /// Releases a change source, if it is owned under this token.
     Release { namespace: String, changesource: i64, token: u64 },
-    /// Gives a change source to the master of a lease as soon as nobody owns it and it is its turn.
+    /// Grants a change source to a lease's master, once the source is unowned and the lease is first in the queue.
     Await { namespace: String, changesource: i64, lease: u64 },
-    /// Does not wait any more.
+    /// Leaves the queue.
     StopAwaiting { namespace: String, changesource: i64, lease: u64 },
-    /// Puts a change source that nobody owns into a group that nobody owns; without a group, takes it out.
+    /// Moves an unowned change source into an unowned group. If `group` is `None`, takes the source out of its group.
     SetGroup { namespace: String, changesource: i64, group: Option<String> },
 }
 
@@ -69,25 +69,25 @@ pub enum Command {
 pub enum Reply {
     /// The change source's id.
     Id(i64),
-    /// The change source is the master's.
+    /// The master owns the change source.
     Granted {
         /// The fence: the revision of the grant.
         token: u64,
     },
-    /// Nobody owns the change source now.
+    /// The change source is now unowned.
     Unset,
-    /// Somebody owns the change source; nothing changed.
+    /// The change source already has an owner. Nothing changed.
     AlreadyClaimed(Claimant),
     /// Whether the change source was owned under that token.
     Released(bool),
-    /// Somebody owns the change source; the lease waits for it.
+    /// The change source has an owner, and the lease is waiting for it.
     Waiting {
-        /// How many wait before it.
+        /// How many leases are ahead in the queue.
         ahead: u64,
     },
-    /// Whether the lease waited.
+    /// Whether the lease was waiting.
     Stopped(bool),
-    /// Whether the change source was in another group before, or in none.
+    /// Whether the change source's group has changed.
     GroupSet(bool),
 }
 
@@ -169,7 +169,7 @@ impl Operation for Command {
         if masters::first_lapsed(view)?.is_none() {
             return Ok(None);
         }
-        // A claim's own lease lives, or the claim is refused.
+        // The claiming lease need not be checked here, because a claim under a lapsed lease is refused.
         let next = match self {
             Command::SetMaster { namespace, master, .. } => {
                 master.map(|master| (namespace.as_str(), master))
@@ -251,7 +251,7 @@ impl Command {
     }
 }
 
-/// The change source that a command is about, if there is one, and its namespace.
+/// The namespace and id of the change source that a command refers to, if any.
 fn subject(command: &Command) -> Option<(&str, i64)> {
     match command {
         Command::FindId { .. } => None,
@@ -264,7 +264,7 @@ fn subject(command: &Command) -> Option<(&str, i64)> {
     }
 }
 
-/// The heads of all change sources that a command would come upon: its own, and that of the group to join.
+/// The group heads that a command would touch: the head of its change source, and of the group to join.
 fn heads<'a>(view: View<'_>, command: &'a Command) -> Result<Vec<(&'a str, i64)>, Fault> {
     let Some((namespace, changesource)) = subject(command) else { return Ok(vec![]) };
     let Some(record) = SOURCES.get(view, (namespace, changesource))? else { return Ok(vec![]) };
@@ -275,7 +275,7 @@ fn heads<'a>(view: View<'_>, command: &'a Command) -> Result<Vec<(&'a str, i64)>
     Ok(heads.into_iter().map(|head| (namespace, head)).collect())
 }
 
-/// The head of what a command would come upon, if that is free and others wait for it.
+/// Finds a group head that is free, has waiters, and would be touched by the command.
 fn freed_in_the_way<'a>(
     view: View<'_>,
     command: &'a Command,
@@ -284,7 +284,7 @@ fn freed_in_the_way<'a>(
     Ok(heads.find(|(namespace, head)| queues::SOURCES.is_freed(view, namespace, head)))
 }
 
-/// Refuses a writer whose claim has moved on.
+/// Refuses a writer that no longer holds its claim.
 pub(crate) fn check_fence(view: View<'_>, namespace: &str, fence: Fence) -> Result<(), Stop> {
     let Fence { changesource, token } = fence;
     let record = known_record(view, namespace, changesource)?;
@@ -312,7 +312,7 @@ fn find_or_create(txn: &mut Txn<'_>, namespace: &str, name: &str) -> Result<i64,
     Ok(id)
 }
 
-/// Takes in a change source from elsewhere, unowned; false if it is here already.
+/// Imports a change source without an owner. Returns false if it already exists.
 pub(crate) fn import(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -333,7 +333,7 @@ pub(crate) fn import(
     let record = Record { name: name.to_owned(), claim: None, group: None };
     SOURCES.put(txn, (namespace, id), &record)?;
     if let Some(group) = group {
-        // A group that is free and waited for goes to whoever waits before it changes.
+        // A free group must be granted to its waiters before its members can change.
         if let Some(first) = groups::first_member(txn.view(), namespace, group)?
             && queues::SOURCES.is_freed(txn.view(), namespace, &first)
         {
@@ -384,20 +384,20 @@ fn wait(txn: &mut Txn<'_>, namespace: &str, changesource: i64, lease: u64) -> Re
     Ok(reply)
 }
 
-/// Whether a change source is free that a lease waits for.
+/// Whether any free change source has a waiter.
 pub(crate) fn has_freed(view: View<'_>) -> Result<bool, Fault> {
     Ok(queues::SOURCES.first_freed(view)?.is_some())
 }
 
-/// Serves the queue of the first such change source; returns the size of its group.
+/// Serves the queue of the first free change source that has a waiter. Returns the size of that source's group.
 pub(crate) fn serve_freed(txn: &mut Txn<'_>) -> Result<usize, Fault> {
     let Some((namespace, head)) = queues::SOURCES.first_freed(txn.view())? else { return Ok(0) };
     serve(txn, &namespace, head)?;
     claims::group_size(txn.view(), &namespace, head)
 }
 
-/// Grants a freed change source to the first who waits for it, and with a head its whole group. Who may own
-/// no more is passed over.
+/// Grants a freed change source and its whole group to the first waiter. Skips masters that have reached their claim
+/// limit.
 fn serve(txn: &mut Txn<'_>, namespace: &str, head: i64) -> Result<(), Fault> {
     while let Some(lease) = queues::SOURCES.take_first(txn, namespace, &head)? {
         match claim(txn, namespace, head, lease) {
@@ -426,27 +426,27 @@ fn release(
     Ok(Reply::Released(held))
 }
 
-/// A change source as it is read.
+/// A change source as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeSource {
     /// Its id.
     pub id: i64,
     /// Its name.
     pub name: String,
-    /// Who owns it; never a master whose lease has lapsed.
+    /// The owner. Never a master whose lease has lapsed.
     pub claimant: Option<Claimant>,
-    /// The group it is in, all members of which have the same owner and token.
+    /// Its group. All members of a group have the same owner and token.
     pub group: Option<String>,
 }
 
-/// How many change sources there are.
+/// Counts of change sources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// All of them.
+    /// The number of all change sources.
     pub total: u64,
-    /// Those that somebody owns.
+    /// The number of change sources that have an owner.
     pub owned: u64,
-    /// Places in all their queues.
+    /// The number of waiters in the queues of all change sources.
     pub places: u64,
 }
 
@@ -470,10 +470,10 @@ pub fn find(state: &State, namespace: &str, name: &str) -> Result<Option<i64>, F
     SOURCE_IDS.get(state.view(), (namespace, name))
 }
 
-/// The change sources of a namespace, in order of their ids.
+/// The change sources of a namespace, sorted by id.
 ///
-/// With `active`, only those that have an owner (true) or none (false); with `master`, only those that
-/// this master owns.
+/// `active` selects only the owned (true) or unowned (false) sources. `master` selects only those that this master
+/// owns.
 pub fn list(
     state: &State,
     namespace: &str,
@@ -522,7 +522,7 @@ pub fn counts(state: &State) -> Result<Counts, Fault> {
     Ok(counts)
 }
 
-/// What those who watch learn of a change source: who owns it from this revision on.
+/// The watch event for a change source: its owner from this revision on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// Its namespace.
@@ -531,7 +531,7 @@ pub struct Event {
     pub id: i64,
     /// Its name.
     pub name: String,
-    /// The owner's id and the token of the grant; None if nobody owns it.
+    /// The owner's id and the token of the grant; `None` if it is unowned.
     pub owner: Option<(i64, u64)>,
     /// The group it is in.
     pub group: Option<String>,
@@ -543,12 +543,12 @@ impl Event {
     }
 }
 
-/// Whether a row is one that those who watch learn of.
+/// Whether a change to this row is reported to watchers.
 pub fn is_event(key: &[u8]) -> bool {
     SOURCES.has(key)
 }
 
-/// The event of a changed row; None if it is none of this connector's.
+/// The event for a changed row; `None` if it is not one of this connector's events.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     SOURCES.row(key, value).map(|row| {
         let ((namespace, id), record) = row?;
@@ -560,7 +560,7 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
     })
 }
 
-/// Spells a row of a change source or a claim.
+/// Describes a row of a change source or a claim.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     SOURCE_IDS
         .describe(key, value)
@@ -569,7 +569,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
         .or_else(|| groups::describe(key, value))
 }
 
-/// Appends what does not hold of this file's invariants.
+/// Appends any violations of this file's invariants.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let (mut sources, mut claimed, mut grouped) = (0, 0, 0);
     for row in SOURCES.scan_all(view) {
@@ -586,7 +586,7 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
         broken.push(format!("{sources} change sources and {claimed} claims have more rows"));
     }
     groups::audit(view, grouped, broken)?;
-    // Whether the change source at which a queue is is free; None if no queue may be there.
+    // Whether a queue's change source is free. `None` if the source is not a group head, as only heads have queues.
     let is_free_head = |namespace: &str, id: &i64| {
         let id = *id;
         let record = claims::existing(view, namespace, id)?;

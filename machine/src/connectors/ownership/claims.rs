@@ -1,15 +1,15 @@
-//! The rows of change sources and of claims, and what gives and takes them.
+//! The rows of change sources and claims, and the functions that grant and free them.
 //!
 //! # Model
 //!
-//! A change source ([`changesources`](crate::changesources)) has one row, with its claim. A grant writes a claim
-//! into the rows of a whole group (`groups.rs`), into an index by owner and into the owner's count; freeing takes
-//! all that away, and notes that the queue is to be served.
+//! A change source ([`changesources`](crate::changesources)) has one row, which includes its claim. A grant writes the
+//! claim to the rows of the whole group (`groups.rs`), adds the claim to an index by owner, and updates the owner's
+//! claim count. Freeing a change source undoes these changes, and records that its queue must be served.
 //!
 //! # Invariants
 //!
-//! - A claim has one row here, one in the index by owner, and counts once in its master's row.
-//! - The members of a group have the same claim, or none.
+//! - A claim has one row here and one in the index by owner, and is counted once in its master's row.
+//! - Either all members of a group have the same claim, or no member has a claim.
 //! - The token of a claim is the revision of the step that granted it.
 
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ use crate::ground::table::{Described, Table, Txn, Value, View};
 
 /// Change sources by namespace and id.
 pub(crate) const SOURCES: Table<(String, i64), Record> = Table::new(0x40, "change source");
-/// Claims by namespace, master and change source: what a master owns.
+/// Claims by namespace, master and change source, to find what a master owns.
 const OWNED: Table<(String, i64, i64), ()> = Table::new(0x42, "owned");
 
 /// A change source.
@@ -32,14 +32,14 @@ const OWNED: Table<(String, i64, i64), ()> = Table::new(0x42, "owned");
 pub(crate) struct Record {
     /// Never changes.
     pub(crate) name: String,
-    /// Set by a grant; taken away by a release, an unset, and the end of the owner's lease.
+    /// Set by a grant. Cleared when the owner is unset, releases the claim, or loses its lease.
     pub(crate) claim: Option<Claim>,
-    /// Changed by a command while it has no claim. Which other claims come and go with this one.
+    /// The claims of a group start and end together. A command can change the group only while there is no claim.
     pub(crate) group: Option<String>,
 }
 
 impl Record {
-    /// Whether it has no claim, not even one under a lease that has lapsed.
+    /// Whether the change source has no claim. A claim under a lapsed lease still counts as a claim.
     pub(crate) fn is_free(&self) -> bool {
         self.claim.is_none()
     }
@@ -52,7 +52,7 @@ pub(crate) struct Claim {
     pub(crate) token: u64,
 }
 
-/// Who owns a change source.
+/// The owner of a change source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claimant {
     /// The master's id.
@@ -61,9 +61,9 @@ pub struct Claimant {
     pub master_name: String,
     /// The revision that granted the claim.
     pub token: u64,
-    /// The lease that the claim lives under, if it lives under one.
+    /// The lease that the claim depends on, if any.
     pub lease: Option<u64>,
-    /// How long the lease has to run by the cluster clock; 0 without a lease.
+    /// The lease's remaining time by the cluster clock; 0 without a lease.
     pub remaining_ms: u64,
 }
 
@@ -72,7 +72,7 @@ impl Value for Record {
     type At<'a> = Record;
 }
 
-/// A change source's row as it is stored; refused if there is none.
+/// A change source's stored row. Refused if it does not exist.
 pub(crate) fn known_record(
     view: View<'_>,
     namespace: &str,
@@ -82,7 +82,7 @@ pub(crate) fn known_record(
     Ok(record.ok_or(Refusal::UnknownChangeSource { id: changesource })?)
 }
 
-/// A change source's row, which must be there, because another row names it.
+/// A change source's row, which must exist because another row refers to it.
 pub(crate) fn existing(
     view: View<'_>,
     namespace: &str,
@@ -108,7 +108,7 @@ pub(crate) fn store_group(
     SOURCES.put(txn, (namespace, changesource), &record)
 }
 
-/// How many change sources a grant of this one gives.
+/// The size of this change source's group, or 1 without a group. That many sources are granted together.
 pub(crate) fn group_size(
     view: View<'_>,
     namespace: &str,
@@ -118,7 +118,7 @@ pub(crate) fn group_size(
     Ok(groups::members(view, namespace, changesource, group.as_deref())?.len())
 }
 
-/// Gives a free change source, and all of its group, to a master; returns the token.
+/// Grants a free change source and its whole group to a master, and returns the token.
 pub(crate) fn grant(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -151,7 +151,7 @@ pub(crate) fn grant(
     Ok(token)
 }
 
-/// Takes a change source, and all of its group, from its owner, if it has one.
+/// Frees a change source and its whole group, if they have an owner.
 pub(crate) fn free(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -178,8 +178,8 @@ pub(crate) fn free(
     Ok(())
 }
 
-/// Takes one change source from its owner. The caller sets the master's count and sees to the others of its
-/// group; all of them share the queue of the head.
+/// Frees one change source. The caller updates the master's claim count and frees the rest of the group. The whole
+/// group shares one queue, at its head.
 fn take_away(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -196,7 +196,7 @@ fn take_away(
     }
 }
 
-/// Takes all change sources from a master and says how many it had. The caller sets the master's count.
+/// Frees all change sources of a master, and returns how many it had. The caller updates the master's count.
 pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<u32, Fault> {
     let owned: Vec<i64> = OWNED
         .scan(txn.view(), (namespace, master))
@@ -211,7 +211,7 @@ pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Resul
     Ok(freed)
 }
 
-/// Who owns a change source at this time.
+/// The current owner of a change source.
 pub(crate) fn claimant(
     view: View<'_>,
     namespace: &str,
@@ -224,7 +224,7 @@ pub(crate) fn claimant(
         return Err(missing(master));
     };
     if owner.claims == 0 {
-        // Its lease has lapsed, and with it this claim, though the rows are still there.
+        // The claim has lapsed with its lease, although the rows still exist.
         return Ok(None);
     }
     let masters::Master { name: master_name, lease, remaining_ms, .. } = owner;
@@ -238,17 +238,17 @@ fn missing(id: i64) -> Fault {
     }
 }
 
-/// Spells a row of this file's tables.
+/// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     SOURCES.describe(key, value).or_else(|| OWNED.describe(key, value))
 }
 
-/// How many change sources the index gives a master.
+/// How many change sources a master owns according to the index.
 pub(crate) fn owned_count(view: View<'_>, namespace: &str, master: i64) -> usize {
     OWNED.keys(view, (namespace, master)).count()
 }
 
-/// Appends what does not hold of the claim of one change source.
+/// Appends any invariant violations in the claim of one change source.
 pub(crate) fn audit_one(
     view: View<'_>,
     revision: u64,
@@ -272,7 +272,7 @@ pub(crate) fn audit_one(
     Ok(())
 }
 
-/// How many claims the index has, of all masters.
+/// The number of claims in the index, for all masters.
 pub(crate) fn indexed_count(view: View<'_>) -> usize {
     OWNED.scan_all(view).count()
 }

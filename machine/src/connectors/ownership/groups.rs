@@ -1,21 +1,20 @@
-//! Groups of change sources: all of them belong to one master, or none does.
+//! Groups of change sources that are always owned together.
 //!
 //! # Model
 //!
-//! A change source may be in one group, by name. Whatever gives one member to a master gives all of them,
-//! and whatever takes one takes all, in one step and so with one revision: the fence of a grant is that of
-//! every member. A group has one queue, kept at its *head*, the member with the lowest id; a change source
-//! without a group is its own head.
+//! A change source may be in one named group. All members of a group are granted or freed together, in one step and at
+//! one revision, so all members have the same fence. The member with the lowest id is the group's *head*, and holds the
+//! group's only queue. A change source without a group is its own head.
 //!
 //! # Invariants
 //!
-//! - A group has as many rows as change sources name it, at most [`GROUP_MEMBERS_MAX`].
-//! - A group's members change only while nobody owns it and nobody waits for it. So all members have the
-//!   same claim at all times, and a head stays the head for as long as there is a queue.
+//! - A group has one row per member, and at most [`GROUP_MEMBERS_MAX`] members.
+//! - A group's members change only while the group has no owner and no waiters. So all members always have the same
+//!   claim, and the head does not change while there is a queue.
 //!
 //! # What it leaves out
 //!
-//! Groups have no rows of their own, no ids and no settings: one is there while it has members.
+//! A group has no row of its own, no id and no settings. A group exists as long as it has members.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +27,7 @@ use crate::ground::table::{Described, Table, Txn, View};
 /// Members by namespace, group and change source.
 const MEMBERS: Table<(String, String, i64), ()> = Table::new(0x46, "group member");
 
-/// The change sources that go together with this one, which is among them, in order of their ids.
+/// The members of this change source's group, including itself, sorted by id.
 pub(crate) fn members(
     view: View<'_>,
     namespace: &str,
@@ -40,7 +39,7 @@ pub(crate) fn members(
     members.map(|key| key.map(|(_, _, member)| member)).collect()
 }
 
-/// Where the queue is that serves this change source.
+/// The head of this change source's group. The head holds the group's queue.
 pub(crate) fn head(
     view: View<'_>,
     namespace: &str,
@@ -61,7 +60,7 @@ pub(crate) fn first_member(
     Ok(first.map(|(_, _, member)| member))
 }
 
-/// Puts a change source into a group, or without one takes it out of the one it is in; false if that changes nothing.
+/// Moves a change source into `group`, or out of its group if `group` is `None`. Returns whether it moved.
 pub(crate) fn set(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -95,8 +94,8 @@ pub(crate) fn set(
     Ok(true)
 }
 
-/// Refuses to change what somebody owns. What is free here is not waited for: a freed change source is granted
-/// before a command comes upon it.
+/// Refuses to change an owned change source. Waiters need no check here, because a freed change source is granted to
+/// its waiters before a command touches it.
 fn check_free(view: View<'_>, namespace: &str, head: i64) -> Result<(), Stop> {
     match claims::known_record(view, namespace, head)?.is_free() {
         true => Ok(()),
@@ -104,17 +103,17 @@ fn check_free(view: View<'_>, namespace: &str, head: i64) -> Result<(), Stop> {
     }
 }
 
-/// Spells a row of this file's table.
+/// Describes a row of this file's table.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     MEMBERS.describe(key, value)
 }
 
-/// Whether a group's rows say that a change source is in it.
+/// Whether a group's rows include a change source.
 pub(crate) fn has_member(view: View<'_>, namespace: &str, group: &str, changesource: i64) -> bool {
     MEMBERS.contains(view, (namespace, group, changesource))
 }
 
-/// Appends what does not hold of this file's invariants; `named` is how many change sources name a group.
+/// Appends any violations of this file's invariants. `named` is the number of change sources that have a group.
 pub(crate) fn audit(view: View<'_>, named: usize, broken: &mut Vec<String>) -> Result<(), Fault> {
     let mut sizes: BTreeMap<(String, String), u64> = BTreeMap::new();
     for row in MEMBERS.scan_all(view) {

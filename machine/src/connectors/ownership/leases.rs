@@ -2,17 +2,18 @@
 //!
 //! # Model
 //!
-//! A lease belongs to one master ([`masters`](crate::masters)), or is for locks alone, and lives until the cluster
-//! clock reaches its deadline; a renewal sets the deadline anew, and has a number. A lease with a *grace* can be shrunk: by the number
-//! of its last renewal its deadline moves up to the grace from then. An index orders leases by deadline.
+//! A lease either belongs to one master ([`masters`](crate::masters)) or is only for locks. A lease lives until the
+//! cluster clock reaches its deadline. Each renewal is numbered and sets a new deadline. A lease with a *grace* period
+//! can be *shrunk*, which cuts its remaining time to the grace period. A request to shrink must name the lease's last
+//! renewal. An index orders leases by deadline.
 //!
 //! # Invariants
 //!
 //! - Each lease has exactly one row in the index, at its deadline.
-//! - A lease whose deadline is not above the clock has lapsed, whether or not its rows are still there.
-//! - Ids are revisions: they rise and are never given again, so a late renewal revives nothing.
-//! - Only a renewal moves a deadline on; whoever shrinks a lease does not know of a later renewal, or does nothing.
-//!   A renewal moves it back only if its holder asks for the grace alone.
+//! - A lease has lapsed once the clock reaches its deadline, even if its rows still exist.
+//! - Lease ids are revisions, so they increase and are never reused. A late renewal therefore cannot revive a lease.
+//! - Only a renewal extends a deadline. A request to shrink does nothing if the lease was renewed again after the named
+//!   renewal. A renewal shortens the deadline only if the holder asks to renew for just the grace period.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,27 +30,27 @@ const LEASES: Table<u64, Lease> = Table::new(0x32, "lease");
 /// Leases by deadline and id.
 const DEADLINES: Table<(u64, u64), ()> = Table::new(0x33, "lease deadline");
 
-/// The master of a lease that makes none active: it is for locks alone.
+/// The master id stored in a lease that is only for locks. Such a lease activates no master.
 pub(crate) const NO_MASTER: i64 = 0;
 
-/// A lease. A renewal changes the last three fields, and shrinking it the deadline; the others never change.
+/// A lease. Renewing changes the last three fields, and shrinking changes the deadline. The other fields never change.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Lease {
-    /// Where its master is.
+    /// The namespace of its master.
     pub(crate) namespace: String,
-    /// The master that it makes active, or [`NO_MASTER`].
+    /// The master that the lease makes active, or [`NO_MASTER`].
     pub(crate) master: i64,
-    /// Who may open another one while it lives.
+    /// The only instance that may open another lease for the master while the current lease lives.
     pub(crate) instance: Instance,
-    /// How long it lives without a renewal.
+    /// How long the lease lives without a renewal.
     pub(crate) ttl_ms: u64,
-    /// How long it lives at most once its holder's connection has broken; 0 if that means nothing to it.
+    /// The most time that the lease has left once its holder's connection breaks; 0 for no such limit.
     pub(crate) grace_ms: u64,
-    /// The number of its last renewal; 0 as it was opened. Whether it can be shrunk depends on it.
+    /// The number of the last renewal, initially 0. A request to shrink the lease must name this number.
     pub(crate) renewal: u64,
-    /// The cluster clock at which it has lapsed. Claims depend on it.
+    /// The cluster time at which the lease lapses. Claims depend on this deadline.
     pub(crate) deadline_ms: u64,
-    /// When it was last renewed; wall clock, for display only.
+    /// The wall-clock time of the last renewal. For display only.
     pub(crate) renewed_wall_ms: u64,
 }
 
@@ -69,7 +70,7 @@ impl std::fmt::Debug for Instance {
 }
 
 impl Lease {
-    /// How long it has to run; 0 once it has lapsed.
+    /// The lease's remaining time; 0 once it has lapsed.
     pub(crate) fn remaining_ms(&self, clock_ms: u64) -> u64 {
         self.deadline_ms.saturating_sub(clock_ms)
     }
@@ -87,7 +88,7 @@ impl Lease {
     }
 }
 
-/// Refuses a lease that is too short or too long, or has a grace that it cannot have.
+/// Refuses a lease that is too short or too long, or has an invalid grace period.
 pub(crate) fn check_times(ttl_ms: u64, grace_ms: u64) -> Result<(), Refusal> {
     let (actual, min, max) = (ttl_ms, limits::LEASE_TTL_MS_MIN, limits::LEASE_TTL_MS_MAX);
     if !(min..=max).contains(&actual) {
@@ -100,7 +101,7 @@ pub(crate) fn check_times(ttl_ms: u64, grace_ms: u64) -> Result<(), Refusal> {
     }
 }
 
-/// Opens a lease; its id is the revision of this step, and its time is counted from here.
+/// Opens a lease that starts now. Its id is the revision of this step.
 pub(crate) fn open(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -125,7 +126,7 @@ pub(crate) fn open(
     Ok(id)
 }
 
-/// Gives a lease this time from here, whatever it had; gives the renewal's number.
+/// Sets a lease's remaining time to `time_ms`, even if that shortens the lease. Returns the renewal's number.
 pub(crate) fn renew(txn: &mut Txn<'_>, id: u64, lease: Lease, time_ms: u64) -> Result<u64, Fault> {
     DEADLINES.delete(txn, (lease.deadline_ms, id));
     let (deadline_ms, renewed_wall_ms) = (txn.clock_ms.saturating_add(time_ms), txn.wall_ms);
@@ -134,7 +135,7 @@ pub(crate) fn renew(txn: &mut Txn<'_>, id: u64, lease: Lease, time_ms: u64) -> R
     Ok(renewal)
 }
 
-/// Leaves a lease no more than its grace from here; gives what it has left.
+/// Caps a lease's remaining time at its grace period, and returns the remaining time.
 pub(crate) fn shrink(txn: &mut Txn<'_>, id: u64, lease: Lease) -> Result<u64, Fault> {
     DEADLINES.delete(txn, (lease.deadline_ms, id));
     let grace_end_ms = txn.clock_ms.saturating_add(lease.grace_ms);
@@ -155,28 +156,28 @@ pub(crate) fn remove(txn: &mut Txn<'_>, id: u64, lease: &Lease) {
     Owned::Lease.forget(txn, id);
 }
 
-/// A lease that still has its rows; lapsed or not.
+/// A lease that still has its rows, even if it has lapsed.
 pub(crate) fn get(view: View<'_>, id: u64) -> Result<Option<Lease>, Fault> {
     LEASES.get(view, id)
 }
 
-/// A lease that must have its rows, because another row names it; lapsed or not.
+/// A lease that must exist because another row refers to it. It may have lapsed.
 pub(crate) fn named(view: View<'_>, id: u64) -> Result<Lease, Fault> {
     LEASES.get(view, id)?.ok_or(Fault::Contradiction { what: "no row for lease", id })
 }
 
-/// A lease of this namespace that lives; refused otherwise.
+/// Returns a lease. Refused unless the lease is live and belongs to this namespace.
 pub(crate) fn live(view: View<'_>, namespace: &str, id: u64) -> Result<Lease, Stop> {
     let lease = get(view, id)?.filter(|lease| lease.lives_in(namespace, view.clock_ms));
     Ok(lease.ok_or(Refusal::LeaseLost { lease: id })?)
 }
 
-/// Whether a lease of this namespace lives.
+/// Whether a lease is live in this namespace.
 pub(crate) fn is_live(view: View<'_>, namespace: &str, id: u64) -> Result<bool, Fault> {
     Ok(get(view, id)?.is_some_and(|lease| lease.lives_in(namespace, view.clock_ms)))
 }
 
-/// The master that a live lease makes active; refused if there is none.
+/// The master of a lease. Refused unless the lease is live and has a master.
 pub(crate) fn master(view: View<'_>, namespace: &str, id: u64) -> Result<i64, Stop> {
     match live(view, namespace, id)?.master {
         NO_MASTER => Err(Refusal::LeaseWithoutMaster { lease: id }.into()),
@@ -184,13 +185,13 @@ pub(crate) fn master(view: View<'_>, namespace: &str, id: u64) -> Result<i64, St
     }
 }
 
-/// The earliest deadline of all leases that still have their rows, and whose it is.
+/// The earliest deadline of all leases that still have rows, and that lease's id.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, ())| key))
 }
 
-/// How many leases of masters live, in all namespaces.
+/// The number of live leases of masters, in all namespaces.
 pub(crate) fn live_count(view: View<'_>) -> Result<u64, Fault> {
     let mut live = 0;
     for row in LEASES.scan_all(view) {
@@ -200,7 +201,7 @@ pub(crate) fn live_count(view: View<'_>) -> Result<u64, Fault> {
     Ok(live)
 }
 
-/// How many leases make no master active.
+/// The number of leases without a master.
 pub(crate) fn without_master(view: View<'_>) -> Result<usize, Fault> {
     let mut count = 0;
     for row in LEASES.scan_all(view) {
@@ -209,12 +210,12 @@ pub(crate) fn without_master(view: View<'_>) -> Result<usize, Fault> {
     Ok(count)
 }
 
-/// Spells a row of this file's tables.
+/// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     LEASES.describe(key, value).or_else(|| DEADLINES.describe(key, value))
 }
 
-/// Appends what does not hold of this file's invariants; says how many leases there are.
+/// Appends any violations of this file's invariants, and returns the number of leases.
 pub(crate) fn audit(view: View<'_>, broken: &mut Vec<String>) -> Result<usize, Fault> {
     let mut leases = 0;
     for row in LEASES.scan_all(view) {

@@ -1,25 +1,26 @@
-//! Masters and their leases: who may own change sources, and until when.
+//! Masters and their leases, which decide who may own change sources and until when.
 //!
 //! # Model
 //!
-//! A master is a name with an id. It is active or not. A lease makes it active until the cluster clock
-//! reaches the lease's deadline; keeping it alive moves the deadline on. A master can also be marked active
-//! without a lease; nothing but a command makes such a one inactive again.
+//! A master has a name and an id, and is either active or inactive. A lease makes a master active until the cluster
+//! clock reaches the lease's deadline. A keep-alive extends that deadline. A master can also be set active without a
+//! lease. Such a master stays active until a command makes it inactive.
 //!
-//! A node that sees the connection of a lease's holder break can shrink the lease to its *grace*, if it was opened
-//! with one. It names the last renewal that the holder told it of: a holder that has moved to another node has
-//! renewed since. It has done so for the grace alone, until it is attached to the other node: nobody would see
-//! it go meanwhile.
+//! A lease may have a *grace* period. A node that sees the holder's connection break can then shrink the lease's
+//! remaining time to the grace period. The node names the last renewal that the holder reported to that node. A later
+//! renewal shows that the holder has moved to another node, and the lease is then not shrunk. Until the holder is
+//! attached to the other node, no node would notice the holder's death. So in the meantime the holder renews only for
+//! the grace period.
 //!
 //! # Invariants
 //!
-//! - A master has at most one lease, and each lease (`leases.rs`) one master that names it.
-//! - When a lease ends (closed, lapsed, replaced, or its master set inactive), its master is inactive and
-//!   owns nothing, in the same step. A lease begins with no claims, so all claims of a leased master are the
-//!   lease's.
-//! - A lease whose deadline is not above the clock has lapsed: no command renews it, no read shows it, and
-//!   before a command that comes upon it is run, it is ended. Expiry only clears such rows away.
-//! - While a lease lives, only its own instance can replace it.
+//! - A master has at most one lease, and each lease (`leases.rs`) has one master that refers to it.
+//! - When a lease ends (closed, lapsed, replaced, or its master set inactive), its master becomes inactive and loses
+//!   all claims in the same step. A lease starts with no claims, so all claims of a master with a lease belong to that
+//!   lease.
+//! - A lease has lapsed once the clock reaches its deadline. No command renews a lapsed lease, and no read shows one. A
+//!   lapsed lease is ended before any command touches it. Expiry only removes the lease's rows.
+//! - While a lease lives, only the instance that opened the lease can replace it.
 
 use serde::{Deserialize, Serialize};
 
@@ -46,13 +47,13 @@ const MASTER_IDS: Table<(String, String), i64> = Table::new(0x31, "master id");
 pub(crate) struct Record {
     /// Never changes.
     pub(crate) name: String,
-    /// Set by the client, by opening a lease, and by the end of one. Claims do not depend on it.
+    /// Changed by the client, and when a lease opens or ends. Claims do not depend on this flag.
     active: bool,
-    /// The lease that makes it active. Claims live as long as it does.
+    /// The lease that makes the master active. The master's claims end with this lease.
     lease: Option<u64>,
-    /// When it was last heard of, not counting its present lease; wall clock, for display only.
+    /// When the master was last active, not counting its current lease. Wall-clock time, for display only.
     last_active_ms: u64,
-    /// How many change sources it owns. Changed by claims and releases; bounds them.
+    /// How many change sources the master owns. Updated by claims and releases, and checked against the claim limit.
     pub(crate) claims: u32,
 }
 
@@ -65,30 +66,30 @@ impl Value for Record {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
-    /// Finds a master, or creates it, inactive.
+    /// Finds a master, or creates it as inactive.
     FindId { namespace: String, name: String },
-    /// Marks a master active or inactive. Inactive ends its lease and all its claims.
+    /// Marks a master as active or inactive. Making it inactive ends its lease and all its claims.
     SetState { namespace: String, master: i64, active: bool },
-    /// Makes a master active for a time; creates the master if there is none of that name.
+    /// Makes a master active for a limited time. Creates the master if it does not exist.
     OpenLease {
         namespace: String,
         name: String,
         /// The hash of a secret of one running installation.
         instance: [u8; 32],
-        /// How long it lives without a renewal.
+        /// How long the lease lives without a renewal.
         ttl_ms: u64,
-        /// How long it lives at most once its holder's connection has broken; 0: as long as ever.
+        /// The most time that the lease has left once its holder's connection breaks; 0 for no such limit.
         grace_ms: u64,
     },
     /// Renews a lease.
     KeepAlive { namespace: String, lease: u64 },
     /// Ends a lease.
     CloseLease { namespace: String, lease: u64 },
-    /// Lets a lease live no longer than its grace from here, unless it has been renewed since the renewal of this
-    /// number. Nodes make it, in no session: repeating it changes nothing.
+    /// Caps a lease's remaining time at its grace period, unless the lease was renewed after `renewal`. Nodes send this
+    /// command without a session, because repeating it changes nothing.
     ShrinkLease { namespace: String, lease: u64, renewal: u64 },
-    /// Renews a lease for its grace alone, also if it had longer to run: its holder is not attached to any node
-    /// that could see it go.
+    /// Renews a lease for only its grace period, even if the lease had more time left. Used while the holder is not
+    /// attached to a node, because no node would notice the holder's death.
     KeepWithinGrace { namespace: String, lease: u64 },
 }
 
@@ -97,43 +98,43 @@ pub enum Command {
 pub enum Reply {
     /// The master's id.
     Id(i64),
-    /// Whether the master was in the other state before.
+    /// Whether the master's state has changed.
     Changed(bool),
     /// The lease is open.
     Lease {
         /// Its id: the revision that opened it.
         lease: u64,
-        /// The master that it makes active.
+        /// The master that the lease makes active.
         master: i64,
-        /// How long it lives without a renewal.
+        /// How long the lease lives without a renewal.
         ttl_ms: u64,
     },
-    /// Another instance holds a live lease of that name; nothing changed.
+    /// Another instance holds a live lease for the master of that name. Nothing changed.
     HeldBy {
         /// The master.
         master: i64,
         /// The master's name.
         name: String,
-        /// The lease that lives.
+        /// The live lease.
         lease: u64,
-        /// How long it has to run.
+        /// The lease's remaining time.
         remaining_ms: u64,
     },
     /// The lease is renewed.
     Renewed {
-        /// How long it lives from here: its full time, or its grace.
+        /// The lease's new remaining time: the full ttl, or the grace period.
         ttl_ms: u64,
-        /// The renewal's number: 1 for the first of a lease, and rising by 1.
+        /// The renewal's number, which starts at 1 for each lease and increases by 1.
         renewal: u64,
     },
     /// The lease is closed.
     Closed {
-        /// How many change sources it had.
+        /// How many change sources the lease held.
         freed: u32,
     },
-    /// The lease lives no longer than its grace.
+    /// The lease's remaining time is capped at its grace period.
     Shrunk {
-        /// How long it has to run.
+        /// The lease's remaining time.
         remaining_ms: u64,
     },
 }
@@ -224,7 +225,7 @@ impl Operation for Command {
                     None => Ok(None),
                 }
             }
-            // The first concerns no lease; the others only one that lives.
+            // `FindId` involves no lease, and the other commands here only accept a live lease.
             Command::FindId { .. }
             | Command::KeepAlive { .. }
             | Command::KeepWithinGrace { .. }
@@ -303,7 +304,7 @@ fn find_or_create(txn: &mut Txn<'_>, namespace: &str, name: &str) -> Result<i64,
     Ok(id)
 }
 
-/// Takes in a master from elsewhere, inactive; false if it is here already.
+/// Imports a master as inactive. Returns false if it already exists.
 pub(crate) fn import(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -377,7 +378,7 @@ fn live_with_grace(view: View<'_>, namespace: &str, id: u64) -> Result<Lease, St
     }
 }
 
-/// Ends a lease, and says how many change sources it had.
+/// Ends a lease, and returns how many change sources it had.
 fn end_lease(txn: &mut Txn<'_>, id: u64, lease: &Lease) -> Result<u32, Fault> {
     let namespace = &lease.namespace;
     if lease.master != leases::NO_MASTER {
@@ -388,14 +389,14 @@ fn end_lease(txn: &mut Txn<'_>, id: u64, lease: &Lease) -> Result<u32, Fault> {
     Ok(0)
 }
 
-/// Ends a master's lease, frees all it owns, makes it inactive, and says how much it owned.
+/// Ends a master's lease, makes the master inactive and frees its change sources. Returns how many were freed.
 fn end(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<u32, Fault> {
     let (record, freed) = end_all(txn, namespace, master)?;
     MASTERS.put(txn, (namespace, master), &record)?;
     Ok(freed)
 }
 
-/// Ends a master's lease, if it has one, and frees all it owns. Gives its row for the caller to store.
+/// Ends a master's lease, if any, and frees its change sources. Returns the master's row for the caller to store.
 fn end_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<(Record, u32), Fault> {
     let Some(record) = record(txn.view(), namespace, master)? else {
         return Err(Fault::Contradiction {
@@ -415,7 +416,7 @@ fn end_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<(Record, u
     Ok((Record { active: false, lease: None, claims: 0, last_active_ms, ..record }, freed))
 }
 
-/// The lease that lapsed first, of those that still have their rows.
+/// The earliest lapsed lease that still has its rows.
 pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<u64>, Fault> {
     let first = leases::first_deadline(view)?;
     #[cfg(feature = "plant")]
@@ -439,7 +440,7 @@ pub(crate) fn lapsed_lease(
     Ok(lease.filter(|(_, lease)| lease.has_lapsed(view.clock_ms)).map(|(id, _)| id))
 }
 
-/// A master's row as it is stored.
+/// A master's stored row.
 pub(crate) fn record(
     view: View<'_>,
     namespace: &str,
@@ -459,7 +460,7 @@ pub(crate) fn set_claims(
     MASTERS.put(txn, (namespace, master), &Record { claims, ..record })
 }
 
-/// The lease that a master has, lapsed or not.
+/// A master's lease, even if it has lapsed.
 fn lease_of(view: View<'_>, namespace: &str, master: i64) -> Result<Option<(u64, Lease)>, Fault> {
     match record(view, namespace, master)?.and_then(|record| record.lease) {
         Some(id) => Ok(Some((id, leases::named(view, id)?))),
@@ -467,7 +468,7 @@ fn lease_of(view: View<'_>, namespace: &str, master: i64) -> Result<Option<(u64,
     }
 }
 
-/// A master as it is read. One whose lease has lapsed reads as it will be once the lease is cleared away.
+/// A master as returned by a read. A master with a lapsed lease is shown as if the lease were already removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Master {
     /// Its id.
@@ -478,11 +479,11 @@ pub struct Master {
     pub active: bool,
     /// Its lease, if it has a live one.
     pub lease: Option<u64>,
-    /// How long the lease has to run by the cluster clock; 0 without a lease.
+    /// The lease's remaining time by the cluster clock; 0 without a lease.
     pub remaining_ms: u64,
-    /// When it was last heard of: the leader's wall clock, in milliseconds since 1970. For display only.
+    /// When the master was last active, by the leader's wall clock in milliseconds since 1970. For display only.
     pub last_active_ms: u64,
-    /// How many change sources it owns.
+    /// How many change sources the master owns.
     pub claims: u32,
 }
 
@@ -496,7 +497,7 @@ pub fn find(state: &State, namespace: &str, name: &str) -> Result<Option<i64>, F
     MASTER_IDS.get(state.view(), (namespace, name))
 }
 
-/// All masters of a namespace, in order of their ids.
+/// All masters of a namespace, sorted by id.
 pub fn list(state: &State, namespace: &str) -> Result<Vec<Master>, Fault> {
     let view = state.view();
     let mut masters = Vec::new();
@@ -517,7 +518,7 @@ pub fn alive_count(state: &State) -> Result<u64, Fault> {
     leases::live_count(state.view())
 }
 
-/// A master as it is to be seen at this time.
+/// A master as readers see it at the current time.
 pub(crate) fn read(view: View<'_>, namespace: &str, id: i64) -> Result<Option<Master>, Fault> {
     record(view, namespace, id)?.map(|record| present(view, id, record)).transpose()
 }
@@ -542,7 +543,7 @@ fn present(view: View<'_>, id: i64, record: Record) -> Result<Master, Fault> {
     })
 }
 
-/// What those who watch learn of a master: what it is from this revision on.
+/// The watch event for a master: its state from this revision on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// Its namespace.
@@ -555,7 +556,7 @@ pub struct Event {
     pub active: bool,
     /// Its lease, if it has one.
     pub lease: Option<u64>,
-    /// How many change sources it owns.
+    /// How many change sources the master owns.
     pub claims: u32,
 }
 
@@ -565,12 +566,12 @@ impl Event {
     }
 }
 
-/// Whether a row is one that those who watch learn of.
+/// Whether a change to this row is reported to watchers.
 pub fn is_event(key: &[u8]) -> bool {
     MASTERS.has(key)
 }
 
-/// The event of a changed row; None if it is none of this connector's.
+/// The event for a changed row; `None` if it is not one of this connector's events.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     MASTERS.row(key, value).map(|row| {
         let ((namespace, id), record) = row?;
@@ -580,13 +581,13 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
     })
 }
 
-/// Spells a row of this file's tables.
+/// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     let of_master = MASTERS.describe(key, value).or_else(|| MASTER_IDS.describe(key, value));
     of_master.or_else(|| leases::describe(key, value))
 }
 
-/// Appends what does not hold of this file's invariants.
+/// Appends any violations of this file's invariants.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let (mut masters, mut leases) = (0, 0);
     for row in MASTERS.scan_all(view) {

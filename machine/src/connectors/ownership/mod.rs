@@ -1,4 +1,4 @@
-//! Rights that end with time: leases, and what is owned under them.
+//! Leases, and the resources that are owned under them.
 
 pub mod changesources;
 pub(crate) mod claims;

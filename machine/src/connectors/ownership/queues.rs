@@ -1,22 +1,22 @@
-//! Queues for what is owned under leases: whoever waits for a thing gets it in the order in which they came.
+//! First-come, first-served queues for resources that are owned under leases.
 //!
 //! # Model
 //!
-//! A place in a queue is a lease that waits for a thing, with a ticket: the revision at which it joined, or
-//! at which its holder began to wait under an earlier lease. When
-//! the thing becomes free and somebody waits for it, it is noted as freed; a step of its own then grants it to
-//! the first whose lease lives, with a revision, and so a fence, of its own. Each kind of thing has queues of its
-//! own; the code is the same.
+//! A *place* in a queue stands for one lease that waits for a resource. Places are ordered by *ticket*, the revision at
+//! which the lease joined the queue. If the lease's holder already waited under an earlier lease, the ticket is the
+//! revision at which that wait began. When a resource with waiters becomes free, it is recorded as *freed*. A separate
+//! step then grants the resource to the first live lease, so that the grant has its own revision and fence. Each kind
+//! of resource has its own queues, and all kinds share this code.
 //!
 //! # Invariants
 //!
-//! - A lease has at most one place for each thing; a place goes with its lease.
-//! - A thing is noted as freed exactly while it has a queue, and is free for the first in it.
-//! - Nobody overtakes: before a command touches a freed thing, its queue is served.
+//! - A lease has at most one place per resource, and its places are removed when the lease ends.
+//! - A resource is recorded as freed if and only if it has a queue and is available to the first waiter.
+//! - No request overtakes a waiter: a freed resource's queue is served before a command touches the resource.
 //!
 //! # What it leaves out
 //!
-//! Telling the one who waited: that is an event like any other grant.
+//! This module does not notify the waiter. The waiter sees the same watch event as for any other grant.
 
 use std::fmt::Debug;
 
@@ -29,7 +29,7 @@ use crate::ground::limits::{PLACES_PER_LEASE_MAX, WAITERS_PER_SOURCE_MAX};
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Described, Table, Txn, Value, View};
 
-/// The queues for change sources. A group has one, at its head.
+/// The queues for change sources. A group has one queue, kept at the group's head.
 pub(crate) const SOURCES: Queues<i64> = Queues {
     places: Table::new(0x43, "place"),
     tickets: Table::new(0x44, "ticket"),
@@ -42,13 +42,13 @@ pub(crate) const SOURCES: Queues<i64> = Queues {
     too_many_places: |lease, actual, allowed| Refusal::TooManyPlaces { lease, actual, allowed },
 };
 
-/// The queues for one kind of thing, which has keys of this type in a namespace.
+/// The queues for one kind of resource. A key of type `K` identifies a resource within a namespace.
 pub(crate) struct Queues<K> {
-    /// Places by namespace, thing and ticket.
+    /// Places by namespace, resource and ticket.
     pub(crate) places: Table<(String, K, u64), Place>,
-    /// Tickets by lease and thing.
+    /// Tickets by lease and resource.
     pub(crate) tickets: Table<(u64, K), u64>,
-    /// Things that are free and waited for.
+    /// Resources that are free and have waiters.
     pub(crate) freed: Table<(String, K), ()>,
     pub(crate) too_many_waiters: fn(&K, u64, u64) -> Refusal,
     pub(crate) too_many_places: fn(u64, u64, u64) -> Refusal,
@@ -70,8 +70,8 @@ where
     K: DecodeKey + Debug + 'static,
     for<'a> &'a K: EncodeKey<Owned = K>,
 {
-    /// Puts a lease into a queue, behind all that have waited since an earlier revision than `since`; it stays where
-    /// it is if it waits already. Says how many are ahead of it. Reads the whole queue.
+    /// Adds a lease to a queue, after all leases that joined before revision `since`. A lease that is already waiting
+    /// keeps its place. Returns how many leases are ahead in the queue. Reads the whole queue.
     pub(crate) fn join(
         &self,
         txn: &mut Txn<'_>,
@@ -90,7 +90,7 @@ where
         Ok(self.ahead(txn.view(), (namespace, thing), ticket, WAITERS_PER_SOURCE_MAX)?)
     }
 
-    /// Puts a lease that does not wait yet into a queue of this length, and returns its ticket.
+    /// Adds a lease that is not yet waiting to a queue of this length, and returns its ticket.
     pub(crate) fn insert(
         &self,
         txn: &mut Txn<'_>,
@@ -162,7 +162,7 @@ where
         self.tickets.delete(txn, (lease, thing));
     }
 
-    /// Takes a lease out of a queue; false if it does not wait there.
+    /// Removes a lease from a queue. Returns false if it was not waiting.
     pub(crate) fn leave(
         &self,
         txn: &mut Txn<'_>,
@@ -174,7 +174,7 @@ where
             return Ok(false);
         };
         if !self.places.contains(txn.view(), (namespace, thing, ticket)) {
-            // It waits for what has this id in another namespace, by an import.
+            // The lease waits for a different resource, in another namespace. An import can give both the same id.
             return Ok(false);
         }
         self.remove(txn, (namespace, thing), ticket, lease);
@@ -184,7 +184,7 @@ where
         Ok(true)
     }
 
-    /// Takes a lease that ends out of all queues.
+    /// Removes an ending lease from all queues.
     pub(crate) fn leave_all(
         &self,
         txn: &mut Txn<'_>,
@@ -197,12 +197,12 @@ where
         Ok(())
     }
 
-    /// The things that a lease waits for.
+    /// The resources that a lease waits for.
     pub(crate) fn awaited(&self, view: View<'_>, lease: u64) -> Result<Vec<K>, Fault> {
         self.tickets.keys(view, lease).map(|key| key.map(|(_, thing)| thing)).collect()
     }
 
-    /// Notes that a thing has become free.
+    /// Records that a resource has become free.
     pub(crate) fn note_freed(
         &self,
         txn: &mut Txn<'_>,
@@ -215,18 +215,18 @@ where
         Ok(())
     }
 
-    /// Whether a thing is free and waited for.
+    /// Whether a resource is free and has waiters.
     pub(crate) fn is_freed(&self, view: View<'_>, namespace: &str, thing: &K) -> bool {
         self.freed.contains(view, (namespace, thing))
     }
 
-    /// A thing that is free and waited for.
+    /// The first resource that is free and has waiters.
     pub(crate) fn first_freed(&self, view: View<'_>) -> Result<Option<(String, K)>, Fault> {
         let first = self.freed.scan_all(view).next().transpose()?;
         Ok(first.map(|(key, ())| key))
     }
 
-    /// Takes the first whose lease lives out of a freed thing's queue, and those before it.
+    /// Removes and returns the first live lease in a freed resource's queue, and drops the lapsed leases before it.
     pub(crate) fn take_first(
         &self,
         txn: &mut Txn<'_>,
@@ -242,12 +242,12 @@ where
         Ok(None)
     }
 
-    /// Notes that a thing is owned again, or that nobody waits for it any more.
+    /// Records that a resource is owned again, or has no waiters left.
     pub(crate) fn note_served(&self, txn: &mut Txn<'_>, namespace: &str, thing: &K) {
         self.freed.delete(txn, (namespace, thing));
     }
 
-    /// The ticket and the lease of the first place in a queue; the lease may have lapsed.
+    /// The ticket and the lease of the first place in a queue. The lease may have lapsed.
     pub(crate) fn first(
         &self,
         view: View<'_>,
@@ -258,7 +258,7 @@ where
         Ok(first.map(|((_, _, ticket), place)| (ticket, place.lease)))
     }
 
-    /// The leases that live and wait for a thing, in the order in which they will get it.
+    /// The live leases that wait for a resource, in the order in which they will get it.
     pub(crate) fn waiting(
         &self,
         view: View<'_>,
@@ -275,12 +275,12 @@ where
         Ok(waiting)
     }
 
-    /// How many places there are in all queues, those of leases that have just lapsed among them.
+    /// The number of places in all queues, including those of leases that have just lapsed.
     pub(crate) fn places(&self, view: View<'_>) -> u64 {
         self.places.rows(view)
     }
 
-    /// Spells a row of this file's tables.
+    /// Describes a row of this file's tables.
     pub(crate) fn describe(&self, key: &[u8], value: Option<&[u8]>) -> Described {
         let of_queue = self.places.describe(key, value);
         of_queue
@@ -288,8 +288,8 @@ where
             .or_else(|| self.freed.describe(key, value))
     }
 
-    /// Appends what does not hold of this file's invariants. `is_free` says so of a thing; None if there can
-    /// be no queue for it.
+    /// Appends any violations of this file's invariants. `is_free` returns whether a resource is free, or `None` if it
+    /// must not have a queue.
     pub(crate) fn audit(
         &self,
         view: View<'_>,

@@ -1,26 +1,26 @@
-//! The right to create a value: of all callers in the cluster that would create it, one at a time does.
+//! The right to create a value. Only one caller in the cluster has this right at a time.
 //!
 //! # Model
 //!
-//! A caller that would create an item's value asks for the right to. Those who ask stand in a queue in the
-//! order in which they came; a caller's token is the revision at which it asked. The first one has the
-//! right: it does whatever creating takes, and then creates the value under its token
-//! ([`values::Command::Create`]). If it gives the right up, or does not renew it in the time that it named,
-//! it leaves the queue and the next one has the right. Whoever waits leaves the queue once it has waited for
-//! as long as it wanted to. A write of the value, whoever makes it, ends the queue: it is everybody's value.
+//! A caller that wants to create an item's value asks for the right to do so. Callers queue in arrival order, and a
+//! caller's token is the revision at which the caller asked. The first caller has the right, and is called the creator.
+//! The creator does the work, and then creates the value under its token ([`values::Command::Create`]). A creator
+//! leaves the queue if it gives up the right or does not renew the right within the ttl. The next caller then gets the
+//! right. A waiter leaves the queue when its wait time is up. Any write of the value ends the queue, and all callers
+//! get that value.
 //!
 //! # Invariants
 //!
 //! - An item that has a value has no queue.
-//! - Of a queue that has rows, one caller has the right. Tokens rise from one creator to the next.
-//! - A place whose deadline is not above the clock is over, whether or not its rows are still there: before
-//!   a command comes to a queue, the first live one has the right.
-//! - A write under a token that does not have the right (any more) changes nothing.
+//! - In a non-empty queue, one caller has the right. Tokens increase from one creator to the next.
+//! - A place in a queue has expired once the clock reaches its deadline, even if its rows still exist. Before a command
+//!   touches a queue, the first live caller gets the right.
+//! - A write under a token that does not currently have the right changes nothing.
 //!
 //! # What it leaves out
 //!
-//! Telling those who wait: the value, and who has the right, are events. Whether a creator still does what
-//! it was to do: only its time says so.
+//! This module does not notify waiters. They watch the events for the value and for the current creator. Only the ttl
+//! checks that a creator is still working.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,9 +39,9 @@ use crate::ground::table::{self, Described, Table, Txn, Value, View};
 
 /// Places by namespace, object, name and token.
 const QUEUES: Table<(String, i64, String, u64), Place> = Table::new(0x23, "creation place");
-/// Whose place is over when: by deadline and token.
+/// The item that each place waits for, by the place's deadline and token.
 const DEADLINES: Table<(u64, u64), Subject> = Table::new(0x24, "creation deadline");
-/// Who has the right, by namespace, object and name.
+/// The token that has the right, by namespace, object and name.
 const CREATORS: Table<(String, i64, String), u64> = Table::new(0x25, "creator");
 
 /// A place in a queue.
@@ -49,8 +49,7 @@ const CREATORS: Table<(String, i64, String), u64> = Table::new(0x25, "creator");
 struct Place {
     /// How long the right lasts without a renewal. Never changes.
     ttl_ms: u64,
-    /// The cluster clock at which the place is over. Counted anew from when the caller gets the right, and
-    /// from each renewal of it.
+    /// The cluster time at which the place expires. It is reset when the caller gets the right, and at each renewal.
     deadline_ms: u64,
 }
 
@@ -59,7 +58,7 @@ impl Value for Place {
     type At<'a> = Place;
 }
 
-/// The item that a place is about. Never changes.
+/// The item that a place waits for. Never changes.
 #[derive(Debug, Serialize, Deserialize)]
 struct Subject {
     namespace: String,
@@ -79,48 +78,48 @@ type Item<'a> = (&'a str, i64, &'a str);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
-    /// Asks for the right to create a value, unless there is one.
+    /// Asks for the right to create a value, unless the value exists.
     Ask {
         namespace: String,
         object: i64,
         name: String,
         /// How long the right lasts without a renewal.
         ttl_ms: u64,
-        /// How long to wait for it.
+        /// How long to wait for the right.
         wait_ms: u64,
     },
-    /// Renews the right; of a caller that waits, says how it stands.
+    /// Renews the right. If the caller is still waiting, returns the caller's position in the queue.
     Keep { namespace: String, object: i64, name: String, token: u64 },
-    /// Gives the right up, or does not wait any more.
+    /// Gives up the right, or leaves the queue.
     Abandon { namespace: String, object: i64, name: String, token: u64 },
 }
 
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// There is a value, so there is nothing to create.
+    /// The value already exists.
     Exists {
         /// The revision of the value.
         mod_revision: u64,
-        /// The value, if it is not above
-        /// [`REPLY_VALUE_BYTES_MAX`](crate::limits::REPLY_VALUE_BYTES_MAX); else it must be read.
+        /// The value. `None` if it is larger than [`REPLY_VALUE_BYTES_MAX`](crate::limits::REPLY_VALUE_BYTES_MAX), in
+        /// which case the caller must read it separately.
         value: Option<Bytes>,
     },
     /// The caller has the right.
     Creating {
-        /// What it has it under.
+        /// The token of the right.
         token: u64,
-        /// How long it lasts from here.
+        /// How long the right lasts from now.
         ttl_ms: u64,
     },
-    /// Somebody else has the right; the caller waits.
+    /// Another caller has the right, so this caller waits.
     Waiting {
-        /// What the caller will have the right under.
+        /// The token under which the caller will get the right.
         token: u64,
-        /// How many are before it, the one that has the right included.
+        /// How many callers are ahead in the queue, including the caller that has the right.
         ahead: u64,
     },
-    /// Whether the caller had the right, or waited.
+    /// Whether the caller had the right or was waiting.
     Abandoned(bool),
 }
 
@@ -157,18 +156,18 @@ impl Operation for Command {
 
     fn known(&self, view: View<'_>, _: Context) -> Result<Option<Reply>, Stop> {
         match self {
-            Command::Ask { .. } => Ok(values::standing(view, self.item())?.map(exists)),
+            Command::Ask { .. } => Ok(values::current(view, self.item())?.map(exists)),
             Command::Keep { .. } | Command::Abandon { .. } => Ok(None),
         }
     }
 
     fn apply(&self, txn: &mut Txn<'_>, _: Context) -> Result<Reply, Stop> {
         let item = self.item();
-        let standing = values::standing(txn.view(), item)?;
+        let current = values::current(txn.view(), item)?;
         match self {
             Command::Abandon { token, .. } => Ok(Reply::Abandoned(abandon(txn, item, *token)?)),
-            Command::Ask { .. } | Command::Keep { .. } if let Some(standing) = standing => {
-                Ok(exists(standing))
+            Command::Ask { .. } | Command::Keep { .. } if let Some(current) = current => {
+                Ok(exists(current))
             }
             Command::Ask { ttl_ms, wait_ms, .. } => ask(txn, item, *ttl_ms, *wait_ms),
             Command::Keep { token, .. } => keep(txn, item, *token),
@@ -185,7 +184,7 @@ impl Operation for Command {
 }
 
 impl Command {
-    /// The key of the item whose value the answer depends on alone, if there is such a value.
+    /// The key of the item that the command asks about. If the item has a value, that value alone decides the answer.
     pub(crate) fn item_key(&self) -> Option<Vec<u8>> {
         match self {
             Command::Ask { .. } => Some(values::item_key(self.item())),
@@ -224,19 +223,19 @@ pub(crate) fn dismiss(txn: &mut Txn<'_>, item: Item<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The place whose time is over first, of those that still have their rows: its deadline and token.
+/// The deadline and token of the next place to expire, among those that still have rows.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, _)| key))
 }
 
-/// The place whose time was over first, of those that still have their rows: its deadline and token.
+/// The deadline and token of the earliest expired place that still has rows.
 pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     Ok(first_deadline(view)?.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms))
 }
 
-/// Takes a place whose time is over out of its queue, and if it was the first one, those behind it whose
-/// time is over too. Says how many they were.
+/// Removes an expired place from its queue. If the place was first in the queue, also removes the expired places
+/// directly behind it. Returns how many places were removed.
 pub(crate) fn expire(txn: &mut Txn<'_>, deadline: (u64, u64)) -> Result<u64, Fault> {
     let (_, token) = deadline;
     let missing =
@@ -303,8 +302,8 @@ fn abandon(txn: &mut Txn<'_>, item: Item<'_>, token: u64) -> Result<bool, Fault>
     Ok(place.deadline_ms > txn.clock_ms)
 }
 
-/// Sees to it that the first live caller in a queue has the right; those before it, whose time is over,
-/// go. Says how many they were.
+/// Gives the right to the first live caller in a queue, and removes the expired callers ahead of that caller. Returns
+/// how many callers were removed.
 fn settle(txn: &mut Txn<'_>, item: Item<'_>) -> Result<u64, Fault> {
     let mut gone = 0;
     while let Some((token, place)) = first(txn.view(), item)? {
@@ -323,7 +322,7 @@ fn settle(txn: &mut Txn<'_>, item: Item<'_>) -> Result<u64, Fault> {
     Ok(gone)
 }
 
-/// Counts a caller's right from here.
+/// Starts or restarts the ttl of a caller's right.
 fn give(txn: &mut Txn<'_>, item: Item<'_>, token: u64, place: Place) -> Result<(), Fault> {
     DEADLINES.delete(txn, (place.deadline_ms, token));
     let deadline_ms = txn.clock_ms.saturating_add(place.ttl_ms);
@@ -348,7 +347,7 @@ fn first(view: View<'_>, item: Item<'_>) -> Result<Option<(u64, Place)>, Fault> 
     Ok(first.map(|((_, _, _, token), place)| (token, place)))
 }
 
-/// The callers whose time is not over, in order: the first one has the right to create the item's value.
+/// The live callers, in order. The first has the right to create the item's value.
 pub fn callers(state: &State, namespace: &str, object: i64, name: &str) -> Result<Vec<u64>, Fault> {
     let view = state.view();
     let mut callers = Vec::new();
@@ -361,12 +360,12 @@ pub fn callers(state: &State, namespace: &str, object: i64, name: &str) -> Resul
     Ok(callers)
 }
 
-/// Whether a row is one that those who watch learn of.
+/// Whether a change to this row is reported to watchers.
 pub(crate) fn is_event(key: &[u8]) -> bool {
     CREATORS.has(key)
 }
 
-/// The event of a changed row; None if it is none of this file's.
+/// The event for a changed row; `None` if it is not one of this file's events.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<values::Event, Fault>> {
     CREATORS.row(key, value).map(|row| {
         let ((namespace, object, name), token) = row?;
@@ -374,13 +373,13 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<values::E
     })
 }
 
-/// Spells a row of this file's tables.
+/// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     let of_queue = QUEUES.describe(key, value);
     of_queue.or_else(|| DEADLINES.describe(key, value)).or_else(|| CREATORS.describe(key, value))
 }
 
-/// Appends what does not hold of this file's invariants.
+/// Appends any violations of this file's invariants.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let (mut places, mut queues, mut last) = (0, 0, None);
     for row in QUEUES.scan_all(view) {
@@ -396,8 +395,8 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
             if CREATORS.get(view, item)? != Some(token) {
                 broken.push(format!("token {token} is first, and somebody else creates {name}"));
             }
-            // An object that is not there has no items either.
-            if !matches!(values::standing(view, item), Ok(None)) {
+            // A missing object has no items either.
+            if !matches!(values::current(view, item), Ok(None)) {
                 broken.push(format!("there is a queue to create {name}, which has a value"));
             }
         }

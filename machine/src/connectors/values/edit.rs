@@ -1,12 +1,12 @@
-//! Changes of a value that are computed where they are applied.
+//! Edits: changes to a value that are computed when they are applied.
 //!
-//! Whoever changes a value this way has not read it, and so loses to nobody: all changes count, in the order in
-//! which they are applied.
+//! The caller does not read the value first, so an edit never conflicts with another write. All edits take effect, in
+//! log order.
 //!
 //! # Invariants
 //!
-//! - A number is the JSON text that [`i64`] spells. White space around it is taken in, and not kept.
-//! - A change that does not fit the value changes nothing.
+//! - A number is stored as the JSON text of an [`i64`]. Surrounding whitespace is accepted but not kept.
+//! - An edit that is not valid for the value changes nothing.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,23 +14,23 @@ use crate::ground::Bytes;
 use crate::ground::encoding::raw;
 use crate::ground::refusal::{Refusal, check_value};
 
-/// Most bytes that a number takes.
+/// Maximum length of a number in bytes.
 const NUMBER_BYTES_MAX: usize = 20;
 
 /// A change of a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Edit {
-    /// Adds to a whole number; where there is no value, to 0.
+    /// Adds to an integer. A missing value counts as 0.
     Add(i64),
-    /// Puts bytes behind those that are there.
+    /// Appends bytes to the value.
     Append(#[serde(with = "raw")] Bytes),
 }
 
-/// What an edit makes of a value.
+/// The result of an edit.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Edited {
     pub(crate) value: Vec<u8>,
-    /// The number that the value is, if one was added to.
+    /// The new number, if the edit was an addition.
     pub(crate) sum: Option<i64>,
 }
 
@@ -42,7 +42,7 @@ impl Edit {
         }
     }
 
-    /// By how many bytes the value that is there becomes longer.
+    /// How many bytes longer the current value becomes.
     pub(crate) fn growth(&self, present: &[u8]) -> u64 {
         match self {
             Edit::Add(_) => self
@@ -52,7 +52,7 @@ impl Edit {
         }
     }
 
-    /// How many bytes it adds at most.
+    /// The most bytes that the edit can add.
     pub(crate) fn bytes_max(&self) -> usize {
         match self {
             Edit::Add(_) => NUMBER_BYTES_MAX,
@@ -60,7 +60,7 @@ impl Edit {
         }
     }
 
-    /// Carries it out on the value that is there.
+    /// Applies the edit to the current value.
     pub(crate) fn of(&self, present: Option<&[u8]>) -> Result<Edited, Refusal> {
         match self {
             Edit::Add(added) => {
@@ -81,7 +81,7 @@ impl Edit {
 fn number(value: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(value.trim_ascii()).ok()?;
     let number: i64 = text.parse().ok()?;
-    // Rust reads +1 and 01 too, which are no JSON.
+    // Rust also parses +1 and 01, which are not valid JSON.
     (number.to_string() == text).then_some(number)
 }
 

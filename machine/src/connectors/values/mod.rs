@@ -1,26 +1,27 @@
-//! Object state: values under names, kept for objects that have a name and a class.
+//! Object state: named values that belong to objects. Each object has a name and a class.
 //!
 //! # Model
 //!
-//! An object is a pair (name, class) with an id. Under each object are items: a name and a value, which is
-//! an opaque string of bytes. A set that races with another session's write loses to the write that is
-//! applied first: the leader notes the revision at which it admitted the set, and the set is not carried out
-//! if another session has written the item since. To know that, an item keeps who wrote it, when, and when
-//! somebody other than that writer last did.
+//! An object is a (name, class) pair with an id. Each object has items, and an item consists of a name and an opaque
+//! byte value. If a `Set` races with another session's write, the write that is applied first wins. The leader notes
+//! the revision at which it admitted the `Set`. The `Set` is skipped if another session has written the item since that
+//! revision. To detect such writes, an item records its last writer and revision, and the last revision written by any
+//! other session.
 //!
 //! # Invariants
 //!
-//! - The same pair always gives the same id; ids are positive and never given to another object.
-//! - Of all creates of one item, one is told that it created it, until the item is deleted.
-//! - A set that begins after another was acknowledged never loses to it; a session never races with itself.
-//! - A write with a fence changes nothing once the claim it names has moved on; a create with a token creates
-//!   nothing unless the token has the right to.
-//! - A value equal to the present one changes no row and no revision.
+//! - The same (name, class) pair always has the same id. Ids are positive and never reused for another object.
+//! - Until an item is deleted, exactly one `Create` is told that it created the item.
+//! - A `Set` never loses a race to a `Set` that was acknowledged before the later one began. A session never races with
+//!   itself.
+//! - A fenced write changes nothing once its claim is lost. A `Create` with a token creates nothing unless that token
+//!   has the right to create.
+//! - Writing a value equal to the current one changes no row and no revision.
 //!
 //! # What it leaves out
 //!
-//! It parses no value but the number that is added to ([`Edit`]). Objects cannot be deleted. Who may create a value
-//! where only one is to do so is in [`creators`].
+//! Values are not parsed, except for additions ([`Edit`]). Objects cannot be deleted. When only one caller should
+//! create a value, [`creators`] chooses that caller.
 
 pub mod creators;
 pub(crate) mod edit;
@@ -48,19 +49,19 @@ use crate::ground::{Bytes, level};
 pub enum Command {
     /// Finds an object, or creates it.
     GetObjectId { namespace: String, name: String, class_name: String },
-    /// Overwrites a value, unless it loses a race.
+    /// Overwrites a value, unless a concurrent write wins the race.
     Set {
         namespace: String,
         object: i64,
         name: String,
         #[serde(with = "raw")]
         value: Bytes,
-        /// Write only if the item's revision is this one, 0 for absent. Takes the place of the note.
+        /// Write only if the item has this revision; 0 requires the item to be absent. Overrides `noted_revision`.
         if_revision: Option<u64>,
-        /// Refused once this claim has moved on.
+        /// The write is refused if this claim is no longer held.
         fence: Option<Fence>,
-        /// The state's revision when the leader admitted the set; filled in by `State::admit`. The set
-        /// loses to a write by another session above it.
+        /// The state's revision when the leader admitted the write, filled in by `State::admit`. The write is skipped
+        /// if another session has written the item since that revision.
         noted_revision: Option<u64>,
     },
     /// Writes a value if there is none.
@@ -70,9 +71,9 @@ pub enum Command {
         name: String,
         #[serde(with = "raw")]
         value: Bytes,
-        /// Refused once this claim has moved on.
+        /// The write is refused if this claim is no longer held.
         fence: Option<Fence>,
-        /// Refused, if there is no value, unless this token has the right to create it.
+        /// If the item has no value, the write is refused unless this token has the right to create the value.
         token: Option<u64>,
     },
     /// Removes a value.
@@ -80,16 +81,16 @@ pub enum Command {
         namespace: String,
         object: i64,
         name: String,
-        /// Refused once this claim has moved on.
+        /// The write is refused if this claim is no longer held.
         fence: Option<Fence>,
     },
-    /// Makes a new value of the one that is there. From level 2 on ([`level::EDITS`]).
+    /// Computes a new value from the current one. Requires level 2 ([`level::EDITS`]).
     Edit {
         namespace: String,
         object: i64,
         name: String,
         edit: Edit,
-        /// Refused once this claim has moved on.
+        /// The write is refused if this claim is no longer held.
         fence: Option<Fence>,
     },
 }
@@ -99,37 +100,37 @@ pub enum Command {
 pub enum Reply {
     /// The object's id.
     ObjectId(i64),
-    /// A set was carried out, or lost.
+    /// A `Set` was applied, or was skipped because another write won the race.
     Written {
-        /// Whether the item has the value that was to be set.
+        /// Whether the item now has the requested value.
         written: bool,
-        /// The revision of the value that stands; 0 if there is none.
+        /// The revision of the current value; 0 if there is none.
         mod_revision: u64,
         /// Whether the item has a value.
         found: bool,
-        /// The value that stands, if the set lost and it is not above
-        /// [`REPLY_VALUE_BYTES_MAX`](crate::limits::REPLY_VALUE_BYTES_MAX); else it must be read.
+        /// The current value, if the write was skipped. A value larger than
+        /// [`REPLY_VALUE_BYTES_MAX`](crate::limits::REPLY_VALUE_BYTES_MAX) must be read separately.
         value: Option<Bytes>,
     },
-    /// A create was carried out, or found a value.
+    /// A `Create` was applied, or found an existing value.
     Created {
         /// Whether this request created the value.
         created: bool,
-        /// The revision of the value that stands.
+        /// The revision of the current value.
         mod_revision: u64,
-        /// The value that stands, if it was there before and is not above
-        /// [`REPLY_VALUE_BYTES_MAX`](crate::limits::REPLY_VALUE_BYTES_MAX); else it must be read.
+        /// The current value, if it already existed. A value larger than
+        /// [`REPLY_VALUE_BYTES_MAX`](crate::limits::REPLY_VALUE_BYTES_MAX) must be read separately.
         value: Option<Bytes>,
     },
     /// Whether there was a value to remove.
     Deleted(bool),
-    /// An edit was carried out.
+    /// An edit was applied.
     Edited {
-        /// The revision of the value that stands.
+        /// The revision of the current value.
         mod_revision: u64,
-        /// Its length, in bytes.
+        /// The length of the value, in bytes.
         length: u64,
-        /// The sum, if a number was added to.
+        /// The sum, if the edit was an addition.
         sum: Option<i64>,
     },
 }
@@ -297,7 +298,7 @@ impl Command {
         }
     }
 
-    /// Notes the revision at which the leader first admits a set.
+    /// Notes the revision at which the leader first admits a `Set`.
     pub(crate) fn note(&mut self, revision: u64) {
         if let Command::Set { if_revision: None, noted_revision, .. } = self {
             noted_revision.get_or_insert(revision);
@@ -321,7 +322,7 @@ fn check_item(object: i64, name: &str, fence: Option<Fence>) -> Result<(), Refus
     fence.map_or(Ok(()), |fence| check_id(Field::ChangeSourceId, fence.changesource))
 }
 
-/// Takes in an object from elsewhere; false if it is here already.
+/// Imports an object. Returns false if it already exists.
 pub(crate) fn import_object(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -344,7 +345,7 @@ pub(crate) fn import_object(
     Ok(Ok(true))
 }
 
-/// Takes in an item from elsewhere; false if it is here already.
+/// Imports an item. Returns false if it already exists.
 pub(crate) fn import_item(
     txn: &mut Txn<'_>,
     session: u64,
@@ -361,20 +362,20 @@ pub(crate) fn import_item(
     Ok(Ok(true))
 }
 
-/// What a command comes to.
+/// The effect that a command would have.
 pub(crate) enum Verdict {
-    /// It changes nothing, and this is the reply.
+    /// The command changes nothing, and gets this reply.
     Stands(Reply),
-    /// It changes something.
+    /// The command changes something.
     Change {
         /// The newest revision at which a session other than the caller's wrote the item; 0 if none did.
         other_revision: u64,
-        /// Whether there is no item.
+        /// Whether the item does not exist.
         is_absent: bool,
     },
 }
 
-/// Decides what a command comes to in this state. The leader asks it too, before it proposes.
+/// Decides a command's effect in this state. The leader also calls this function before proposing the command.
 pub(crate) fn judge(view: View<'_>, session: u64, command: &Command) -> Result<Verdict, Stop> {
     let (item, reply) = match command {
         Command::GetObjectId { namespace, name, class_name } => {
@@ -419,7 +420,7 @@ pub(crate) fn judge(view: View<'_>, session: u64, command: &Command) -> Result<V
             let reply = item.is_none().then_some(Reply::Deleted(false));
             (item, reply)
         }
-        // What comes before it in the log decides what it makes.
+        // An edit's result depends on the earlier entries in the log.
         Command::Edit { namespace, object, name, fence, .. } => {
             (item_to_write(view, (namespace, *object, name), *fence)?, None)
         }
@@ -439,9 +440,9 @@ pub(crate) fn item_key(item: (&str, i64, &str)) -> Vec<u8> {
     ITEMS.key(item)
 }
 
-/// The revision of an item's value, and the value if a reply can carry it; None if there is none. Refused
-/// if there is no such object.
-pub(crate) fn standing(
+/// The revision of an item's value, and the value itself if it fits in a reply; `None` if there is no value. Refused if
+/// the object does not exist.
+pub(crate) fn current(
     view: View<'_>,
     item: (&str, i64, &str),
 ) -> Result<Option<(u64, Option<Bytes>)>, Stop> {
@@ -449,7 +450,7 @@ pub(crate) fn standing(
     Ok(item.map(|item| (item.mod_revision, item.value_for_reply())))
 }
 
-/// The present item, once it is clear that the caller may write to it.
+/// Checks that the caller may write to an item, and returns the current item.
 fn item_to_write<'a>(
     view: View<'a>,
     (namespace, object, name): (&str, i64, &str),
@@ -464,10 +465,10 @@ fn item_to_write<'a>(
     Ok(ITEMS.get(view, (namespace, object, name))?)
 }
 
-/// What those who watch learn of a changed row.
+/// The event that watchers get for a changed row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// There is a new object.
+    /// An object was created.
     ObjectCreated {
         /// Its namespace.
         namespace: String,
@@ -498,7 +499,7 @@ pub enum Event {
         /// The item's name.
         name: String,
     },
-    /// Another caller has the right to create a value, or nobody has.
+    /// The right to create a value has passed to another caller, or has ended.
     CreatorChanged {
         /// The object's namespace.
         namespace: String,
@@ -522,12 +523,12 @@ impl Event {
     }
 }
 
-/// Whether a row is one that those who watch learn of.
+/// Whether a change to this row is reported to watchers.
 pub(crate) fn is_event(key: &[u8]) -> bool {
     OBJECTS.has(key) || ITEMS.has(key) || creators::is_event(key)
 }
 
-/// The event of a changed row; None if it is none of this connector's.
+/// The event for a changed row; `None` if it is not one of this connector's events.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     let object = OBJECTS.row(key, value).map(|row| {
         let ((namespace, object), named) = row?;

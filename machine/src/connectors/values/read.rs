@@ -5,23 +5,23 @@ use crate::ground::fault::Fault;
 use crate::ground::limits;
 use crate::ground::rows::State;
 
-/// A value as it is read.
+/// A value as returned by a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
     /// The value, byte for byte as it was written.
     pub value: &'a [u8],
-    /// The revision that wrote it.
+    /// The revision that wrote the value.
     pub mod_revision: u64,
 }
 
-/// A value and the name it is kept under.
+/// A value and its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed<'a> {
     /// Its name within the object.
     pub name: String,
     /// The value, byte for byte as it was written.
     pub value: &'a [u8],
-    /// The revision that wrote it.
+    /// The revision that wrote the value.
     pub mod_revision: u64,
 }
 
@@ -36,12 +36,12 @@ pub struct Object {
     pub class_name: String,
 }
 
-/// A part of a listing.
+/// One page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<T> {
-    /// What is in it, in order.
+    /// The items, in order.
     pub items: Vec<T>,
-    /// Whether there is more behind it.
+    /// Whether more items follow.
     pub more: bool,
 }
 
@@ -55,7 +55,7 @@ pub fn object_id(
     OBJECT_IDS.get(state.view(), (namespace, name, class_name))
 }
 
-/// One value. None if there is no such item, or no such object.
+/// Gets one value; `None` if the item or the object does not exist.
 pub fn get<'a>(
     state: &'a State,
     namespace: &str,
@@ -66,7 +66,7 @@ pub fn get<'a>(
     Ok(item.map(|Item { value, mod_revision, .. }| Found { value, mod_revision }))
 }
 
-/// Those of several values that exist, in the order asked for. None if there is no such object.
+/// Gets the requested values that exist, in the requested order; `None` if the object does not exist.
 pub fn get_many<'a, N: AsRef<str>>(
     state: &'a State,
     namespace: &str,
@@ -85,9 +85,9 @@ pub fn get_many<'a, N: AsRef<str>>(
     Ok(Some(items))
 }
 
-/// The objects of a namespace behind an id (0 for the first page), in order of their ids.
+/// Lists a namespace's objects by id, starting after the given id (0 for the first page).
 ///
-/// A limit of 0, or above [`PAGE_MAX`](crate::limits::PAGE_MAX), means that many.
+/// A limit of 0, or a limit above [`PAGE_MAX`](crate::limits::PAGE_MAX), is replaced by that maximum.
 pub fn list_objects(
     state: &State,
     namespace: &str,
@@ -106,10 +106,11 @@ pub fn list_objects(
     Ok(page)
 }
 
-/// The items of an object behind a name (empty for the first page), in order of their names.
+/// Lists an object's items by name, starting after the given name (empty for the first page). Returns `None` if the
+/// object does not exist.
 ///
-/// A limit of 0, or above [`PAGE_MAX`](crate::limits::PAGE_MAX), means that many. A page also ends once its
-/// values take [`PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX). None if there is no such object.
+/// A limit of 0, or a limit above [`PAGE_MAX`](crate::limits::PAGE_MAX), is replaced by that maximum. A page also ends
+/// once its values reach [`PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX).
 pub fn list<'a>(
     state: &'a State,
     namespace: &str,

@@ -15,7 +15,7 @@ pub(super) const OBJECT_IDS: Table<(String, String, String), i64> = Table::new(0
 /// Items by namespace, object and name.
 pub(super) const ITEMS: Table<(String, i64, String), Item<'static>> = Table::new(0x22, "item");
 
-/// What an object is called. Never changes.
+/// An object's name and class. Never changes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Named {
     pub(super) name: String,
@@ -27,14 +27,14 @@ impl Value for Named {
     type At<'a> = Named;
 }
 
-/// A value and who wrote it. All fields change with each write; races are decided by them.
+/// A value and its writer. Each write changes all fields. The writer and the revisions decide who wins a race.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Item<'a> {
     /// The revision that wrote the value.
     pub(super) mod_revision: u64,
     /// The session that wrote the value.
     pub(super) writer: u64,
-    /// The newest revision that wrote a value here from a session other than `writer`; 0 if none did.
+    /// The newest revision at which a session other than `writer` wrote the item; 0 if none did.
     pub(super) other_revision: u64,
     #[serde(borrow, serialize_with = "raw::serialize")]
     pub(super) value: &'a [u8],
@@ -57,7 +57,7 @@ impl Value for Item<'_> {
 }
 
 impl Item<'_> {
-    /// The newest revision at which a session other than this one wrote here.
+    /// The newest revision at which a session other than `session` wrote the item.
     pub(super) fn others_wrote(&self, session: u64) -> u64 {
         if self.writer == session { self.other_revision } else { self.mod_revision }
     }
@@ -67,13 +67,13 @@ impl Item<'_> {
     }
 }
 
-/// Spells a row of this file's tables.
+/// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     let of_object = OBJECTS.describe(key, value);
     of_object.or_else(|| OBJECT_IDS.describe(key, value)).or_else(|| ITEMS.describe(key, value))
 }
 
-/// Appends what does not hold of the invariants of these rows.
+/// Appends any violations of the invariants of these rows.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let mut objects = 0;
     for row in OBJECTS.scan_all(view) {

@@ -1,4 +1,4 @@
-//! Who calls at the client port of a secured node. It is decided before a request's body is read.
+//! Authenticates callers on the client port of a secured node, before the request body is read.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use crate::runtime;
 use crate::security::audit;
 use crate::security::tokens;
 
-/// The only call that nodes make here in their own name.
+/// The only call that nodes make on the client port with their own identity.
 const JOIN: &str = "/holdfast.v1.Cluster/Join";
 
-/// A caller that has proved who it is. Its requests have an `Arc<Caller>` in their extensions.
+/// An authenticated caller. Its requests have an `Arc<Caller>` in their extensions.
 pub(crate) struct Caller {
     pub(crate) who: Who,
-    /// The id of the token that it has shown, which a rotation can retire.
+    /// The id of the token that the caller presented. A rotation can retire that token.
     token: Option<u64>,
     link: Arc<Link>,
 }
@@ -42,8 +42,8 @@ impl Caller {
         if let Who::Client(credential) = &self.who { Some(credential) } else { None }
     }
 
-    /// Whether its token is still valid. A retired token also loses its connection, so that the
-    /// client reconnects and reads its credential file again.
+    /// Whether the caller's token is still valid. If the token is retired, also closes the connection, so that the
+    /// client reconnects and rereads its credential file.
     pub(super) fn is_present(&self, state: &holdfast_machine::State) -> bool {
         let Some((credential, token)) = self.credential().zip(self.token) else { return false };
         let is_valid = tokens::is_valid(state, token, trust::id_of(&credential.hash));
@@ -65,7 +65,7 @@ impl fmt::Display for Caller {
     }
 }
 
-/// The check around everything on the client port.
+/// Middleware that authenticates every request on the client port.
 pub(crate) async fn identify(
     State(node): State<Arc<Node>>,
     mut request: Request,
@@ -93,13 +93,13 @@ pub(crate) async fn identify(
     link.calls.run(request, next).await
 }
 
-/// The label of a refusal of [`admit`] in the metrics.
+/// The metrics label for a refusal by [`admit`].
 fn reason(status: &Status) -> &'static str {
     let reasons = [(Code::PermissionDenied, "FORBIDDEN"), (Code::Unavailable, "NO_LEADER")];
     reasons.iter().find(|(code, _)| *code == status.code()).map_or("UNAUTHENTICATED", |it| it.1)
 }
 
-/// Probes of container runtimes and balancers have no credential, and often no TLS.
+/// Probes from container runtimes and load balancers have no credential, and often no TLS.
 fn is_probe(path: &str) -> bool {
     matches!(path, "/livez" | "/readyz") || path.starts_with("/grpc.health.v1.Health/")
 }
@@ -117,7 +117,7 @@ async fn admit(
     let mut found = node.checked(find(node, secret, key))?;
     if let (None, Some(token)) = (&found, &secret) {
         link.cut_if_retired(&node.applied.state(), trust::id_of(token));
-        // This node may only be behind.
+        // The token may be valid, because this node may just be lagging.
         let message = "this node does not know the token, and has no leader to ask";
         let read = node.read(false, runtime::now() + node.reads.round_max()).await;
         read.map_err(|_| to_stranger(Code::Unavailable, "NO_LEADER", message))?;
@@ -156,7 +156,7 @@ fn find(node: &Node, secret: Option<SecretHash>, key: Option<&str>) -> Result<Op
     })
 }
 
-/// The hash of the bearer token (RFC 6750). Only hashes are compared, so timing tells nothing about a token.
+/// The hash of the bearer token (RFC 6750). Only hashes are compared, so timing reveals nothing about a token.
 pub(crate) fn secret(headers: &HeaderMap) -> Option<SecretHash> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| sha256(token.trim().as_bytes()))
@@ -184,6 +184,6 @@ fn refusal(headers: &HeaderMap, status: Status) -> Response {
         StatusCode::UNAUTHORIZED
     };
     let text = format!("{}\n", status.message());
-    // The status goes along, as in a refusal of gRPC, for `/v1` to make its own answer of it.
+    // Attach the status, as a gRPC refusal does, so that `/v1` can build its own response from it.
     (code, [(header::WWW_AUTHENTICATE, "Bearer")], axum::Extension(status), text).into_response()
 }

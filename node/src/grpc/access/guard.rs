@@ -1,4 +1,4 @@
-//! Checks each call against its rule, at the node that receives it, before its service sees it.
+//! Checks each call against its rule on the receiving node, before the service sees it.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(crate) async fn guarded<Q: Ruled, A>(
     }
     let answer = serve(call, request).await;
     if let Some(check) = check.filter(|check| check.rule.needs == Needs::Reader) {
-        // The read may have waited for this node to catch up with the removal of its caller.
+        // The caller's credential may have been removed while the read waited for this node to catch up.
         check.check_present(&check.node.applied.state())?;
     }
     answer
@@ -52,7 +52,7 @@ pub(crate) fn may_read(node: &Node, caller: Option<&Caller>, request: &impl Rule
     has_role(needs, caller).0 && caller.credential().is_some_and(is_within)
 }
 
-/// The part of the check that needs no request.
+/// The part of the check that does not need the request.
 pub(crate) fn admit_role(
     node: &Node,
     name: &str,
@@ -72,7 +72,7 @@ fn forbidden(node: &Node, name: &str, why: &str) -> Status {
     node.rejected(Code::PermissionDenied, "FORBIDDEN", format!("{name} is forbidden: {why}"))
 }
 
-/// Whether a caller has the role, and what it needs, in words.
+/// Returns whether a caller has the required role, and a description of that role.
 fn has_role(needs: Needs, caller: &Caller) -> (bool, &'static str) {
     let role = caller.credential().map(|credential| credential.role);
     match needs {
@@ -126,7 +126,7 @@ impl Check {
         })
     }
 
-    /// Written before the call runs, so that a caller cannot avoid the line by hanging up.
+    /// Writes the audit line before the call runs, so that a caller cannot avoid the line by disconnecting.
     pub(crate) fn audit(&self) {
         if let (Some(caller), Some(about)) = (&self.caller, &self.rule.audit) {
             let place = self.rule.namespace.as_ref().map(|name| format!(" in {}", quoted(name)));
@@ -144,11 +144,11 @@ impl Check {
         let Some(credential) = caller.credential() else { return Ok(()) };
         let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
         if rule.needs == Needs::Admin && !rule.is_local {
-            // These calls have no session that the leader could check, and this node may be behind.
+            // These calls have no session that the leader could check, and this node may be lagging.
             state = self.newest().await?;
         }
         self.check_present(&state)?;
-        // An admin moves claims between the leases of others, but has sessions of its own.
+        // An admin may move claims between other callers' leases, but uses only its own sessions.
         let is_bound = credential.role != Role::Admin;
         if let Some(namespace) = &rule.namespace
             && !has_access(credential, namespace)
@@ -172,14 +172,15 @@ impl Check {
         }
         for (kind, number) in session.into_iter().chain(owned) {
             if kind.owner(&state, number) != Ok(Some(id)) {
-                // It may have been opened at another node a moment ago.
+                // The resource with this number may have just been opened through another node.
                 self.check_owner(&self.newest().await?, kind, number, id)?;
             }
         }
         Ok(())
     }
 
-    /// Whether the credential and its token are still valid. A stream of calls was authenticated when it was opened.
+    /// Checks that the credential and its token are still valid. This is needed because a stream of calls is
+    /// authenticated only once, at its start.
     pub(crate) fn check_present(&self, state: &State) -> Result<(), Status> {
         let is_present = self.caller.as_ref().is_some_and(|caller| caller.is_present(state));
         is_present.then_some(()).ok_or_else(caller::unknown_token)
@@ -197,7 +198,7 @@ impl Check {
         match (node.checked(kind.owner(state, number))?, kind == Owned::Session) {
             (Some(owner), _) if owner == caller => Ok(()),
             (Some(_), true) => Err(node.foreign_session(foreign())),
-            // Nobody can renew it. After `trust renew`, this tells its holder to open a new one.
+            // The lease can no longer be renewed. After `trust renew`, this refusal makes the holder open a new lease.
             (Some(owner), _) if kind == Owned::Lease && !trust::has_credential(state, owner) => {
                 Err(node.refused(&Refusal::LeaseLost { lease: number }, state.header().revision))
             }
@@ -206,12 +207,12 @@ impl Check {
                 Err(node
                     .refused(&Refusal::SessionExpired { session: number }, state.header().revision))
             }
-            // If it has ended, the state machine says so.
+            // If the resource has ended, the state machine reports the error.
             (None, false) => self.check_issued(state, number),
         }
     }
 
-    /// Refuses a guess at a number that another caller could get before this call is applied.
+    /// Refuses a number that has not been issued yet. Another caller could get that number before this call is applied.
     fn check_issued(&self, state: &State, number: u64) -> Result<(), Status> {
         let is_issued = number <= state.header().revision;
         is_issued
@@ -219,7 +220,7 @@ impl Check {
             .ok_or_else(|| self.forbidden(&format!("the cluster has not issued {number}")))
     }
 
-    // Boxed because it is rare, and would make the future of every call larger.
+    // Boxed because this path is rare, and would otherwise enlarge the future of every call.
     fn newest(&self) -> BoxFuture<'_, Result<State, Status>> {
         let node = &self.node;
         node.read(false, self.deadline)

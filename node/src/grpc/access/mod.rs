@@ -1,12 +1,12 @@
-//! Who may call what in a secured cluster.
+//! Access control for a secured cluster.
 //!
-//! A call passes three checks: `link` knows what its connection has proved, `caller` finds out who calls, and
-//! `guard` compares that with the call's line in `rules`. In a cluster that is not secured, everything passes.
-//! `screen` has `guard` check the role once before that, when the request is not yet decoded.
+//! A call passes three checks: `link` records what its connection has proved, `caller` identifies the caller, and
+//! `guard` checks the caller against the call's entry in `rules`. In addition, `screen` asks `guard` to check the role
+//! before the request is decoded. In an unsecured cluster, every call passes.
 //!
 //! Invariants:
 //! - A call without a rule does not compile, and a path that is not listed as open needs a credential.
-//! - A connection is closed when the credential or the member that used it is removed.
+//! - A connection is closed when a credential or member that used the connection is removed.
 
 pub(crate) mod caller;
 pub(crate) mod guard;

@@ -1,21 +1,19 @@
 //! Refuses calls that name another cluster.
 //!
-//! Sessions, leases and ids are numbers that two clusters give out alike. A program that outlives its
-//! cluster and reaches the next one at the same address would use them there, so a call may say in its
-//! metadata which cluster it is meant for. Calls that name none are carried out: clients of older
-//! releases send no such metadata.
+//! Different clusters issue the same numbers for sessions, leases and ids. A program that outlives its cluster could
+//! reach a new one at the same address and use its old numbers there. To prevent this, a call may name its cluster in
+//! its metadata. Calls without that metadata are accepted, because older clients do not send it.
 //!
-//! The check is around all services, before any of them looks at a call. Calls inside a `Pipeline` are
-//! covered by the stream that carries them.
+//! The check runs before any service sees a call. Calls inside a `Pipeline` are covered by the check of their stream.
 
 use axum::http::HeaderMap;
 use tonic::Status;
 
 use crate::request::node::Node;
 
-/// Metadata that names the cluster, spelt like `ResponseHeader.cluster_id`.
+/// Metadata that names the cluster, in the format of `ResponseHeader.cluster_id`.
 pub(crate) const CLUSTER: &str = "holdfast-cluster";
-/// How much of a foreign name is repeated in the refusal, in characters: a cluster id has 36.
+/// Maximum characters of a foreign cluster id to repeat in the refusal. A valid id has 36.
 const NAMED_CHARS_MAX: usize = 64;
 
 /// Refuses a call whose metadata names another cluster.

@@ -1,4 +1,4 @@
-//! The peer port of a secured node: a caller must have the key of the member that it says it is.
+//! Authentication on the peer port of a secured node: a caller must have the key of the member that it claims to be.
 
 use std::sync::Arc;
 
@@ -15,17 +15,17 @@ use crate::raft::network::keys;
 use crate::security::audit;
 use crate::store::Network;
 
-/// The only call that a stranger reaches.
+/// The only call open to unauthenticated callers.
 const HELLO: &str = "/holdfast.peer.v1.Peer/Hello";
 
-/// A caller that has not proved to be a member. Its `Hello` has this in its extensions.
+/// A caller that has not proved that it is a member. Stored in the extensions of its `Hello` request.
 #[derive(Clone)]
 pub(crate) struct Stranger {
     link: Arc<Link>,
     why: String,
 }
 
-/// The check around all calls of the peer port.
+/// Middleware that authenticates every call on the peer port.
 pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
     let link = link::of(&request);
     let claimed: Option<u64> =
@@ -33,15 +33,15 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
     let holder = link.key().and_then(|key| gate.peers()?.roster().holder(key));
     let is_hello = request.uri().path() == HELLO;
     if holder.is_some() && holder == claimed {
-        // A member uses TLS only after the cluster has committed to it. This node may need that member's vote
-        // before it can learn of the commit.
+        // A member uses TLS only after the cluster has committed the switch to TLS. This node may need that member's
+        // vote before this node can learn of the commit.
         gate.security().trust(|trust| trust.network = Network::Secured);
         link.passed(Pass::Member);
     } else if !gate.security().is_secured() {
         link.passed(Pass::Unsecured);
     } else if gate.peers().is_some() || !is_hello {
         if let (Some(_), Err(starting)) = (link.key(), gate.node()) {
-            // It has not read the keys of its members yet.
+            // This node has not loaded the members' keys yet.
             return starting.into_http();
         }
         let why = match (&link.proof, holder) {
@@ -67,7 +67,7 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
 }
 
 impl Stranger {
-    /// Reduces an answer to the news that the caller was removed, or that its cluster was replaced.
+    /// Strips an answer down to two facts: whether the caller was removed, and whether its cluster was replaced.
     pub(crate) fn answer(
         &self,
         greeting: &peer::HelloRequest,

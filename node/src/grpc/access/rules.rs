@@ -1,12 +1,12 @@
-//! The table of calls: the role that each needs, and the namespace and numbers that must be the caller's.
+//! The access rules: for each call, the required role, and the namespace and ids that must belong to the caller.
 //!
-//! `guard` requires a rule for the request of every call in the definitions.
+//! `guard` requires a rule for the request type of every call in the proto files.
 
 use holdfast_machine::owners::Owned::{self, Creation, Lease, Upload};
 use holdfast_proto::v1::*;
 use tonic::Streaming;
 
-/// What a caller must be.
+/// The role that a caller must have.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Needs {
     AnyCredential,
@@ -20,20 +20,20 @@ pub(crate) enum Needs {
 }
 use Needs::{Admin, AnyCredential, Node, Reader, Writer};
 
-/// What one request demands of its caller.
+/// What one request requires of its caller.
 pub(crate) struct Rule {
     pub(super) needs: Needs,
-    /// The least that any request of this call needs.
+    /// The minimum role for any request of this call.
     least: Needs,
     /// Whether an admin's call has to work without a quorum.
     pub(super) is_local: bool,
     pub(super) namespace: Option<String>,
-    /// 0 if it names none.
+    /// 0 if the request has no session.
     pub(super) session: u64,
     pub(super) owned: Option<(Owned, u64)>,
-    /// The name and token of a lock that must be held by a lease of the caller.
+    /// The name and token of a lock. One of the caller's leases must hold this lock.
     pub(super) grant: Option<(String, u64)>,
-    /// What the audit line says after the name of the call; `None` if there is no such line.
+    /// The text after the call's name in the audit line; `None` if the call is not audited.
     pub(super) audit: Option<String>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Rule {
 pub(crate) trait Ruled {
     fn rule(&self) -> Rule;
 
-    /// What a caller must be, whatever the request says.
+    /// The minimum role, regardless of the request's content.
     fn least() -> Needs;
 }
 
@@ -75,7 +75,7 @@ macro_rules! streams {
     )*};
 }
 
-// The messages of these streams have rules of their own.
+// Each message of these streams has its own rule.
 streams! {
     ExchangeRequest => AnyCredential;
     AttachLeaseRequest => Writer;
@@ -179,7 +179,7 @@ fn about(name: &str) -> String {
     format!(" for {}", quoted(name))
 }
 
-/// A caller's text for a log line or a refusal: short, and on one line.
+/// Shortens a caller's text to one line, for a log message or a refusal.
 pub(crate) fn quoted(text: &str) -> String {
     format!("{:?}", holdfast_proto::secrets::redacted(&format!("{text:.100}")))
 }

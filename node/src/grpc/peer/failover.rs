@@ -1,11 +1,12 @@
-//! Taking over at once from a leader whose process has ended.
+//! Fast failover when the leader's process exits.
 //!
-//! The kernel closes the connections of a process that ends. A follower that sees this asks at the leader's
-//! addresses: if nobody accepts there, or the node has been started again, the follower stops waiting for the
-//! leader and stands for election. A leader that has only lost a connection answers. One that is cut off, or whose
-//! machine has gone, says nothing: then the election time-out decides.
+//! The kernel closes the connections of a process that exits. A follower that sees the leader's connection close probes
+//! the leader's addresses. If the probe is refused or the leader has restarted, the follower stops waiting for the
+//! leader and stands for election. A leader that only lost a connection answers the probe. A leader that is partitioned
+//! or whose machine is down does not respond, and the election timeout applies.
 //!
-//! All voters see the same, so they take turns. A vote asked for in vain changes nothing (pre-vote).
+//! All voters notice the exit at the same time, so they take turns to stand for election. Pre-vote makes a failed
+//! attempt harmless.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,21 +21,22 @@ use crate::request::leadership::{Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime;
 
-/// A near leader that does not refuse within this time may still lead.
+/// If a nearby leader's address does not refuse the connection within this time, the leader may still be alive.
 const ANSWER_MAX: Duration = Duration::from_millis(50);
-/// What distance adds at most. A connection that times out must not pass for a refusal, and that takes a second.
+/// Maximum extra wait for a distant leader. The wait stays below the one-second connect timeout, so that a timeout is
+/// not mistaken for a refused connection.
 const FAR_MAX: Duration = Duration::from_millis(700);
-/// How much later each further voter stands: an election between machines of one site takes less.
+/// The delay between the voters' turns. An election within one site takes less time than this.
 const TURN: Duration = Duration::from_millis(20);
-/// How often a voter stands before it leaves that to the election time-out.
+/// How many times a voter stands for election before it falls back to the election timeout.
 const TRIES: u32 = 4;
 
-/// Whether this node is about to succeed a leader; clones share it.
+/// Whether a failover attempt is running on this node. Clones share the flag.
 #[derive(Clone, Default)]
 pub(crate) struct Failover(Arc<AtomicBool>);
 
 impl Failover {
-    /// A stream of appends has ended that came from this process, as the leader of a term.
+    /// Called when an append stream ends. `nonce` identifies the sending process, and `led` names the leader and term.
     pub(crate) fn stream_ended(&self, gate: &Gate, nonce: u64, led: LeaderId) {
         let Ok(node) = gate.node().cloned() else { return };
         if self.0.swap(true, Ordering::Relaxed) {
@@ -51,7 +53,7 @@ impl Failover {
 async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     let mut lead = node.lead.clone();
     let (term, leader) = (led.term, led.voted_for);
-    // Streams of a machine that has gone end long after others have elected its successor.
+    // The streams of a dead machine end long after its successor was elected.
     let leads = |lead: &Lead| matches!(lead.leader, Leader::Other(id) if id == leader);
     if lead.borrow().term != term || !leads(&lead.borrow()) {
         return;
@@ -67,7 +69,7 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     if vote.leader_id.term != term {
         return;
     }
-    // Another node is named, so that this one only forgets its promise to wait for the leader.
+    // Name another node as the target, so that this node only drops its promise to wait for the leader.
     let release = TransferLeaderRequest::new(vote, leader, None);
     if node.raft.handle_transfer_leader(release).await.is_err() {
         return;
@@ -81,7 +83,7 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     for _ in 0..TRIES {
         let succeeded =
             lead.wait_for(|lead| lead.term > term && !matches!(lead.leader, Leader::None));
-        // An error of either means that this node stops.
+        // An error from either call below means that this node is stopping.
         if runtime::until(turn, succeeded).await.is_some()
             || node.raft.trigger().elect(true).await.is_err()
         {
@@ -91,8 +93,8 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     }
 }
 
-/// Whether nobody accepts where the leader was, or its next process. Another node that answers proves nothing:
-/// they may share an address.
+/// Whether the leader's addresses refuse connections, or the leader has restarted. An answer from another node proves
+/// nothing, because nodes may share an address.
 async fn has_ended(node: &Node, leader: u64, nonce: u64) -> bool {
     let deadline =
         runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(leader, 2).min(FAR_MAX);

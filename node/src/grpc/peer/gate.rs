@@ -1,8 +1,8 @@
-//! Who answers on the port for peers, from the first moment on.
+//! The gate of the peer port. The gate answers calls from the moment the port opens.
 //!
-//! The model: a node can be called before it knows its cluster. Then it answers who it is, which is how
-//! a cluster sees that it dials the newcomer that asked to join and nobody else. Everything else is
-//! refused, and remembered: who calls a node that belongs to no cluster takes it for somebody.
+//! A node can be called before it belongs to a cluster. Such a node answers only with its identity, so that a cluster
+//! can verify that it has dialled the node that asked to join. All other calls are refused and recorded, because their
+//! caller has mistaken this node for a member.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -22,21 +22,21 @@ use crate::runtime::{self, Instant, locked};
 use crate::security::Security;
 use crate::tasks::rejoin;
 
-/// How long a directory that is to found a cluster listens whether it belongs to one. A leader dials its
-/// members again 100 ms after a refusal, so its connection is there within that and two round trips.
+/// How long a node listens for an existing cluster before it forms a new one. A leader redials a member 100 ms after a
+/// refused connection, so the leader's next connection arrives within 100 ms plus two round trips.
 pub(crate) const LISTEN: Duration = Duration::from_secs(1);
 
-/// What is behind the peer port; clones share it.
+/// The state behind the peer port. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Gate(Arc<Inner>, Arc<Security>);
 
 #[derive(Default)]
 struct Inner {
-    /// The data directory of a node without a cluster, and the nonce of its process.
+    /// For a node without a cluster: the incarnation of its data directory and the nonce of its process.
     newcomer: Mutex<(u64, u64)>,
     peers: OnceLock<Peers>,
     node: OnceLock<Arc<Node>>,
-    /// The last caller that took this node for a member of its cluster while it was none, and when.
+    /// The last caller that mistook this node for a member of the caller's cluster, and the time of the call.
     mistaken: Mutex<Option<(Caller, Instant)>>,
     somebody_is: Notify,
     /// Whether a connection has arrived.
@@ -52,23 +52,23 @@ impl Gate {
         &self.1
     }
 
-    /// What a node without a cluster says of itself.
+    /// Sets the identity that a node without a cluster reports.
     pub(crate) fn introduce(&self, incarnation: u64, nonce: u64) {
         *locked(&self.0.newcomer) = (incarnation, nonce);
     }
 
-    /// From now on the node says whose it is, and whom it knows.
+    /// From now on, the node reports its cluster and the peers that it knows.
     pub(crate) fn belongs(&self, peers: Peers) {
-        // A process has one node.
+        // This is set only once, because a process runs only one node.
         let _ = self.0.peers.set(peers);
     }
 
-    /// From now on the node takes calls.
+    /// From now on, the node accepts calls.
     pub(crate) fn open(&self, node: &Arc<Node>) {
         let _ = self.0.node.set(Arc::clone(node));
     }
 
-    /// Takes note of a connection, whose caller may still have to say who it is.
+    /// Records a connection, whose caller may not have identified itself yet.
     pub(crate) fn knock(&self) {
         self.0.was_knocked.store(true, Ordering::Relaxed);
     }
@@ -77,7 +77,7 @@ impl Gate {
         self.0.was_knocked.load(Ordering::Relaxed)
     }
 
-    /// Returns as soon as somebody takes this node, which belongs to no cluster, for a member.
+    /// Waits until a caller mistakes this node, which has no cluster, for a member.
     pub(crate) async fn mistaken(&self) -> Caller {
         loop {
             let notified = self.0.somebody_is.notified();
@@ -88,7 +88,7 @@ impl Gate {
         }
     }
 
-    /// The last such caller, and when it called.
+    /// The last caller that mistook this node for a member, and when it called.
     pub(crate) fn last_mistaken(&self) -> Option<(Caller, Instant)> {
         locked(&self.0.mistaken).clone()
     }
@@ -102,7 +102,7 @@ impl Gate {
         self.0.node.get().ok_or_else(|| Status::unavailable("this node is starting"))
     }
 
-    /// The answer to a greeting. It says more as the start of the node proceeds.
+    /// Answers a greeting. The answer gains more detail as the node's startup proceeds.
     pub(crate) fn answer(&self, greeting: &peer::HelloRequest) -> peer::HelloResponse {
         if let Some(peers) = self.0.peers.get() {
             let answer = peers.roster().answer(greeting);
@@ -117,7 +117,7 @@ impl Gate {
         peer::HelloResponse { incarnation, nonce, level: level::KNOWN, ..Default::default() }
     }
 
-    /// Names this node in an answer, if it belongs to a cluster.
+    /// Adds this node's identity to an answer, if the node belongs to a cluster.
     pub(crate) fn sign<B>(&self, mut response: Response<B>) -> Response<B> {
         if let Some(own) = self.peers().map(Peers::own) {
             response.headers_mut().insert(keys::NODE, HeaderValue::from(own.node_id));
@@ -126,7 +126,7 @@ impl Gate {
         response
     }
 
-    /// Takes note of a call to a node that belongs to no cluster yet.
+    /// Records a call to a node that has no cluster yet.
     pub(crate) fn note(&self, caller: Caller) {
         let takes_us_for_a_member =
             !caller.cluster_id.is_empty() && caller.to.is_none_or(|to| to.0 != 0);
@@ -137,12 +137,12 @@ impl Gate {
     }
 }
 
-/// The cluster that a caller belongs to; empty if it does not say.
+/// The cluster that a caller belongs to; empty if the caller names none.
 pub(crate) fn cluster(metadata: &MetadataMap) -> &str {
     metadata.get(keys::CLUSTER).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// Who calls, by the metadata of the call.
+/// Identifies the caller from the call's metadata.
 pub(crate) fn caller(metadata: &MetadataMap) -> Result<Caller, Status> {
     let needed = |key| {
         number(metadata, key).ok_or_else(|| Status::invalid_argument(format!("{key} is missing")))

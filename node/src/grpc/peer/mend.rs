@@ -1,9 +1,9 @@
-//! Replaces damaged bodies with the copies of other members: both ends of `Peer.Body`.
+//! Repairs damaged bodies with copies from other members. Contains both ends of `Peer.Body`.
 //!
-//! The store reports a damaged body when something reads it. The alarm `copy-damaged` stays raised until every
-//! such body is stored again, or no row names it any longer.
+//! The store reports a damaged body when that body is read. The alarm `copy-damaged` stays raised until every damaged
+//! body is repaired or no longer referenced by a row.
 //!
-//! Invariant: bytes from another node are used only if they have the hash that was asked for.
+//! Invariant: bytes from another node are used only if they match the requested hash.
 
 use std::io;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime::{self, watch};
 
-/// How long a near member may take to read and send one body.
+/// Timeout for a nearby member to read and send one body.
 const FETCH_MAX: Duration = Duration::from_secs(2);
-/// The pause before the members are asked again for bodies that none of them has sent.
+/// The pause before asking again for bodies that no member has sent.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Follows the damage that the store meets from now on, and mends it.
+/// Starts repairing any damage that the store reports from now on.
 pub(crate) fn start(node: &Arc<Node>) {
     let (met, mut damage) = watch::channel(String::new());
     node.store.on_damage(Box::new(move |text| {
@@ -49,7 +49,7 @@ impl Node {
     /// Answers `Peer.Body`.
     pub(super) async fn body_for_peer(&self, request: &peer::BodyRequest) -> peer::BodyResponse {
         let (state, _pin) = self.applied.pinned();
-        // The store would report any other body as missing.
+        // Read only bodies that the state refers to. The store would report any other body as missing.
         let hash = request.hash.as_ref().try_into().ok().map(Hash);
         let Some(hash) = hash.filter(|hash| is_named(self, &state, *hash)) else {
             return peer::BodyResponse { body: None };
@@ -59,12 +59,12 @@ impl Node {
     }
 }
 
-/// A body of a pinned state, from another member if this node's copy is damaged. Blocks.
+/// Reads a body of a pinned state. If the local copy is damaged, fetches the body from another member. Blocks.
 pub(crate) fn body(node: &Arc<Node>, hash: Hash) -> io::Result<Arc<[u8]>> {
     match node.store.body(&hash.0) {
         Err(damage) if damage.kind() == io::ErrorKind::InvalidData => {
             let ((found, fetched), node) = (oneshot::channel(), Arc::clone(node));
-            // The receiver waits below.
+            // The send cannot fail, because the receiver waits below.
             runtime::spawn(async move { drop(found.send(fetch(&node, hash).await)) });
             fetched.blocking_recv().ok().flatten().map(|(_, body)| body).ok_or(damage)
         }
@@ -72,7 +72,7 @@ pub(crate) fn body(node: &Arc<Node>, hash: Hash) -> io::Result<Arc<[u8]>> {
     }
 }
 
-/// An intact copy of a body, and the member that has sent it.
+/// Fetches an intact copy of a body, and returns it with the id of the member that sent it.
 async fn fetch(node: &Node, hash: Hash) -> Option<(u64, Arc<[u8]>)> {
     let (roster, own) = (node.peers.roster(), node.peers.own().node_id);
     for member in roster.members().into_keys().filter(|member| *member != own) {
@@ -106,11 +106,11 @@ fn is_named(node: &Node, state: &State, hash: Hash) -> bool {
     })
 }
 
-/// Tries each damaged body once; returns whether all of them were mended.
+/// Tries to repair each damaged body once. Returns whether all were repaired.
 async fn mend_all(node: &Node) -> bool {
     let mut is_mended = true;
     for hash in damaged(node) {
-        // A body that has been removed meanwhile must not come back: nothing would remove it again.
+        // Do not restore a body that was removed in the meantime, because nothing would remove it again.
         let (state, _pin) = node.applied.pinned();
         if !is_named(node, &state, hash) || read(node, hash).await.is_ok() {
             continue;
@@ -130,7 +130,7 @@ async fn mend_all(node: &Node) -> bool {
     is_mended
 }
 
-/// Writes a body again, and reads it back.
+/// Rewrites a body and reads it back.
 async fn store(node: &Node, hash: Hash, body: Arc<[u8]>) -> io::Result<()> {
     let (done, written) = oneshot::channel();
     // The receiver is gone only when the node stops.

@@ -1,9 +1,9 @@
-//! The peer service: Raft's messages, forwarded writes, read indexes and digests.
+//! The peer service: Raft messages, forwarded writes, read indexes and digests.
 //!
-//! Every call but `Hello` is checked first: one that is meant for another node, a sender of another
-//! cluster, of another data directory under a known id, of a directory that was put back to an earlier
-//! state, or of a copy is refused. A copy is told by its nonce: the process that answers at the member's
-//! own address has another one.
+//! Every call except `Hello` is checked first. A call that is meant for another node is refused. A call is also refused
+//! if its sender belongs to another cluster, uses a known id with a different data directory, or runs on a rolled-back
+//! or copied directory. A copy is detected because its nonce differs from the nonce of the process at the member's
+//! registered address.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -35,9 +35,9 @@ use crate::request::node::Node;
 use crate::runtime::{self, locked};
 use crate::tasks::rejoin;
 
-/// How long the process at a near member's address may take to say who it is.
+/// Timeout for the process at a nearby member's address to identify itself.
 const HELLO_MAX: Duration = Duration::from_millis(300);
-/// Answers to forwarded writes that wait for the connection.
+/// Maximum number of answers to forwarded writes queued for the connection.
 const ANSWERS_AHEAD: usize = 1024;
 
 /// The service for the node behind a gate.
@@ -52,7 +52,7 @@ pub(crate) fn new(gate: &Gate) -> PeerServer<PeerCalls> {
 #[derive(Clone)]
 pub(crate) struct PeerCalls {
     gate: Gate,
-    /// The newest start of each member whose process was made sure of.
+    /// The latest verified start of each member.
     known: Arc<Mutex<BTreeMap<u64, Start>>>,
     failover: Failover,
 }
@@ -70,7 +70,7 @@ fn unwelcome(why: Unwelcome) -> Status {
 }
 
 impl PeerCalls {
-    /// The node, if the call is for it and its caller may make it.
+    /// Returns the node, provided that the call is addressed to this node and the caller may make the call.
     async fn check(&self, metadata: &MetadataMap, asks: Asks) -> Result<&Arc<Node>, Status> {
         if let Some(peers) = self.gate.peers() {
             peers.roster().admit_cluster(gate::cluster(metadata)).map_err(unwelcome)?;
@@ -93,7 +93,7 @@ impl PeerCalls {
         Ok(node)
     }
 
-    /// Makes sure that a new process of a member is no copy beside its original, and remembers it.
+    /// Verifies that a member's new process is not a copy running alongside the original. Then records the process.
     async fn make_sure(&self, peers: &Peers, caller: &Caller) -> Result<(), Unwelcome> {
         let id = caller.node_id;
         if locked(&self.known).get(&id) == Some(&caller.start) {
@@ -102,7 +102,7 @@ impl PeerCalls {
         let Some(member) = peers.roster().member(id) else { return Ok(()) };
         let deadline = peers.roster().distances.deadline(id, HELLO_MAX, DIAL_TRIPS);
         for endpoint in peers.roster().endpoints(id) {
-            // Nobody answers there: the caller may be that node on its way to a new address.
+            // No answer at that address. The caller may be the same node, moving to a new address.
             let Ok(hello) = peers.ask_who(&endpoint, deadline).await else { continue };
             let is_it = hello.node_id == id && hello.incarnation == member.incarnation;
             if is_it && rejoin::are_rivals(caller.start, &hello) {
@@ -120,7 +120,7 @@ impl PeerCalls {
         Ok(())
     }
 
-    /// Somebody says who it is, where it is, and what it has heard from this node.
+    /// Handles a greeting, in which a peer reports its identity, its address, and what it has heard from this node.
     fn met(&self, metadata: &MetadataMap, greeting: peer::HelloRequest) -> Result<(), Status> {
         let Some(from) = greeting.from else { return Ok(()) };
         let caller = gate::caller(metadata)?;
@@ -138,7 +138,7 @@ impl PeerCalls {
                 Err(_starting) => peers.roster().forget(&lost),
             }
         }
-        // To make sure of the caller may take a call to it, which waits for this answer.
+        // Verifying the caller may require calling it back, and that callback would wait for this answer.
         let (calls, peers) = (self.clone(), peers.clone());
         runtime::spawn(async move {
             if calls.make_sure(&peers, &caller).await.is_ok() {
@@ -176,8 +176,7 @@ impl Peer for PeerCalls {
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         let node = self.check(request.metadata(), Asks::Store).await?;
-        // A message that cannot be read ends the stream: openraft sees its input close, and the
-        // leader opens a new one.
+        // An unreadable message ends the stream: openraft sees its input close, and the leader opens a new stream.
         let Caller { node_id, start: Start { nonce, .. }, .. } = gate::caller(request.metadata())?;
         let (gate, failover) = (self.gate.clone(), self.failover.clone());
         let requests =
@@ -265,7 +264,7 @@ impl Peer for PeerCalls {
                 }
                 (Some(Frame::Body(bytes)), Some(_)) => {
                     let mut taking = received.take().expect("matched above");
-                    // Not in the background: on a busy machine, each body would wait for a turn.
+                    // Do not use background priority: on a busy machine, each body would wait to be scheduled.
                     let taken = runtime::blocking(move || taking.body(&bytes).map(|()| taking));
                     received = Some(taken.await.map_err(failed)?);
                 }
@@ -297,7 +296,7 @@ impl Peer for PeerCalls {
                 let (node, answers) = (Arc::clone(&node), answers.clone());
                 runtime::spawn(async move {
                     let response = node.take_forwarded(request).await;
-                    // The follower is gone: it has told its callers that the outcome is unknown.
+                    // If the follower is gone, it has already told its callers that the outcome is unknown.
                     let _ = answers.send(Ok(response)).await;
                 });
             }

@@ -1,7 +1,7 @@
-//! Counts the items of a request's lists in its encoded bytes.
+//! Counts the items in a request's lists without decoding the request.
 //!
-//! The counts are those that decoding would give (protobuf.dev, "Encoding"): a message field that occurs twice is
-//! merged, a map keeps one entry for each key, and numbers may be packed or not.
+//! The counts match what decoding would produce (protobuf.dev, "Encoding"): a message field that occurs twice is
+//! merged, a map keeps one entry per key, and numbers may be packed or unpacked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,13 +15,13 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 use super::limits::Limit;
 
-/// The field of a map's entry that is its key.
+/// The field number of the key in a map entry.
 const KEY: u32 = 1;
 
 /// Message types by their full names.
 pub(super) type Types<'a> = BTreeMap<String, &'a DescriptorProto>;
 
-/// The fields of a message type that are lists, or contain some.
+/// The fields of a message type that are lists or contain lists.
 #[derive(Default)]
 pub(super) struct Shape(Vec<Field>);
 
@@ -34,35 +34,35 @@ pub(super) struct Excess<'a> {
 
 struct Field {
     number: u32,
-    /// `None` for a single message.
+    /// `None` for a singular message field.
     list: Option<(Items, Limit)>,
     inner: Shape,
 }
 
-/// What a list consists of.
+/// The kind of items in a list.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Items {
     /// Strings, bytes or messages.
     Delimited,
     MapEntries,
     Varints,
-    /// Numbers of so many bytes each.
+    /// Numbers with this many bytes each.
     Fixed(usize),
 }
 
-/// What was found of one field so far. It borrows from the shape and from the request.
+/// The running count for one field. Borrows from the shape and from the request.
 #[derive(Default)]
 struct Tally<'s, 'r> {
     items: u64,
-    /// The first keys of a map: enough of them to tell whether it is too large.
+    /// The first keys of a map. Only enough keys are kept to tell whether the map is too large.
     keys: BTreeSet<&'r [u8]>,
-    /// The fields of a single message, over all its occurrences.
+    /// The counts for the fields of a singular message, summed over all occurrences of the message.
     inner: Vec<Tally<'s, 'r>>,
-    /// The first excess inside an item.
+    /// The first overlong list found inside an item.
     nested: Option<Excess<'s>>,
 }
 
-/// All message types of some definitions.
+/// All message types in a descriptor set.
 pub(super) fn types(set: &FileDescriptorSet) -> Types<'_> {
     let mut types = Types::new();
     let mut scopes: Vec<_> =
@@ -78,7 +78,7 @@ pub(super) fn types(set: &FileDescriptorSet) -> Types<'_> {
 }
 
 impl Shape {
-    /// Of the message type with this full name, which must not contain itself.
+    /// The shape of the message type with this full name. The type must not be recursive.
     pub(super) fn of(name: &str, types: &Types<'_>) -> Shape {
         let field = |field: &FieldDescriptorProto| {
             let is_message = field.r#type() == Type::Message;
@@ -96,7 +96,7 @@ impl Shape {
         !self.0.is_empty()
     }
 
-    /// A list of this request that is too long: an outer one before an inner one, then the longest.
+    /// Finds a list in this request that is too long. Prefers outer lists to inner lists, and then longer to shorter.
     pub(super) fn excess(&self, request: &[u8]) -> Result<Option<Excess<'_>>, DecodeError> {
         self.excess_in(request, request.len())
     }
@@ -179,14 +179,14 @@ impl<'r> Tally<'_, 'r> {
         allowed: u64,
     ) -> Result<(), DecodeError> {
         if matches!(items, Items::Delimited | Items::MapEntries) {
-            // prost reads a map's entry whatever its wire type is, and would then see other fields than we do.
+            // prost reads a map entry regardless of its wire type, and would then see different fields than we do.
             check_wire_type(WireType::LengthDelimited, wire_type)?;
         }
         self.items += match items {
             Items::Delimited => 1,
             Items::Varints => value.iter().filter(|byte| **byte < 0x80).count() as u64,
             Items::Fixed(bytes) => (value.len() / bytes) as u64,
-            // The map is refused in any case, so further keys are not worth comparing.
+            // The map is refused anyway, so there is no need to compare more keys.
             Items::MapEntries if self.items > allowed => 1,
             Items::MapEntries => u64::from(self.keys.insert(key_of(value)?)),
         };
@@ -201,7 +201,7 @@ impl fmt::Display for Excess<'_> {
     }
 }
 
-/// Takes the first field off a message: its number, its wire type, and its value without the length.
+/// Consumes the first field of a message, and returns its number, wire type, and value without the length prefix.
 #[inline]
 fn next_field<'r>(message: &mut &'r [u8]) -> Result<(u32, WireType, &'r [u8]), DecodeError> {
     let (number, wire_type) = decode_key(message)?;
@@ -226,7 +226,7 @@ fn key_of(mut entry: &[u8]) -> Result<&[u8], DecodeError> {
 
 #[cfg(test)]
 mod tests {
-    //! Encodings that decoders accept, and that the usual encoders do not write.
+    //! Tests encodings that decoders accept but common encoders do not produce.
 
     use holdfast_proto::v1;
     use prost::Message as _;
@@ -255,7 +255,7 @@ mod tests {
         v1::ObjectRecord { metadata, ..Default::default() }.encode_to_vec()
     }
 
-    /// A `SaveObjectsRequest` of one object whose record comes in these parts.
+    /// A `SaveObjectsRequest` with one object whose record is split into these parts.
     fn save(parts: &[Vec<u8>]) -> Vec<u8> {
         delimited(3, &parts.iter().flat_map(|part| delimited(1, part)).collect::<Vec<_>>())
     }

@@ -1,6 +1,6 @@
-//! How long each list of a request may be, and the refusal of a longer one.
+//! The length limit of each list in a request, and the refusal for exceeding the limit.
 //!
-//! The state machine checks the lists of writes again, and gives the same refusals.
+//! The state machine checks the lists in write requests again, and returns the same refusals.
 
 use holdfast_machine::limits::{
     CHUNKS_PER_OBJECT_MAX, CREDENTIAL_NAMESPACES_MAX, IMPORT_ROWS_MAX, METADATA_ENTRIES_MAX,
@@ -15,16 +15,17 @@ use super::count::Excess;
 use crate::request::node::Node;
 use Refuse::{BadRequest, Namespaces, OutOfBounds, TooManyKeys};
 
-/// Most ids in one load.
+/// Maximum number of ids per load.
 const IDS_PER_LOAD_MAX: u64 = 65_536;
-/// Most filters of one watch: each event is compared with all of them.
+/// Maximum number of filters per watch. Each event is compared with every filter.
 const FILTERS_MAX: u64 = 64;
-/// How many items a list that is not in [`LIMITS`] may always have.
+/// A list that is not in [`LIMITS`] may always have this many items.
 const OTHER_ITEMS: u64 = 4096;
-/// Beyond that, it may have one item for so many bytes of its request. Every call in a pipeline is longer.
+/// In a larger request, a list without a specific limit may have one item per this many request bytes. Every call in a
+/// pipeline is longer than this.
 const OTHER_ITEM_BYTES: u64 = 24;
 
-/// The lists of `holdfast.v1` that have a limit of their own.
+/// The lists in `holdfast.v1` that have a specific limit.
 const LIMITS: [(&str, u64, Refuse); 15] = [
     ("GetStateManyRequest.names", NAMES_PER_GET_MAX as u64, BadRequest),
     ("ImportRequest.rows", IMPORT_ROWS_MAX, OutOfBounds(Field::Rows, 1)),
@@ -46,9 +47,9 @@ const METADATA: Refuse = OutOfBounds(Field::MetadataEntries, 0);
 
 /// The limit of one list.
 pub(super) struct Limit {
-    /// The name of its field.
+    /// The name of the list's field.
     pub(super) name: String,
-    /// `None` if it depends on the size of the request.
+    /// `None` if the limit depends on the size of the request.
     items_max: Option<u64>,
     refuse: Refuse,
 }
@@ -57,14 +58,14 @@ pub(super) struct Limit {
 #[derive(Clone, Copy)]
 enum Refuse {
     BadRequest,
-    /// With the least number of items.
+    /// The refusal also states the minimum number of items.
     OutOfBounds(Field, u64),
     TooManyKeys,
     Namespaces,
 }
 
 impl Limit {
-    /// Of a field of the message with this full name.
+    /// The limit of `field` in the message type whose full name is `message`.
     pub(super) fn of(message: &str, field: &str) -> Limit {
         let name = format!("{}.{field}", message.trim_start_matches(".holdfast.v1."));
         let row = LIMITS.iter().find(|row| row.0 == name);
@@ -81,7 +82,7 @@ impl Limit {
     }
 }
 
-/// The status for a client.
+/// The status that tells a client that a list is too long.
 pub(super) fn refusal(node: &Node, excess: &Excess) -> Status {
     let &Excess { limit, actual, allowed } = excess;
     let refusal = match limit.refuse {

@@ -1,7 +1,7 @@
-//! Passes the messages of a call's body on, each once it is whole and counted.
+//! Passes on each message of a request body, once the message is complete and its lists are counted.
 //!
-//! A message is a flag, its length in four bytes, and its content (gRPC over HTTP/2, "Length-Prefixed-Message").
-//! Nodes accept no compression, and tonic refuses a message with that flag.
+//! A message consists of a compression flag, a four-byte length, and the content (gRPC over HTTP/2,
+//! "Length-Prefixed-Message"). Nodes do not accept compression, and tonic refuses a message with that flag.
 
 use axum::BoxError;
 use axum::body::{Body, BodyDataStream};
@@ -13,10 +13,10 @@ use super::Screen;
 use super::count::Excess;
 
 const PREFIX_BYTES: usize = 5;
-/// Largest buffer that a stream keeps for its next message, in bytes: that of an upload fits.
+/// Largest buffer that a stream reuses for its next message, in bytes. An upload message fits.
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
-/// The same body, which fails at the first message that is refused.
+/// Wraps a body so that it fails at the first refused message.
 pub(super) fn counted(
     body: Body,
     screen: &'static Screen,
@@ -48,7 +48,7 @@ struct Messages {
 }
 
 impl Messages {
-    /// The next message, with its prefix. One that arrives in a single frame is not copied.
+    /// The next message, with its prefix. A message that arrives in a single frame is not copied.
     async fn next(&mut self) -> Result<Option<Bytes>, BoxError> {
         loop {
             if self.begun.is_empty() {
@@ -79,14 +79,15 @@ impl Messages {
         }
     }
 
-    /// The length of the message that begins with these bytes, or of its prefix if that is incomplete.
+    /// The length of the message that starts with these bytes. While the prefix is incomplete, returns the prefix
+    /// length instead.
     fn wanted(&self, beginning: &[u8]) -> Result<usize, Status> {
         let Some(&[_flag, length @ ..]) = beginning.first_chunk::<PREFIX_BYTES>() else {
             return Ok(PREFIX_BYTES);
         };
         let (length, limit) = (u32::from_be_bytes(length) as usize, self.bytes_max);
         if length > limit {
-            // The status that tonic gives in calls without lists.
+            // Return the status that tonic itself returns for an oversized request without lists.
             return Err(Status::out_of_range(format!(
                 "Error, decoded message length too large: found {length} bytes, the limit is: {limit} bytes"
             )));
@@ -103,12 +104,12 @@ mod tests {
     use super::super::SCREENS;
     use super::*;
 
-    /// A `GetStateManyRequest` with so many empty names.
+    /// A `GetStateManyRequest` that holds empty names; `names` says how many.
     fn message(names: u32) -> Vec<u8> {
         [&[0][..], &(2 * names).to_be_bytes(), &[4 << 3 | 2, 0].repeat(names as usize)].concat()
     }
 
-    /// What passes of a body that arrives in frames of this size.
+    /// The messages that pass when a body arrives in frames of this size.
     fn passed(body: &[u8], frame_bytes: usize) -> Vec<Result<Vec<u8>, Code>> {
         let frames: Vec<Result<_, Status>> =
             body.chunks(frame_bytes).map(|frame| Ok(frame.to_vec())).collect();

@@ -1,15 +1,15 @@
-//! Checks a request before it is decoded: the role of its caller, and the length of its lists.
+//! Checks the caller's role and the list lengths of a request before the request is decoded.
 //!
-//! Decoding turns an empty item of two bytes into a structure of up to 200, so a list must be counted first.
-//! `count` does that on the encoded bytes, `limits` has the limit and the refusal of each list, and `messages`
-//! takes whole messages from the body of a call.
+//! Decoding turns an empty two-byte item into a structure of up to 200 bytes, so list items must be counted first.
+//! `count` counts the items in the encoded bytes, `limits` defines each list's limit and refusal, and `messages` splits
+//! a request body into complete messages.
 //!
 //! # Invariants
 //!
-//! - The calls and their lists come from the definitions, so a new call is checked without a change here.
-//! - A caller whose role fits no request of a call is refused before the body is read.
-//! - A request without lists is left alone, unless it is above [`REQUEST_BYTES_MAX`]: its decoded form is no larger
-//!   than its bytes.
+//! - The calls and their lists come from the proto definitions, so a new call is checked without a change here.
+//! - If the caller's role is too low for every request of a call, the call is refused before the body is read.
+//! - A request without lists is not scanned, because its decoded form is no larger than its bytes. The exception is a
+//!   request above [`REQUEST_BYTES_MAX`].
 
 mod count;
 mod limits;
@@ -35,39 +35,39 @@ use crate::request::node::Node;
 use crate::runtime;
 use count::{Excess, Shape};
 
-/// Largest request of the service `Stm`, in bytes. It is above the largest transaction, so that a larger one is
-/// refused with its numbers.
+/// Maximum request size of the service `Stm`, in bytes. This size exceeds the transaction limit, so that the refusal of
+/// an oversized transaction can state the transaction's size and the limit.
 pub(super) const STM_BYTES_MAX: usize = DECODE_BYTES_MAX;
-/// Largest request of the other services of the client port, in bytes: gRPC's default.
+/// Maximum request size of the other client services, in bytes. This is gRPC's default.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Largest request that is counted on a thread of the runtime, in bytes. That takes a few milliseconds at most;
-/// the largest request could delay heartbeats.
+/// Largest request that is counted on a runtime thread, in bytes. Counting such a request takes a few milliseconds at
+/// most. Counting the largest possible request there could delay heartbeats.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
 /// The calls of both ports, by path.
 static SCREENS: LazyLock<HashMap<String, Screen>> = LazyLock::new(screens);
 
-/// What is checked before the requests of one call are decoded.
+/// The checks that run before a call's requests are decoded.
 pub(super) struct Screen {
-    /// The name of a client's call, and the least that it needs.
+    /// For a client call: its name and minimum role.
     role: Option<(&'static str, Needs)>,
     shape: Shape,
     bytes_max: usize,
 }
 
-/// Reads the definitions, so that no call has to wait for that.
+/// Parses the proto definitions up front, so that no call has to wait for the parsing.
 pub(super) fn prepare() {
     LazyLock::force(&SCREENS);
 }
 
-/// Checks the role of a call at the client port, and has each of its messages counted.
+/// Checks the caller's role on the client port, and arranges for each message to be counted.
 pub(super) fn client_call(node: Arc<Node>, request: Request) -> Result<Request, Status> {
     let Some(screen) = SCREENS.get(request.uri().path()) else { return Ok(request) };
     screen.check_role(&node, request.extensions().get())?;
     Ok(screen.counted(request, move |excess| limits::refusal(&node, excess)))
 }
 
-/// Has each message of a call at the peer port counted.
+/// Arranges for each message of a call on the peer port to be counted.
 pub(super) fn peer_call(request: Request) -> Request {
     let Some(screen) = SCREENS.get(request.uri().path()) else { return request };
     screen.counted(request, |excess| Status::invalid_argument(excess.to_string()))
@@ -87,8 +87,8 @@ impl Screen {
         guard::admit_role(node, name, needs, caller)
     }
 
-    /// Whether a request of this size is scanned. A very large one may have millions of fields, and tonic would
-    /// hold up the runtime for longer than a heartbeat before it finds that the last one is malformed.
+    /// Whether a request of this size is scanned. A very large request may have millions of fields, and tonic could
+    /// block the runtime for longer than a heartbeat before it finds a malformed last field.
     fn looks_at(&self, bytes: usize) -> bool {
         self.shape.has_lists() || bytes > REQUEST_BYTES_MAX
     }
@@ -116,7 +116,7 @@ impl Screen {
             self.shape.excess(message)
         } else {
             let message = message.clone();
-            // Boxed because it is rare, and would make the future of every call larger.
+            // Boxed because this path is rare, and would otherwise enlarge the future of every call.
             Box::pin(runtime::blocking(move || self.shape.excess(&message))).await
         };
         // The code that tonic uses for a request that it cannot decode.

@@ -1,22 +1,23 @@
-//! `Masters.AttachLease`: leases whose holders have a connection to this node.
+//! `Masters.AttachLease`: ties a lease to the connection between its holder and this node.
 //!
 //! # Model
 //!
-//! A holder says on a stream which renewal of its lease was the last, again and again, and is answered each
-//! time. When the stream breaks, or falls silent, the node proposes to shrink the lease to its grace, naming
-//! the last renewal that it was told of. The state machine refuses that if there is a newer one, so a holder
-//! that is connected elsewhere by now keeps its lease.
+//! The holder repeatedly reports the latest renewal of its lease on a stream, and the node answers each message. When
+//! the stream breaks or goes silent, the node proposes to shrink the lease to its grace period, citing the last
+//! reported renewal. The state machine refuses if there is a newer renewal, so a holder that has reconnected elsewhere
+//! keeps its lease.
 //!
 //! # Invariants
 //!
-//! - A lease is shrunk only after its stream has broken, so not before any message that was answered on it
-//!   was sent: from that its holder counts.
-//! - A stream that the holder or this node ends in good order shrinks nothing. A node that closes its
-//!   connections says so first.
+//! - A lease is shrunk only after its stream has broken, and therefore after the holder sent every message that was
+//!   answered. The holder measures its remaining time from when it sent such a message.
+//! - If the holder or this node ends a stream cleanly, the lease is not shrunk. A node notifies holders before it
+//!   closes its connections.
 //!
 //! # What it leaves out
 //!
-//! Whether there is such a lease: it may have been opened at another node a moment ago. Shrinking asks.
+//! The node does not check that the lease exists, because the lease may have just been opened through another node. The
+//! shrink command makes that check.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,18 +35,18 @@ use crate::request::node::Node;
 use crate::request::propose::{NotProposed, WriteFailed};
 use crate::runtime::{self, watch};
 
-/// For how long shrinking a lease is tried. Later the lease has less to fear from it than from its own end.
+/// How long to keep trying to shrink a lease. After that, the lease is more likely to expire on its own.
 const SHRINK_MAX: Duration = Duration::from_secs(10);
-/// The shortest silence that can count as a break, in milliseconds.
+/// The shortest silence that can count as a broken stream, in milliseconds.
 const SILENCE_MS_MIN: u32 = 100;
-/// How long an answer may wait for the holder to take those before it.
+/// How long an answer may wait for the holder to read the earlier ones.
 const SEND_MAX: Duration = Duration::from_secs(1);
-/// How long a stream stays without its first message.
+/// Timeout for the first message of a stream.
 const FIRST_MESSAGE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) type AttachLeaseStream = ReceiverStream<Result<v1::AttachLeaseResponse, Status>>;
 
-/// Begins to follow a holder's stream.
+/// Starts serving a holder's stream.
 pub(super) async fn attach_lease(
     call: Call,
     messages: Streaming<v1::AttachLeaseRequest>,
@@ -79,18 +80,18 @@ struct Stream {
     _permit: OwnedSemaphorePermit,
 }
 
-/// What comes of waiting for the holder.
+/// The result of waiting for the holder's next message.
 enum Heard {
     Message(v1::AttachLeaseRequest),
-    /// It has ended its side, or cancelled the call: tonic shows both as the end of the messages.
+    /// The holder closed its side or cancelled the call. tonic reports both as the end of the stream.
     End,
     /// The stream broke, or was silent for too long.
     Break(String),
-    /// This node closes its connections.
+    /// This node is closing its connections.
     Closing,
 }
 
-/// A lease whose holder is there.
+/// A lease whose holder is connected.
 struct Attached {
     namespace: String,
     lease: u64,
@@ -128,9 +129,9 @@ impl Stream {
             }
         };
         let (node, closing) = (Arc::clone(&self.node), self.closing.clone());
-        // What is left of the stream ends now, for whoever may still listen.
+        // End the stream now, in case the holder is still listening.
         drop(self);
-        // What broke while this node closes its connections may be its own doing.
+        // If this node is closing its connections, it may have caused the break itself.
         if !*closing.borrow() {
             attached.shrink(&node, &cause).await;
         }
@@ -144,7 +145,7 @@ impl Stream {
         };
         tokio::select! {
             biased;
-            // An error means that the node is gone, which is the same.
+            // An error means that the node is gone. Treat that like a node that is closing its connections.
             _ = self.closing.wait_for(|closing| *closing) => Heard::Closing,
             message = message => match message {
                 Some(Ok(Some(message))) => Heard::Message(message),
@@ -179,8 +180,7 @@ impl Stream {
         self.send(Err(status)).await;
     }
 
-    /// Hands an answer over, unless the holder does not take what is there, or has gone: both show when it
-    /// is listened to.
+    /// Sends an answer, unless the holder is not reading or is gone. The next read detects both cases.
     async fn send(&mut self, answer: Result<v1::AttachLeaseResponse, Status>) {
         let _ = runtime::until(runtime::now() + SEND_MAX, self.answers.send(answer)).await;
     }

@@ -14,7 +14,7 @@ use crate::request::read::ReadFailed;
 use crate::runtime;
 use crate::store::backup::{self, Head};
 
-/// Each backup keeps a thread busy, and an old state in memory.
+/// Limits concurrent backups, because each one occupies a thread and keeps an old state in memory.
 static AT_ONCE: Semaphore = Semaphore::const_new(2);
 
 pub(super) type TakeBackupStream = feed::Responses<v1::TakeBackupResponse>;
@@ -26,7 +26,7 @@ pub(super) async fn take_backup(
     call.read(request.read).await?;
     let permit =
         AT_ONCE.try_acquire().map_err(|_| call.node.read_failed(ReadFailed::Overloaded))?;
-    // At least as new as the state that was just confirmed.
+    // This state is at least as new as the one that was just confirmed.
     let (state, pin) = call.node.applied.pinned();
     Ok(feed::stream(call.node, "backup", |feed| async move {
         let _held = (permit, pin);
@@ -51,7 +51,7 @@ pub(super) async fn get_last_backup(
     Ok(v1::GetLastBackupResponse { header: call.header(&state), unix_ms })
 }
 
-/// Returns only when the writing thread has ended, so that the caller's pin outlives it.
+/// Returns only after the writing thread has ended, so that the caller's pin outlives the thread.
 async fn send(feed: &Feed<v1::TakeBackupResponse>, state: State) -> Result<()> {
     let node = &feed.node;
     let head = Head::of(&node.peers.own().cluster_id, &state, runtime::wall_ms());

@@ -1,4 +1,4 @@
-//! The service `Cluster`: sessions, what this node knows, and the members.
+//! The service `Cluster`: sessions, node status and membership.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,8 @@
-//! Stored objects on their way out: `Objects.LoadObjects` and `Objects.ListStoredObjects`.
+//! Streams stored objects to clients: `Objects.LoadObjects` and `Objects.ListStoredObjects`.
 //!
-//! Both read one state, part by part; see [`super::feed`]. Bodies come from the disk, a chunk at a time,
-//! and stay there for as long as the load holds its pin. A load that meets a damaged body ends with an
-//! error that makes clients ask another node; the next one for that body ends before its first response.
+//! Both calls read a single state in parts; see [`super::feed`]. Bodies are read from disk one chunk at a time, and the
+//! load's pin keeps them from being deleted. A load that finds a damaged body ends with an error that makes the client
+//! try another node. Later loads of that body fail before their first response.
 
 use std::io;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use crate::monitoring::alarm;
 use crate::request::node::Node;
 use crate::runtime;
 
-/// How many bodies are read at a time, over all loads: each may need a file descriptor, and more
-/// make no disk faster. Part of what a node keeps for itself (see `serve::accept`).
+/// Maximum concurrent body reads across all loads. Each read may need a file descriptor, and more reads would not be
+/// faster. The descriptors come from the node's reserve (see `serve::accept`).
 const READS_MAX: usize = 64;
 static READS: Semaphore = Semaphore::const_new(READS_MAX);
 
@@ -33,7 +33,7 @@ pub(super) async fn load_objects(
     request: v1::LoadObjectsRequest,
 ) -> Result<LoadObjectsStream> {
     call.read(request.read).await?;
-    // At least as new as the state that was just confirmed.
+    // This state is at least as new as the one that was just confirmed.
     let (state, pin) = call.node.applied.pinned();
     Ok(feed::stream(call.node, "load", |feed| async move {
         let _pin = pin;
@@ -76,7 +76,7 @@ async fn load(
     pieces.finish().await
 }
 
-/// Reads the bodies that were found damaged before, and fails if one of them still is.
+/// Rereads the bodies that were found damaged earlier, and fails if any of them is still damaged.
 async fn check_damaged(node: &Node, state: &State, namespace: &str, ids: &[u64]) -> Result<()> {
     for id in ids {
         let Some(found) = node.checked(objects::get(state, namespace, *id))? else {
@@ -97,7 +97,7 @@ async fn body(node: &Node, object: u64, hash: Hash) -> Result<Vec<u8>> {
     let read = runtime::blocking(move || store.body(&hash.0).map(|bytes| bytes.to_vec())).await;
     read.map_err(|error| match error.kind() == io::ErrorKind::InvalidData {
         true => node.copy_damaged(object, &error),
-        // The store has failed, and the node stops for it.
+        // The store has failed, so the node is stopping.
         false => Status::internal(error.to_string()),
     })
 }
@@ -115,7 +115,7 @@ async fn list(
     let filter = Filter { class_name, metadata: request.metadata.into_iter().collect() };
     let search = Arc::new((state, namespace(request.namespace), filter));
     while let Some(after) = next {
-        // A page may take long, because the search also reads the objects that do not pass.
+        // A page may take long, because the search also reads the objects that the filter rejects.
         let search = Arc::clone(&search);
         let page = runtime::blocking(move || {
             let (state, namespace, filter) = &*search;

@@ -79,7 +79,7 @@ fn to_wire(row: Row) -> v1::Row {
     v1::Row { row: Some(row) }
 }
 
-/// None for a row that says nothing.
+/// Returns `None` for an empty row.
 fn from_wire(row: v1::Row) -> Option<Row> {
     use v1::row::Row as Wire;
     Some(match row.row? {

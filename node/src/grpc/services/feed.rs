@@ -1,9 +1,9 @@
 //! Streams that a task feeds: an export, a listing, a load, a backup, a watch.
 //!
-//! The task hands the connection one response at a time. If the reader leaves a response unread for too long, the
-//! task gives up, so that no reader can keep an old state in memory. The reader finds the final status behind the
-//! responses in flight. The HTTP/2 windows and the buffers of both ends hold a few MiB of those at most, so a
-//! shorter stream ends before its reader can be too slow.
+//! The task hands the connection one response at a time. If the reader leaves a response unread for too long, the task
+//! gives up, so that no reader can keep an old state in memory. The reader gets the final status after the responses in
+//! flight. The HTTP/2 windows and the buffers of both ends hold at most a few MiB of responses. A stream that fits into
+//! them is never cut off for a slow reader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::runtime;
 
 /// How long a reader may leave a response unread before it is cut off.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
-/// Size at which a response is best closed, in bytes: enough to make good use of a frame.
+/// Target size of a response in bytes, large enough to use frames efficiently.
 const RESPONSE_BYTES: usize = 256 << 10;
 
 /// The responses of one stream.
@@ -28,7 +28,7 @@ pub(super) type Responses<T> = ReceiverStream<Result<T>>;
 /// The sending end of a stream.
 pub(super) struct Feed<T> {
     pub(super) node: Arc<Node>,
-    /// The name of the stream in the status for a slow reader.
+    /// What the stream is called in the error status that a slow reader gets.
     what: &'static str,
     responses: mpsc::Sender<Result<T>>,
 }
@@ -42,7 +42,7 @@ pub(super) struct Batches<'a, T, I> {
     bytes: usize,
 }
 
-/// Makes a response from its header, its items, and whether it is the last.
+/// Builds a response from a header, the items, and a flag that marks the last response.
 type Pack<T, I> = fn(Header, Vec<I>, bool) -> T;
 
 /// Spawns a task in which `run` feeds a stream. An error of `run` becomes the final status.
@@ -64,12 +64,12 @@ pub(super) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 
 }
 
 impl<T> Feed<T> {
-    /// Hands over a response, once the reader has taken the one before.
+    /// Sends a response once the reader has taken the previous one.
     pub(super) async fn send(&self, response: T) -> Result<()> {
         self.send_or(response, || self.node.cut_off(self.what)).await
     }
 
-    /// Like `send`, with another status for a slow reader.
+    /// Like `send`, but `slow` supplies the status for a slow reader.
     pub(super) async fn send_or(&self, response: T, slow: impl FnOnce() -> Status) -> Result<()> {
         let slots =
             runtime::until(runtime::now() + UNREAD_MAX, self.responses.reserve_many(2)).await;

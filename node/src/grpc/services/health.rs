@@ -1,7 +1,7 @@
-//! The standard gRPC health service. It says what `/readyz` says, for the node and for each service.
+//! The standard gRPC health service. It reports the same as `/readyz`, for the node and for each service.
 //!
-//! `Check` looks at the node when it is called; `Watch` learns of a change within [`LOOK_EVERY`].
-//! All services depend on the same things, so their status is always that of the node.
+//! `Check` evaluates readiness on each call; `Watch` notices a change within [`LOOK_EVERY`]. All services have the same
+//! dependencies, so their status is always the node's status.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -21,11 +21,11 @@ use crate::grpc::access::rules::quoted;
 use crate::request::node::Node;
 use crate::runtime::{self, watch};
 
-/// How often the readiness is looked at for those who watch it. It also changes when nothing
-/// happens: by the silence of a leader.
+/// How often readiness is polled for watchers. Polling is needed because a silent leader changes readiness without any
+/// event.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The service, for these nodes and all services that clients may call.
+/// The health service for this node and all its client services.
 pub(crate) fn service(node: &Arc<Node>) -> HealthServer<Health> {
     let (sender, statuses) = watch::channel(status(node));
     node.tasks.spawn(follow(Arc::clone(node), sender));
@@ -38,7 +38,7 @@ async fn follow(node: Arc<Node>, sender: watch::Sender<ServingStatus>) {
     while !*closing.borrow_and_update() {
         let now = status(&node);
         sender.send_if_modified(|before| std::mem::replace(before, now) != now);
-        // Either way it is time for another look.
+        // Check readiness again, whether `closing` changed or the wait timed out.
         let _ = runtime::until(runtime::now() + LOOK_EVERY, closing.changed()).await;
     }
 }
@@ -50,7 +50,7 @@ fn status(node: &Node) -> ServingStatus {
     }
 }
 
-/// The full names of all services on the clients' port.
+/// The full names of all services on the client port.
 fn services() -> BTreeSet<String> {
     let sets = reflection::DEFINITIONS.map(|set| {
         prost_types::FileDescriptorSet::decode(set).expect("it was compiled with this binary")
@@ -68,7 +68,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Whether a service of this name is served; the empty name is the whole node.
+    /// Whether this node serves a service of this name. The empty name stands for the whole node.
     fn knows(&self, service: &str) -> bool {
         service.is_empty() || self.services.contains(service)
     }
@@ -93,7 +93,7 @@ impl health_server::Health for Health {
         Ok(Response::new(response(status(&self.node))))
     }
 
-    /// As the protocol says, watching an unknown service is no error: it might come to be served.
+    /// The protocol says that watching an unknown service is not an error, because it might be served later.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,

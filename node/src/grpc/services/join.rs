@@ -1,8 +1,8 @@
-//! `Cluster.Join`: a new node, or a member that reports its address.
+//! `Cluster.Join`: adds a new node, or updates a member's address.
 //!
-//! In a secured cluster the node that is called redeems the invitation for the key that the handshake has proved,
-//! and tells the leader that key. The leader itself checks the secret of a seed. The answer's metadata tells the new
-//! node whom to trust.
+//! In a secured cluster, the TLS handshake proves the new node's key. The node that receives the call redeems the
+//! invitation for that key, and passes the key to the leader. The leader itself checks the secret of a seed. The
+//! response metadata tells the new node which keys to trust.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::security::{audit, is_loopback};
 use crate::store::Network;
 use crate::tasks::members::Joiner;
 
-/// In a forwarded call: the key of the joining node. Only a member is believed.
+/// In a forwarded call: the key of the joining node. Accepted only from a member.
 const KEY: &str = "holdfast-key";
 /// In a call: the joining node listens beyond loopback, and will not start in a loopback cluster.
 pub(crate) const EXPOSED: &str = "holdfast-exposed";
@@ -83,7 +83,7 @@ pub(super) async fn join(
     Ok(response)
 }
 
-/// Refuses a node with the seed that claims a listed name, but does not answer under it.
+/// Refuses a node that has the seed and claims a listed name, but does not answer at that name.
 async fn check_name(call: &Call, secret: Option<trust::SecretHash>, joiner: &Member) -> Result<()> {
     let seed = call.node.checked(trust::seed(&call.node.applied.state()))?;
     let name = &joiner.client_endpoint;
@@ -98,7 +98,7 @@ async fn check_name(call: &Call, secret: Option<trust::SecretHash>, joiner: &Mem
     Err(call.node.rejected(Code::Unavailable, "JOINER_UNREACHABLE", message))
 }
 
-/// The key of the node that a call is about.
+/// The key of the joining node.
 async fn key_of(call: &Call, caller: &Caller) -> Result<String> {
     match &caller.who {
         Who::Member { key, .. } => Ok(text(&call.metadata, KEY).unwrap_or(key).to_owned()),
@@ -116,7 +116,7 @@ async fn redeem(call: &Call, hash: trust::SecretHash, key: &str) -> Result<()> {
     if call.node.checked(trust::seed(&state))?.hash == Some(hash) {
         return Ok(());
     }
-    // A line that is known to be spent causes no log entry.
+    // Avoid a log entry for a join line that is known to be used up.
     if let Some(invitation) = call.node.checked(trust::invitation(&state, &hash))? {
         invitation
             .admits(key, state.header().clock_ms)
@@ -125,7 +125,7 @@ async fn redeem(call: &Call, hash: trust::SecretHash, key: &str) -> Result<()> {
     call.change_trust(trust::Command::Redeem { hash, key: key.to_owned() }).await.map(drop)
 }
 
-/// What an answer tells the new node: the cluster's protection, and the keys of its members.
+/// Reads the cluster's security mode and its members' keys from a join response.
 pub(crate) fn welcome(metadata: &MetadataMap) -> (Network, BTreeMap<u64, String>) {
     let members = metadata.get_all(MEMBER).into_iter().filter_map(|member| {
         let (id, key) = member.to_str().ok()?.split_once('=')?;
@@ -137,7 +137,7 @@ pub(crate) fn welcome(metadata: &MetadataMap) -> (Network, BTreeMap<u64, String>
     )
 }
 
-/// Whether this is an IP address beyond loopback. A node behind a name checks its own addresses.
+/// Whether the endpoint is a non-loopback IP address. A node with a host name checks its own addresses.
 fn is_elsewhere(endpoint: &str) -> bool {
     endpoint.parse::<std::net::SocketAddr>().is_ok() && !is_loopback(endpoint)
 }

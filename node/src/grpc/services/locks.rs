@@ -96,7 +96,8 @@ fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Comma
     let state = node.applied.state();
     match want {
         Want::Slots(slots) if state.header().level < level::WEIGHTS => {
-            // The requester is dropped, but refused as it will be after the upgrade.
+            // Drop the requester, but still validate it, so that it is checked the same way before and after the
+            // upgrade.
             let checked = requester.as_ref().map_or(Ok(()), Requester::validate);
             checked.map_err(|refusal| node.refused(&refusal, state.header().revision))?;
             Ok(Command::Acquire { namespace, name, slots, lease, waits, first_lease })
@@ -107,7 +108,7 @@ fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Comma
     }
 }
 
-/// What a request asks for, or how it contradicts itself. Takes the names of the slots out of it.
+/// Parses what a request asks for, and fails if its fields conflict. Moves the slot names out of the request.
 fn want(request: &mut v1::AcquireRequest) -> Result<Want, String> {
     let names = std::mem::take(&mut request.slot_names);
     match (request.capacity, request.slots, names.len()) {
@@ -164,7 +165,7 @@ fn lock(held: locks::Held) -> v1::Lock {
     }
 }
 
-/// A number that the state machine keeps below 2^32, because slots are few.
+/// Narrows a number to 32 bits. The state machine keeps the number below 2^32, because locks have few slots.
 fn small(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
@@ -197,13 +198,13 @@ mod tests {
         }
     }
 
-    /// The machine closes a page with the lock that takes it to `PAGE_BYTES_MAX`.
+    /// The state machine ends a page after the lock that makes the page reach `PAGE_BYTES_MAX`.
     // L5
     #[test]
     fn a_page_that_ends_with_the_largest_lock_fits_into_a_message() {
         use holdfast_machine::limits::{NAME_BYTES_MAX, PAGE_BYTES_MAX, WAITERS_PER_SOURCE_MAX};
         use prost::Message as _;
-        /// What gRPC clients receive unless they are told otherwise.
+        /// The default receive limit of gRPC clients.
         const MESSAGE_BYTES_MAX: usize = 4 << 20;
         let text = |bytes: u64| "x".repeat(small(bytes) as usize);
         let (host, label) = (text(locks::HOST_BYTES_MAX), text(locks::LABEL_BYTES_MAX));

@@ -7,7 +7,7 @@ pub(super) use super::attach::{AttachLeaseStream, attach_lease};
 use crate::grpc::call::{Call, Result, namespace};
 use crate::grpc::connector::unexpected;
 
-/// How long an instance secret is, in bytes: long enough not to be guessed, short enough to keep.
+/// The length of an instance secret in bytes: long enough not to be guessed, short enough to store.
 const INSTANCE_BYTES: std::ops::RangeInclusive<usize> = 16..=64;
 
 pub(super) async fn find_master_id(

@@ -1,17 +1,17 @@
-//! The service `Pipeline`: unary calls of the other services, many on one stream.
+//! The service `Pipeline`: many unary calls of the other services on one stream.
 //!
 //! # Model
 //!
-//! The stream of answers does all the work: when the connection has room for a message, it takes calls in,
-//! carries them out, and packs up what is ready.
+//! The response stream drives all the work. When the connection can take a message, the stream reads calls, runs them,
+//! and batches the answers that are ready.
 //!
 //! # Invariants
 //!
-//! - At most [`CALLS_MAX`] calls of a stream are worked on; nothing is read while there are as many, or
-//!   while the reader leaves answers lying.
-//! - Every call that was taken out is answered, unless the stream breaks.
-//! - A message that is refused ends the stream after those answers, because clients take the status of the
-//!   stream for that of its unanswered calls.
+//! - At most [`CALLS_MAX`] calls of a stream run at a time. Nothing is read while that limit is reached, or while the
+//!   client leaves answers unread.
+//! - Every call that was read is answered, unless the stream breaks.
+//! - A refused message ends the stream only after those answers, because clients apply the stream's status to all
+//!   unanswered calls.
 
 use std::collections::VecDeque;
 
@@ -27,9 +27,9 @@ use crate::grpc::access::rules::{Ruled, quoted};
 use crate::grpc::call::{Call, Result, check_piped_response};
 use crate::grpc::screen;
 
-/// How many calls of one stream are worked on at a time: as many as of one connection.
+/// Maximum concurrent calls per stream. Equal to the limit per connection.
 const CALLS_MAX: usize = 256;
-/// Size at which a message of answers is closed, in bytes; one answer more may be in it.
+/// Size in bytes at which a message takes no more answers. The last answer may take the message over this size.
 const ANSWERS_BYTES: usize = 64 << 10;
 
 pub(super) type ExchangeStream = BoxStream<'static, Result<v1::ExchangeResponse>>;
@@ -48,7 +48,7 @@ pub(super) async fn exchange(
         running: FuturesUnordered::new(),
         is_open: true,
         refusal: None,
-        // An error means that the node is gone, which is the same.
+        // An error means that the node is gone. Treat that like a node that is closing its connections.
         closing: async move { drop(closing.wait_for(|closing| *closing).await) }.boxed(),
     };
     Ok(stream::unfold(exchange, Exchange::next).boxed())
@@ -56,17 +56,17 @@ pub(super) async fn exchange(
 
 /// One stream.
 struct Exchange {
-    /// The call that opened the stream. Its caller makes all calls on the stream.
+    /// The call that opened the stream. All calls on the stream run as this call's caller.
     opener: Call,
     requests: Streaming<v1::ExchangeRequest>,
-    /// Taken in, and not begun.
+    /// Calls that were read but not started.
     waiting: VecDeque<v1::PipedCall>,
     running: FuturesUnordered<BoxFuture<'static, v1::PipedAnswer>>,
-    /// Further calls may come.
+    /// Whether more calls may arrive.
     is_open: bool,
     /// Why the last message was refused.
     refusal: Option<Status>,
-    /// Ends when the node closes its connections. Polled while the stream is open only.
+    /// Resolves when the node closes its connections. Only polled while the stream is open.
     closing: BoxFuture<'static, ()>,
 }
 
@@ -83,9 +83,9 @@ impl Exchange {
                 }
                 message = self.requests.message(), if has_room => match message {
                     Ok(Some(message)) => self.waiting.extend(message.calls),
-                    // What runs is answered to one who has only ended its side.
+                    // A client that has only closed its side still gets the answers of running calls.
                     Ok(None) => self.is_open = false,
-                    // The calls of a message that is too large may pass when clients send them again.
+                    // The calls in an oversized message may succeed when the client resends them.
                     Err(status) if status.code() == Code::OutOfRange => self.is_open = false,
                     Err(status) => (self.is_open, self.refusal) = (false, Some(status)),
                 },
@@ -96,7 +96,7 @@ impl Exchange {
         Some((Err(self.refusal.take()?), self))
     }
 
-    /// Begins what there is room for.
+    /// Starts as many waiting calls as the limit allows.
     fn begin(&mut self) {
         while self.running.len() < CALLS_MAX {
             let Some(piped) = self.waiting.pop_front() else { return };
@@ -106,7 +106,7 @@ impl Exchange {
         }
     }
 
-    /// This answer, and what else is ready.
+    /// Batches this answer with any others that are ready.
     fn pack(&mut self, first: v1::PipedAnswer) -> Vec<v1::PipedAnswer> {
         let mut bytes = first.message.len();
         let mut answers = vec![first];
@@ -143,7 +143,7 @@ async fn carry_out(call: Call, path: &str, message: Bytes) -> Result<Vec<u8>> {
     handler(call, message).await
 }
 
-/// The handler of the method at a path; `None` if there is no unary method.
+/// The handler for a path; `None` if the path is not a unary method.
 fn handler(path: &str) -> Option<Handler> {
     macro_rules! find {
         (parts $($rest:tt)*) => {};
@@ -169,7 +169,7 @@ async fn unary<Q: Message + Default + Ruled, A: Message, R: Into<Response<A>>>(
     message: Bytes,
     serve: impl AsyncFnOnce(Call, Q) -> Result<R>,
 ) -> Result<Vec<u8>> {
-    // The code that tonic uses.
+    // Use the status code that tonic uses for a request that it cannot decode.
     let request = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
     let name = path.rsplit_once('/').map_or(path, |(_, name)| name);
     let response = guarded(name, call, request, serve).await?.into().into_inner().encode_to_vec();

@@ -1,4 +1,4 @@
-//! gRPC reflection, in its versions v1 and v1alpha. Both describe every service of the client port.
+//! gRPC reflection, versions v1 and v1alpha. Both describe every service on the client port.
 
 use holdfast_proto::v1;
 use tonic::service::Routes;
@@ -12,10 +12,10 @@ pub(crate) const DEFINITIONS: [&[u8]; 4] = [
     pb::v1::FILE_DESCRIPTOR_SET,
     pb::v1alpha::FILE_DESCRIPTOR_SET,
 ];
-/// Largest request, in bytes. It holds a host name and a symbol, and the answer or refusal repeats them.
+/// Maximum request size in bytes. A request holds a host name and a symbol, and the response or refusal repeats them.
 const REQUEST_BYTES_MAX: usize = 2048;
 
-/// These routes, and reflection.
+/// Adds reflection to these routes.
 pub(crate) fn add_to(routes: Routes) -> Routes {
     let builder = || {
         let empty = Builder::configure().include_reflection_service(false);

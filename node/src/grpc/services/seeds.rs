@@ -1,4 +1,4 @@
-//! The service `Seeds` of a running member. `waiting` has that of an empty node.
+//! The service `Seeds` on a running member. See `waiting` for the same service on an empty node.
 
 use holdfast_machine::trust::{self, Command};
 use holdfast_proto::v1;

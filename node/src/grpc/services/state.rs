@@ -227,10 +227,10 @@ fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
         .map(|fence| Fence { changesource: fence.changesource_id, token: fence.token })
 }
 
-/// The value that the caller lost to, and whether it still exists.
+/// Returns the competing value that was written instead of the caller's, and whether a value still exists.
 ///
-/// If the reply could not hold the value, it is read again. The result may then be newer than the value that
-/// won, which means that it was written after the caller's attempt.
+/// If the competing value did not fit in the reply, the key is read again. That read may return an even newer value,
+/// written after the caller's attempt.
 async fn winning_value(call: &Call, key: Key, in_reply: Option<Bytes>) -> Result<(Vec<u8>, bool)> {
     if let Some(value) = in_reply {
         return Ok((value.to_vec(), true));
@@ -274,12 +274,12 @@ fn item(listed: &values::Listed<'_>) -> v1::StateItem {
     }
 }
 
-/// What the state machine takes: 0 means its own limit, more than that is cut to it.
+/// The page limit for the state machine. 0 selects the maximum, and a limit above the maximum is capped.
 fn page_limit(limit: u32) -> usize {
     usize::try_from(limit).unwrap_or(limits::PAGE_MAX)
 }
 
-/// A caller's text for a refusal. No valid name is longer, so only invalid ones are cut.
+/// Truncates a caller's text for a refusal. Valid names are short enough to stay whole.
 fn echo(text: &str) -> &str {
     &text[..text.floor_char_boundary(limits::NAME_BYTES_MAX)]
 }

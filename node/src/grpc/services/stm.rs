@@ -7,7 +7,7 @@ use holdfast_proto::v1;
 use super::feed::{self, Feed};
 use crate::grpc::call::{Call, Result, namespace};
 
-/// Most bytes of values that a conflict carries (1 MiB): the largest value, or many small ones.
+/// Maximum bytes of values in a conflict (1 MiB): the largest value, or many small ones.
 const CONFLICT_BYTES_MAX: usize = limits::VALUE_BYTES_MAX;
 
 pub(super) type ListVariablesStream = feed::Responses<v1::ListVariablesResponse>;
@@ -75,7 +75,7 @@ pub(super) async fn list_variables(
     Ok(feed::stream(call.node, "listing", |feed| list(feed, state, request)))
 }
 
-/// Streams the variables of a namespace as they are in this state.
+/// Streams the variables of a namespace from this state.
 async fn list(
     feed: Feed<v1::ListVariablesResponse>,
     state: State,
@@ -99,17 +99,17 @@ async fn list(
     }
 }
 
-/// A state at this revision or a later one.
+/// Returns a state that has reached at least this revision.
 async fn at_least(call: &Call, revision: u64) -> Result<State> {
     let here = call.node.applied.state();
     if here.header().revision >= revision {
         return Ok(here);
     }
-    // The leader has decided, but this node has not applied that entry yet.
+    // The leader has decided the outcome, but this node has not applied the entry yet.
     call.read(None).await
 }
 
-/// The variables whose comparisons failed, as they are in this state.
+/// The variables whose comparisons failed, read from this state.
 fn conflicting<'a>(
     call: &Call,
     state: &State,
@@ -149,7 +149,7 @@ fn codec_to_wire(codec: Codec) -> v1::Codec {
     }
 }
 
-/// None for a codec that is not set, or that this release does not know.
+/// Returns `None` if the codec is unset or unknown to this release.
 fn codec_from_wire(codec: i32) -> Option<Codec> {
     match v1::Codec::try_from(codec).ok()? {
         v1::Codec::Unspecified => None,
@@ -159,7 +159,7 @@ fn codec_from_wire(codec: i32) -> Option<Codec> {
     }
 }
 
-/// A variable as it is read; version 0 if it is not there.
+/// Converts a variable to protobuf. A missing variable has version 0.
 fn variable(key: Vec<u8>, found: Option<&Found<'_>>) -> v1::Variable {
     match found {
         None => v1::Variable { key, ..Default::default() },

@@ -160,7 +160,7 @@ pub(super) async fn renew_trust(
     Ok(v1::RenewTrustResponse { header: call.change_trust(command).await? })
 }
 
-/// Refuses a call that passed the guard only because this node was not secured. Its cluster may be secured by now.
+/// Refuses a call that passed the guard only because this node was not secured. The cluster may be secured by now.
 pub(super) fn check_secured(call: &Call) -> Result<()> {
     if call.caller.is_some() { Ok(()) } else { Err(call.node.denied(&Denial::NotSecured)) }
 }
@@ -170,7 +170,7 @@ pub(super) fn hash(call: &Call, bytes: &[u8]) -> Result<SecretHash> {
     bytes.try_into().map_err(|_| call.node.bad_request(message()))
 }
 
-/// Carries out commands one by one, and stops at the first that fails.
+/// Executes commands one by one, and stops at the first failure.
 async fn change_all(call: &Call, commands: Vec<Command>) -> Result<Header> {
     let mut header = call.header_now();
     for command in commands {
@@ -190,8 +190,8 @@ fn named<'a>(call: &Call, tokens: &'a Tokens, name: &str) -> Result<&'a Credenti
     })
 }
 
-/// Refuses a rotation unless every member is known to honour it. A release that does not report would take a
-/// later token for a monitor's, and accept a retired one.
+/// Refuses a rotation unless every member is known to support rotation. A release that sends no reports would mistake a
+/// newer token for a monitor's token, and would accept a retired token.
 async fn check_all_rotate(call: &Call) -> Result<()> {
     let (peers, deadline) = (&call.node.peers, call.deadline());
     for id in peers.roster().others() {
@@ -209,7 +209,7 @@ async fn check_all_rotate(call: &Call) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a CA with which nodes could not make certificates: it would lock every client out.
+/// Refuses a CA that nodes cannot use to issue certificates. Such a CA would lock out every client.
 fn authority(call: &Call, authority: Option<v1::Authority>) -> Result<Authority> {
     let v1::Authority { certificate, key } = authority.unwrap_or_default();
     let authority = Authority { certificate, key };

@@ -1,10 +1,10 @@
-//! What is staged over one stream: `Objects.Upload`.
+//! `Objects.Upload`: stages objects over one stream.
 //!
-//! The model: messages are proposed as they come, several at a time, and answered in order, each once it
-//! is durable. What is on its way is bounded by its bytes; beyond that nothing more is read from the
-//! connection. A message with objects goes behind all before it, because it may name their chunks.
-//! The first message that fails ends the stream, behind the answers to those before it: the client sends
-//! again what was not answered, on this node or another, which changes nothing where it was staged.
+//! Messages are proposed as they arrive, several at a time, and answered in order once they are durable. The bytes in
+//! flight are limited, and the connection is not read while the limit is reached. A message with objects waits for all
+//! earlier messages, because it may refer to their chunks. The first failed message ends the stream, after the answers
+//! to earlier messages. The client then resends the unanswered messages to any node. Resending a message that was
+//! already staged changes nothing.
 
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
@@ -21,10 +21,11 @@ use crate::grpc::call::{Call, Result, namespace, submit};
 use crate::grpc::connector::{ConnectorCommand as _, ConnectorReply as _, unexpected};
 use crate::runtime;
 
-/// Bytes of one stream's messages that are on their way to the log at most, if more than one message
-/// is. Four chunks: as many entries as the proposer has on their way.
+/// Maximum bytes in flight to the log per stream. A single message may exceed the limit. Four chunks fit, matching the
+/// number of entries that the proposer keeps in flight.
 const WINDOW_BYTES: usize = 2 << 20;
-/// Answers that wait for the connection at most. A client that reads none is read no further.
+/// Maximum number of answers queued for the connection. If the client reads no answers, the node stops reading the
+/// client's messages.
 const ANSWERS_AHEAD: usize = 64;
 
 pub(super) type UploadStream = ReceiverStream<Result<v1::UploadResponse>>;
@@ -99,7 +100,7 @@ async fn stage_all(
     }
 }
 
-/// Proposes a message until it is applied or its time is over. Returns its size in bytes, and its answer.
+/// Proposes a message until it is applied or times out. Returns the message's size in bytes, and the answer.
 async fn stage(call: &Call, message: Message) -> Result<(usize, v1::UploadResponse)> {
     let Message { number, bytes, command } = message;
     let request = Request { origin: None, command: command.wrap() };

@@ -18,11 +18,11 @@ use crate::request::watch::{Step, Watch};
 use crate::runtime;
 use crate::tasks::readiness::NotReady;
 
-/// How long a stream is idle before it says how far it has come, unless the reader says.
+/// Default idle time after which a stream reports its progress.
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
-/// The shortest such time, in milliseconds.
+/// Minimum idle time before a progress report, in milliseconds.
 const PROGRESS_MS_MIN: u32 = 100;
-/// For how long a node that hears of no leader, or lags behind it, goes on as if it knew all there is.
+/// How long a node keeps serving watches while it has no contact with a leader, or lags behind it.
 pub(crate) const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
 
 pub(super) type WatchStream = feed::Responses<v1::WatchResponse>;
@@ -62,7 +62,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
 struct Watcher {
     feed: Feed<v1::WatchResponse>,
     progress: Duration,
-    /// Since when each sign of progress has found the node behind its leader.
+    /// The time since which every progress report has found the node lagging behind its leader.
     lags_since: Option<runtime::Instant>,
 }
 
@@ -81,7 +81,7 @@ impl Watcher {
         }
     }
 
-    /// The next events that pass the filters. Returns no events when it is time for a sign of progress.
+    /// The next events that pass the filters. Returns no events when a progress report is due.
     async fn gather(&mut self, watch: &mut Watch) -> Result<Vec<v1::WatchEvent>> {
         let begin = runtime::now();
         let ended = loop {
@@ -114,8 +114,8 @@ impl Watcher {
         Err(self.feed.node.watch_ended(ended))
     }
 
-    /// Whether other nodes may have changes that this one will not get soon. A node whose disk hangs still
-    /// hears its leader, and a waiter there would never learn of its grant.
+    /// Whether other nodes may have changes that this node will not get soon. A node with a hung disk still hears from
+    /// its leader, but a client that waits on that node would never learn of its grant.
     fn is_out_of_touch(&mut self) -> bool {
         let lags = matches!(
             self.feed.node.readiness(),

@@ -1,4 +1,4 @@
-//! The checks of `holdfast doctor` that need nothing but the cluster's own facts.
+//! The checks of `holdfast doctor` that need only information from the cluster itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,20 +9,21 @@ use super::Level::{Note, Problem, Warning};
 use super::{Backup, Cluster, Finding, Level, Member, State, remedies, round_trip};
 use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
 
-/// Up to this round trip, the shortest lease that the cluster accepts is long enough.
+/// Up to this round-trip time, even the shortest allowed lease is long enough.
 const NEAR_MAX: Duration = Duration::from_millis(50);
-/// The 300 ms that Holdfast supports, and a tenth for the nodes' own work.
+/// The longest supported round trip (300 ms), plus a tenth for processing on the nodes.
 const FAR_MAX: Duration = Duration::from_millis(330);
-/// The round trips that a lease must last, and those that it needs beside a fixed time to outlast a leader's death.
+/// The minimum lease, in round trips. To survive a leader failure, a lease needs the longer time that the next two
+/// constants define.
 const LEASE_TRIPS: u32 = 10;
 const FAIL_OVER_TRIPS: u32 = 30;
 const FAIL_OVER_FIXED: Duration = Duration::from_millis(1500);
-/// A mean above this has single syncs that take as long as the default election timeout.
+/// If the mean sync time is above this, some syncs take as long as the default election timeout.
 const SYNC_MAX: Duration = Duration::from_millis(50);
-/// A daily backup, and two hours for taking it.
+/// Allows for a daily backup that takes two hours.
 const BACKUP_AGE_MAX: Duration = Duration::from_secs(26 * 3600);
 
-/// The findings beside the verdict, the worst first.
+/// The findings that accompany the verdict, worst first.
 pub fn findings(cluster: &Cluster, last_backup: Backup, network: Security) -> Vec<Finding> {
     let mut found: Vec<_> = cluster.nodes.iter().filter_map(|node| member(cluster, node)).collect();
     found.extend(cluster.alarms.iter().map(|(node, text)| alarm(*node, text)));
@@ -67,7 +68,7 @@ fn alarm(node: u64, text: &str) -> Finding {
     finding(Problem, "alarm", format!("alarm {name}: {text}"), remedies::alarm(&name, text))
 }
 
-/// Failing links that no silent member explains.
+/// Failing links that are not explained by a silent member.
 fn links(cluster: &Cluster) -> impl Iterator<Item = Finding> {
     let answers = |id| cluster.node(id).filter(|node| node.state != State::Silent);
     cluster.links().filter(|(_, link)| link.failing).filter_map(move |(from, link)| {
@@ -101,7 +102,7 @@ fn distance(cluster: &Cluster) -> Option<Finding> {
     (longest > NEAR_MAX).then(|| finding(Note, "distance", what, help))
 }
 
-/// A leader that is much farther from a majority than another voter would be.
+/// Reports a leader that is much farther from a majority than another voter would be as leader.
 fn far_leader(cluster: &Cluster) -> Option<Finding> {
     let can_vote = |id| cluster.node(id).is_some_and(|n| n.voter && n.state == State::Sound);
     let to_majority = |id: u64| {
@@ -156,7 +157,7 @@ fn settings(cluster: &Cluster) -> Vec<Finding> {
     unsynced.chain(values.into_iter().filter_map(differs)).collect()
 }
 
-/// "50 on n1 and n2; 200 on n3", or `None` if all nodes have the same value.
+/// Lists the nodes' values, as in "50 on n1 and n2; 200 on n3". `None` if all nodes have the same value.
 fn differing<'a>(values: impl Iterator<Item = (&'a str, String)>) -> Option<String> {
     let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     values.for_each(|(value, node)| nodes.entry(value).or_default().push(node));
@@ -164,7 +165,8 @@ fn differing<'a>(values: impl Iterator<Item = (&'a str, String)>) -> Option<Stri
     (nodes.len() > 1).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
-/// A disk that would be full before the quota is. A node holds the state twice while it receives a snapshot.
+/// Reports a disk that would fill up before the quota is reached. A node stores the state twice while it receives a
+/// snapshot.
 fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
     let leader = reports(cluster).find(|report| Some(report.node_id) == cluster.leader);
     let quota = leader.unwrap_or(report).quota_bytes;
@@ -200,7 +202,7 @@ fn security(security: Security) -> Option<Finding> {
         .then(|| finding(Warning, "security", what, "see holdfast help trust secure"))
 }
 
-/// Members that work, and send no report.
+/// Members that are working but send no report.
 fn unchecked(cluster: &Cluster) -> Option<Finding> {
     let nodes = cluster.nodes.iter().filter(|n| n.state == State::Sound && n.report.is_none());
     let names: Vec<String> = nodes.map(|node| node.name.clone()).collect();

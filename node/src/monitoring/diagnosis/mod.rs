@@ -1,7 +1,7 @@
-//! The health of a cluster in words: the verdict, its causes, and findings with their remedies.
+//! Describes the health of a cluster: the verdict, its causes, and findings with their remedies.
 //!
-//! `holdfast status`, `holdfast doctor` and the status page each fill in a [`Cluster`], so they say the same.
-//! Everything here is a pure function of it. The verdict itself comes from `health/verdict.rs`.
+//! `holdfast status`, `holdfast doctor` and the status page each build a [`Cluster`], so their output agrees.
+//! Everything here is a pure function of that value. The verdict itself comes from `health/verdict.rs`.
 
 mod checks;
 mod remedies;
@@ -15,18 +15,18 @@ use super::words::node_name;
 pub use checks::findings;
 pub use verdict::Outage;
 
-/// A verdict, and the facts that it rests on.
+/// A verdict and the facts that it is based on.
 #[derive(Debug, Clone)]
 pub struct Cluster {
-    /// In one word.
+    /// The overall health.
     pub verdict: Verdict,
-    /// The node whose verdict this is; `None` if no node could judge.
+    /// The node that computed the verdict; `None` if no node could.
     pub judge: Option<u64>,
     /// The leader, if writes work.
     pub leader: Option<u64>,
     /// How many voters may fail now.
     pub can_lose: usize,
-    /// The members in order of their ids.
+    /// The members, sorted by id.
     pub nodes: Vec<Member>,
     /// The alarms, each with the id of its node.
     pub alarms: Vec<(u64, String)>,
@@ -37,65 +37,66 @@ pub struct Cluster {
 /// A member of the cluster.
 #[derive(Debug, Clone)]
 pub struct Member {
-    /// `None` for an endpoint at which nobody answers.
+    /// `None` for an endpoint that does not answer.
     pub id: Option<u64>,
-    /// "n2", or else its endpoint.
+    /// The member's name, such as "n2". Falls back to the member's endpoint.
     pub name: String,
-    /// Where other nodes reach it.
+    /// Where other nodes reach the member.
     pub peer_endpoint: String,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// How the cluster sees it.
+    /// The member's state as seen by the cluster.
     pub state: State,
-    /// Whether it has answered the program that shows the verdict.
+    /// Whether the member answered the program that displays the verdict.
     pub answers_caller: bool,
-    /// The cause of its state.
+    /// Why the member is in this state.
     pub problem: Option<String>,
-    /// For how long it has been silent, if that is known.
+    /// How long the member has been silent, if known.
     pub silent: Option<Duration>,
-    /// Its release, if it has told anybody.
+    /// The member's release version, if known.
     pub version: Option<String>,
-    /// Its latest report.
+    /// The member's latest report.
     pub report: Option<NodeReport>,
 }
 
-/// How a member is, as the cluster sees it.
+/// The state of a member as seen by the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// It leads, or follows the leader and has caught up.
+    /// The member is the leader, or a follower that has caught up.
     Sound,
-    /// It answers, but cannot serve linearizable calls.
+    /// The member answers, but cannot serve linearizable calls.
     NotReady,
-    /// It does not answer the leader; without a leader, the node that judges; without that, the caller.
+    /// The member does not answer the leader. Without a leader, the node that computes the verdict takes the leader's
+    /// place. If there is no such node either, the caller does.
     Silent,
 }
 
-/// What is known of the last backup.
+/// What is known about the last backup.
 #[derive(Debug, Clone, Copy)]
 pub enum Backup {
-    /// No node told it in time.
+    /// No node reported the last backup in time.
     Unknown,
-    /// None was taken.
+    /// No backup has been taken.
     Never,
-    /// It was taken so long ago.
+    /// The age of the last backup.
     Age(Duration),
 }
 
-/// How much a finding matters; the worst first.
+/// The severity of a finding, worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// The cluster is not healthy because of it.
+    /// The finding makes the cluster unhealthy.
     Problem,
-    /// It puts the cluster or its data at risk.
+    /// The finding puts the cluster or its data at risk.
     Warning,
-    /// It may be intended.
+    /// The finding may be intentional.
     Note,
 }
 
 /// Something that an operator should know.
 #[derive(Debug)]
 pub struct Finding {
-    /// How much it matters.
+    /// The severity.
     pub level: Level,
     /// A stable name for scripts.
     pub check: &'static str,
@@ -106,7 +107,7 @@ pub struct Finding {
 }
 
 impl Cluster {
-    /// The cluster as the node `judge` alone sees it.
+    /// The cluster as seen by the node `judge` alone.
     pub(crate) fn judged(
         judge: u64,
         health: &ClusterHealth,
@@ -147,27 +148,27 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.voter)
     }
 
-    /// Every link that is reported, with the id of the node that calls.
+    /// All reported links, each with the id of the calling node.
     pub(crate) fn links(&self) -> impl Iterator<Item = (u64, &Link)> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         reports.flat_map(|report| report.links.iter().map(|link| (report.node_id, link)))
     }
 
-    /// How many voters are a majority.
+    /// The number of voters that form a majority.
     pub(crate) fn quorum(&self) -> usize {
         self.voters().count() / 2 + 1
     }
 }
 
 impl Member {
-    /// The mean duration of its recent log syncs.
+    /// The mean duration of the node's recent log syncs.
     pub fn sync_time(&self) -> Option<Duration> {
         self.report.as_ref()?.sync_us.map(Duration::from_micros)
     }
 }
 
 impl State {
-    /// As JSON and the metrics spell it.
+    /// The name used in JSON and metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Sound => "sound",
@@ -188,7 +189,7 @@ impl From<MemberState> for State {
 }
 
 impl Level {
-    /// As text and JSON spell it.
+    /// The name used in text and JSON.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Problem => "problem",
@@ -198,7 +199,7 @@ impl Level {
     }
 }
 
-/// The round trip of a link that works.
+/// The round-trip time of a working link.
 pub fn round_trip(link: &Link) -> Option<Duration> {
     link.round_trip_us.filter(|_| !link.failing).map(Duration::from_micros)
 }

@@ -1,4 +1,4 @@
-//! What to do about each finding.
+//! The remedy for each finding.
 
 use super::Member;
 
@@ -15,7 +15,7 @@ pub(super) const TOO_FAR: &str =
 pub(super) const VERSIONS: &str = "finish the upgrade, one node at a time; before each, wait until \
      holdfast status says that one more node can fail";
 
-/// For a node that runs, and that another one cannot reach.
+/// The remedy for a running node that another node cannot reach.
 pub(super) fn link(to: &Member) -> String {
     format!(
         "let the nodes reach each other in both directions; {} is at {}. Check firewalls, routes and \
@@ -24,7 +24,7 @@ pub(super) fn link(to: &Member) -> String {
     )
 }
 
-/// For a node that answers nobody.
+/// The remedy for a node that does not answer at all.
 pub(super) fn silent(node: &Member, has_quorum: bool) -> String {
     let name = &node.name;
     let start = format!("start {name}, or check its log and the network to {}", node.peer_endpoint);
@@ -38,7 +38,7 @@ pub(super) fn not_ready(node: &Member) -> String {
     format!("wait, and stop no other node meanwhile. If it lasts, read the log of {}", node.name)
 }
 
-/// For an alarm, whose text begins with its name.
+/// The remedy for an alarm. `text` begins with the alarm's name.
 pub(super) fn alarm(node: &str, text: &str) -> String {
     match text.split(':').next().unwrap_or_default() {
         "disk-low" => format!("free disk space on {node}; see holdfast help disk-full"),

@@ -1,4 +1,4 @@
-//! The verdict and its causes, in words.
+//! Describes the verdict and its causes as text.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub struct Outage {
 }
 
 impl Cluster {
-    /// "Healthy. One more node can fail."
+    /// A summary such as "Healthy. One more node can fail."
     pub fn headline(&self) -> String {
         let spare = can_fail(self.can_lose, " more");
         match self.verdict {
@@ -31,7 +31,7 @@ impl Cluster {
         }
     }
 
-    /// What makes it degraded, in a few words.
+    /// A short description of why the cluster is degraded.
     pub fn troubles(&self) -> String {
         let of_node = |node: &Member| match node.state {
             State::Sound => None,
@@ -48,7 +48,7 @@ impl Cluster {
         troubles.join(", ")
     }
 
-    /// What is wrong with a member that is not sound, and who says so.
+    /// What is wrong with a member that is not sound, and which node reports it.
     pub fn trouble(&self, node: &Member) -> String {
         let name = &node.name;
         let what = match (node.state, self.judge, self.leader) {
@@ -68,13 +68,13 @@ impl Cluster {
 
     /// Why there is no quorum; `None` if no voter is known.
     ///
-    /// `doubt` says why the missing voters may have a quorum that the caller cannot see. The help then does not
-    /// mention lost disks, which leads to `recover`.
+    /// `doubt` explains why the missing voters may have a quorum that the caller cannot see. If `doubt` is set, the
+    /// help does not mention lost disks, because that hint would lead the user to `recover`.
     pub fn outage(&self, doubt: Option<String>) -> Option<Outage> {
         self.moved().or_else(|| (self.voters().count() > 0).then(|| self.no_quorum(doubt)))
     }
 
-    /// Nodes on moved directories wait, and say for what.
+    /// The outage, if nodes on moved directories report that they are waiting.
     fn moved(&self) -> Option<Outage> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         let waits: BTreeSet<&str> =
@@ -132,7 +132,7 @@ impl Cluster {
     }
 }
 
-/// "n2 unreachable 31 s", without the time if no node tells it.
+/// Text such as "n2 unreachable 31 s". The duration is omitted if no node reports it.
 fn unreachable(node: &Member) -> String {
     let what = if node.answers_caller { "cut off" } else { "unreachable" };
     match node.silent {

@@ -1,6 +1,7 @@
-//! Merges lists of events: which records mean the same event, which of them counts, and which events stay.
+//! Merges lists of events: finds the records of the same event, picks the best one, and decides which events to keep.
 //!
-//! Invariant: a record is only replaced by a better one, and only dropped for newer ones. So exchanges come to an end.
+//! Invariant: a record is only replaced by a better record, and only dropped in favour of newer records. So the lists
+//! converge as nodes exchange them.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,11 @@ use holdfast_proto::peer::Event;
 use holdfast_proto::peer::event::What;
 use prost::Message as _;
 
-/// How many events of each [`Kind`] stay: more than people read, and about 330 KB with the longest names.
+/// How many events of each [`Kind`] are kept. People read fewer than this. With the longest names, the events take
+/// about 330 KB.
 pub(super) const KEPT_MAX: usize = 20;
 
-/// Events of one kind never push out those of another.
+/// Events of one kind never evict those of another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Election,
@@ -21,7 +23,7 @@ pub(super) enum Kind {
     Presence,
 }
 
-/// The events of both lists that stay, newest first.
+/// Merges both lists and returns the events to keep, newest first.
 pub(super) fn merged(known: &[Event], offered: Vec<Event>) -> Vec<Event> {
     let mut all = known.to_vec();
     for event in offered.into_iter().filter(|event| event.what.is_some()) {
@@ -33,7 +35,7 @@ pub(super) fn merged(known: &[Event], offered: Vec<Event>) -> Vec<Event> {
         }
     }
     all.sort_by_cached_key(|event| (event.at_unix_ms, event.encode_to_vec()));
-    // Several nodes see the same silence begin and end, each at its own time. The first one counts.
+    // Several nodes notice the same node fall silent and return, at different times. The earliest record wins.
     let mut last = BTreeMap::new();
     all.retain(|event| {
         presence(event).is_none_or(|(id, is_silent)| last.insert(id, is_silent) != Some(is_silent))
@@ -42,7 +44,7 @@ pub(super) fn merged(known: &[Event], offered: Vec<Event>) -> Vec<Event> {
     trimmed(all)
 }
 
-/// The node of an event that says whether it is silent.
+/// For a presence event, returns the node and whether it is silent.
 pub(super) fn presence(event: &Event) -> Option<(u64, bool)> {
     match event.what.as_ref()? {
         What::Silent(presence) => Some((presence.node_id, true)),
@@ -68,7 +70,7 @@ pub(super) fn kind(event: &Event) -> Option<Kind> {
 pub(super) fn is_same(one: &Event, other: &Event) -> bool {
     let is_same = match (&one.what, &other.what) {
         (Some(What::Election(a)), Some(What::Election(b))) => a.term == b.term,
-        // A node that started in the middle of a fail-over knows only a part of it.
+        // A node that started during a failover knows only part of the failover.
         (Some(What::FailOver(a)), Some(What::FailOver(b))) => {
             (&a.from, a.planned) == (&b.from, b.planned)
                 && a.first_revision <= b.last_revision
@@ -78,7 +80,7 @@ pub(super) fn is_same(one: &Event, other: &Event) -> bool {
             (&a.from, &a.by, a.builds, a.recorded_unix_ms)
                 == (&b.from, &b.by, b.builds, b.recorded_unix_ms)
         }
-        // An id is never given out again.
+        // Node ids are never reused.
         (Some(What::Joined(a)), Some(What::Joined(b)))
         | (Some(What::Left(a)), Some(What::Left(b))) => a == b,
         _ => one == other,
@@ -99,7 +101,8 @@ fn rank(event: &Event) -> [u64; 3] {
     [first, second, event.at_unix_ms]
 }
 
-/// Keeps [`KEPT_MAX`] of each kind, in their order. The namespace or the node with the most events loses its oldest.
+/// Keeps [`KEPT_MAX`] events of each kind, in order. Drops the oldest event of the namespace or node that has the most
+/// events.
 fn trimmed(newest_first: Vec<Event>) -> Vec<Event> {
     let mut newer = BTreeMap::new();
     let mut places: Vec<(usize, usize)> = Vec::new();

@@ -1,7 +1,7 @@
-//! Finds the fail-overs of masters in the changes of an entry.
+//! Detects failovers of masters in the changes of an entry.
 //!
-//! The model: the step that frees change sources also writes their old master's row, and the step that grants one
-//! writes the row of the new master. All times come from the entries, so every node and every replay finds the same.
+//! The step that frees change sources also writes the old master's row, and the step that grants one writes the new
+//! master's row. All times come from the entries, so every node and every replay finds the same events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +13,14 @@ use holdfast_proto::peer::{Event, FailOver, TakeOver};
 use super::list::{self, KEPT_MAX};
 use crate::monitoring::plugin::{MASTER_CLASS, MasterReport, STATUS_KEY};
 
-/// Grants of one master's sources are one event while they follow each other within this time.
+/// Grants of one master's sources form one event if they are at most this far apart.
 pub(super) const PAUSE_MS_MAX: u64 = 5000;
-/// How many new owners an event names.
+/// Maximum number of new owners named in an event.
 pub(super) const HEIRS_MAX: usize = 5;
-/// How many free change sources are remembered, in about 8 MB: those of several of the largest masters.
+/// Maximum number of freed change sources to remember (about 8 MB). Enough for several of the largest masters.
 const FREED_MAX: usize = 65_536;
-/// The plug-in stores a take-over within a second or two. An older one is only written again with other news.
+/// The plug-in stores a takeover within a second or two. A write that contains an older takeover only repeats it along
+/// with other updates.
 const RECORDED_MS_MAX: u64 = 10_000;
 
 /// The change sources that wait for a new owner, and the latest events of masters.
@@ -27,7 +28,7 @@ const RECORDED_MS_MAX: u64 = 10_000;
 pub(super) struct Moves {
     /// By namespace and id.
     freed: BTreeMap<(String, i64), Arc<Loss>>,
-    /// The least recently changed first; at most [`KEPT_MAX`] of each kind.
+    /// Least recently changed first; at most [`KEPT_MAX`] of each kind.
     latest: Vec<Event>,
     has_news: bool,
 }
@@ -112,7 +113,8 @@ impl Moves {
 
     fn free(&mut self, source: (String, i64), loss: Arc<Loss>) {
         if self.freed.len() == FREED_MAX {
-            // Most of them were given up for good. Failures stay, unless they alone take half of the room.
+            // Most of these sources were released for good. Keep only those freed by a failure, unless they alone fill
+            // half the capacity.
             self.freed.retain(|_, loss| !loss.is_planned);
             if self.freed.len() > FREED_MAX / 2 {
                 self.freed.clear();
@@ -170,11 +172,11 @@ impl Loss {
     }
 }
 
-/// Whether the step of a revision was a command to give change sources up.
+/// Whether the step at `revision` was a command that released change sources.
 fn is_planned(applied: &Applied, revision: u64) -> bool {
     use changesources::Reply::{Released, Unset};
     use masters::Reply::{Changed, Closed};
-    // Later responses of this revision are of requests that changed nothing.
+    // Later responses with this revision belong to requests that changed nothing.
     applied.responses.iter().find(|response| response.revision == revision).is_some_and(
         |response| {
             matches!(
@@ -186,13 +188,13 @@ fn is_planned(applied: &Applied, revision: u64) -> bool {
     )
 }
 
-/// When a master renewed the lease that has ended; `None` if it has a lease.
+/// When a master last renewed its lease before the lease ended; `None` if the master still has a lease.
 fn last_renewal_ms(state: &State, namespace: &str, master: i64) -> Result<Option<u64>, Fault> {
     let master = masters::get(state, namespace, master)?;
     Ok(master.filter(|master| master.lease.is_none()).map(|master| master.last_active_ms))
 }
 
-/// The take-over in a change, if that stores the status of one of Buildbot's masters.
+/// The takeover recorded in a change, if the change stores the status of a Buildbot master.
 pub(super) fn take_over(
     change: &Change,
     state: &State,

@@ -1,12 +1,12 @@
-//! The last events of the cluster: elections, fail-overs, and nodes that come and go.
+//! The cluster's recent events: elections, failovers, and nodes that appear or disappear.
 //!
-//! The model: every node notes what it sees, in the entries that it applies ([`masters`]) and in its view of the other
-//! nodes (`health/timeline`). It merges its [`list`] with those of the others whenever that changes, and keeps a
-//! copy in a file. Events are for display only, so they are not in the replicated state.
+//! Every node records the events that it sees in applied entries ([`masters`]) and in its view of the other nodes
+//! (`health/timeline`). Whenever a node's [`list`] changes, the node merges that list with the lists of the other
+//! nodes. The node also keeps a copy in a file. Events are for display only, so they are not in the replicated state.
 //!
 //! Invariants:
-//! - An event that is noted twice, by two nodes or by a replay of the log, is listed once.
-//! - An entry that concerns no master costs one look at each changed key, and takes no lock.
+//! - An event that is recorded twice, by two nodes or by a log replay, is listed once.
+//! - An entry that concerns no master costs one check per changed key and takes no lock.
 
 mod list;
 mod masters;
@@ -23,7 +23,7 @@ use crate::runtime::locked;
 #[derive(Default)]
 pub(crate) struct Events {
     known: Mutex<Known>,
-    /// Apply waits for this lock, so merges do not hold it.
+    /// Applying an entry waits for this lock, so a merge does not hold the lock.
     moves: Mutex<masters::Moves>,
 }
 
@@ -41,7 +41,7 @@ impl Events {
         (known.list.clone(), known.version)
     }
 
-    /// Rises whenever the events change.
+    /// Increases whenever the events change.
     pub(crate) fn version(&self) -> u64 {
         self.current().version
     }
@@ -50,7 +50,7 @@ impl Events {
         locked(&self.known).merge(events);
     }
 
-    /// Notes that a node is silent, or that it answers, unless its last event says so.
+    /// Records that a node is silent or answering, unless its last event already says so.
     pub(crate) fn note_presence(&self, at_unix_ms: u64, mut presence: Presence, is_silent: bool) {
         let mut known = locked(&self.known);
         let last = known.list.iter().find_map(|event| {
@@ -61,7 +61,7 @@ impl Events {
         if was_silent == is_silent {
             return;
         }
-        // The last event may be by a clock that is ahead.
+        // The last event may come from a clock that is ahead.
         let at_unix_ms = at_unix_ms.max(last_ms.saturating_add(1));
         let what = if is_silent {
             What::Silent(presence)
@@ -72,7 +72,7 @@ impl Events {
         known.merge(vec![Event { at_unix_ms, namespace: String::new(), what: Some(what) }]);
     }
 
-    /// Notes what an entry did to masters. `state` is the state after it, and `wall_ms` reads its time.
+    /// Records an entry's effect on masters. `state` is the state after the entry; `wall_ms` returns the entry's time.
     pub(crate) fn note_entry(
         &self,
         applied: &Applied,
@@ -90,7 +90,7 @@ impl Events {
         Ok(())
     }
 
-    /// Notes that a snapshot hides some entries.
+    /// Records that a snapshot skipped some entries.
     pub(crate) fn note_gap(&self) {
         locked(&self.moves).forget_freed();
     }

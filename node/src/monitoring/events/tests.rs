@@ -1,4 +1,4 @@
-//! The events that entries leave, and how the lists of several nodes merge. // H3
+//! Tests the events that entries produce, and merging the lists of several nodes. // H3
 
 use holdfast_machine::{
     Command, Entry, LogPosition, Origin, Payload, Reply, Request, changesources, sessions, values,
@@ -15,7 +15,7 @@ const EPOCH: u64 = 1_000_000;
 const SHORT_MS: u64 = 2000;
 const LONG_MS: u64 = 600_000;
 
-/// A state with a session, and the entries that made it.
+/// A state with a session, and the entries that produced it.
 struct Log {
     state: State,
     events: Events,
@@ -76,7 +76,7 @@ impl Log {
         self.state.header().revision
     }
 
-    /// Lets these leases own and await a change source, and returns its id.
+    /// Creates a change source that these leases own or queue for, and returns its id.
     fn source(&mut self, name: &str, leases: &[u64]) -> i64 {
         let find = changesources::Command::FindId { namespace: namespace(), name: name.to_owned() };
         let Reply::ChangeSources(changesources::Reply::Id(changesource)) =
@@ -120,7 +120,7 @@ impl Log {
         }));
     }
 
-    /// The fail-overs, oldest first.
+    /// The failovers, oldest first.
     fn told(&self) -> Vec<String> {
         let tell = |event: Event| {
             let Some(What::FailOver(moved)) = event.what else { panic!("{event:?}") };
@@ -135,7 +135,7 @@ impl Log {
         self.events.all().0.into_iter().rev().map(tell).collect()
     }
 
-    /// The events of a node that applies the log again, and whose stored state has the first entries.
+    /// The events that a node finds when it replays the log. Its stored state has the first `stored` entries.
     fn replayed(&self, stored: usize) -> Vec<Event> {
         let (mut state, before, after) = (State::new(), Events::default(), Events::default());
         for (index, entry) in self.entries.iter().enumerate() {

@@ -1,11 +1,14 @@
-//! What the Buildbot plug-in tells operators: why a master is idle, its layout, schedulers and last take-over,
-//! and the polls of each change source.
+//! The Buildbot plug-in's reports for operators: why a master is idle, its layout, schedulers and last takeover, and
+//! the polls of each change source.
 //!
-//! The plug-in stores this as object state. `records` parses it, this file decides what is still true, and `text`
-//! puts it into words. The command and the status page each fetch the records, and show the result.
+//! The plug-in stores the reports as object state. `records` parses the stored records, this file decides which are
+//! still current, and `text` formats them. The command line and the status page each fetch the records and show the
+//! result.
 //!
-//! Invariants: no stored value is an error; the lists and the overdue poll of a master without a lease are never
-//! shown as current; no verdict and no write depends on these records.
+//! Invariants:
+//! - No stored value causes an error.
+//! - If a master has no lease, its lists and its overdue poll are never shown as current.
+//! - No verdict and no write depends on these records.
 
 mod records;
 pub mod text;
@@ -20,13 +23,13 @@ pub use records::{
 /// A master, and what its plug-in has stored.
 #[derive(Debug)]
 pub struct MasterReport {
-    /// Its name.
+    /// The master's name.
     pub name: String,
-    /// Its live lease.
+    /// The master's live lease.
     pub lease: Option<u64>,
-    /// How many change sources it has claimed in the cluster.
+    /// How many change sources the master has claimed in the cluster.
     pub claims: u32,
-    /// Why it owns nothing.
+    /// Why the master owns nothing.
     pub idle: Option<String>,
     status: Option<Status>,
 }
@@ -34,19 +37,19 @@ pub struct MasterReport {
 /// A change source of either layout.
 #[derive(Debug)]
 pub struct SourceReport {
-    /// Its name in Buildbot.
+    /// The source's name in Buildbot.
     pub name: String,
-    /// The master that runs it now.
+    /// The master that runs the source now.
     pub master: Option<String>,
-    /// Whether it is claimed in the masters' shared database instead of the cluster.
+    /// Whether the source is claimed in the masters' shared database instead of the cluster.
     pub is_shared: bool,
-    /// Its `overdue_since_unix_ms` is set only while the poll may still run.
+    /// The source's poll record. `overdue_since_unix_ms` is set only if the poll may still be running.
     pub poll: Option<Poll>,
 }
 
-/// Polls by the names of their change sources.
+/// Polls by change source name.
 pub type Polls = BTreeMap<String, Poll>;
-/// The change sources that the cluster has a record of, each with the name of its owner.
+/// The change sources recorded in the cluster, each with the name of its owner.
 pub type Recorded<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
 impl MasterReport {
@@ -61,61 +64,61 @@ impl MasterReport {
         Self { idle, status: status.map(Status::parse), ..self }
     }
 
-    /// Whether it has stored its layout, which older plug-ins do not.
+    /// Whether the master has stored its layout. Older plug-ins do not store a layout.
     pub const fn has_status(&self) -> bool {
         self.status.is_some()
     }
 
-    /// Where it keeps its claims.
+    /// Where the master keeps its claims.
     pub fn layout(&self) -> Option<Layout> {
         self.status.as_ref().map(|status| status.layout)
     }
 
-    /// Its last take-over.
+    /// The master's last takeover.
     pub fn takeover(&self) -> Option<&Takeover> {
         self.status.as_ref()?.takeover.as_ref()
     }
 
-    /// The schedulers that are active there now, if that is known.
+    /// The master's active schedulers, if known.
     pub fn schedulers(&self) -> Option<&[String]> {
         self.lease.and(self.status.as_ref())?.schedulers.as_deref()
     }
 
-    /// The change sources of the shared layout that are active there now, if that is known.
+    /// The master's active change sources in the shared layout, if known.
     pub fn change_sources(&self) -> Option<&[String]> {
         self.lease.and(self.last_change_sources())
     }
 
-    /// The change sources that it listed last, even if its lease has ended since.
+    /// The change sources that the master listed last, even if its lease has ended since.
     fn last_change_sources(&self) -> Option<&[String]> {
         self.status.as_ref()?.change_sources.as_deref()
     }
 }
 
 impl SourceReport {
-    /// Whether the plug-in has stored the state of its polls.
+    /// Whether the plug-in has stored the state of this source's polls.
     pub const fn has_poll(&self) -> bool {
         self.poll.is_some()
     }
 
-    /// The end of its last finished poll.
+    /// When the source's last finished poll ended.
     pub fn finished_unix_ms(&self) -> Option<u64> {
         self.poll.as_ref()?.finished_unix_ms
     }
 
-    /// The start of a poll that holds it up.
+    /// When the overdue poll that blocks the source began.
     pub fn overdue_since_unix_ms(&self) -> Option<u64> {
         self.poll.as_ref()?.overdue_since_unix_ms
     }
 }
 
-/// The change sources that the cluster has a record of, or that a master has listed.
+/// The change sources that are recorded in the cluster or listed by a master.
 pub fn source_names(masters: &[MasterReport], recorded: &Recorded<'_>) -> BTreeSet<String> {
     let listed = masters.iter().filter_map(MasterReport::last_change_sources).flatten();
     recorded.keys().map(|name| (*name).to_owned()).chain(listed.cloned()).collect()
 }
 
-/// One report for each change source, in order of their names.
+/// One report per change source, sorted by name.
 pub fn sources(
     masters: &[MasterReport],
     recorded: &Recorded<'_>,
@@ -136,7 +139,7 @@ pub fn sources(
         let writer = poll.as_ref().and_then(|poll| by_name.get(poll.master.as_deref()?).copied());
         let record = recorded.get(name.as_str());
         let claimant = record.copied().flatten();
-        // Two masters list a source for a moment while it moves; the one that polled last counts.
+        // While a source moves, two masters briefly list it. Prefer the one that polled last.
         let lister = writer
             .filter(|writer| may_run(writer, &name))
             .map(|writer| writer.name.as_str())
@@ -152,19 +155,20 @@ pub fn sources(
     names.into_iter().map(describe).collect()
 }
 
-/// Whether a master lists a change source as active, or its list was cut and cannot tell.
+/// Whether a master lists a change source as active, or has a truncated list that may omit the source.
 fn may_run(master: &MasterReport, source: &str) -> bool {
     let names = master.change_sources().unwrap_or_default();
     names.len() >= NAMES_MAX || names.iter().any(|name| name == source)
 }
 
-/// Whether the poll that `writer` has reported can still be what holds its change source up.
+/// Whether the poll that `writer` reported may still be blocking its change source.
 fn still_polls(writer: &MasterReport, poll: &Poll, owner: Option<&str>) -> bool {
     let Some(lease) = writer.lease else { return false };
     match owner {
         Some(owner) => owner == writer.name,
-        // A master may give up a source whose poll hangs, and find no heir. But a record from before its lease (whose
-        // id is a revision) was left by an earlier process, for a source that may no longer be configured.
+        // A master may release a source whose poll hangs, without another master taking the source. But a record older
+        // than the lease comes from an earlier process, and its source may no longer be configured. The lease's id is a
+        // revision, so the two can be compared.
         None => poll.revision > lease,
     }
 }

@@ -10,41 +10,41 @@ use serde_json::Value;
 
 use crate::monitoring::words::millis;
 
-/// The class of the object that is named after a master.
+/// The class of a master's object. The object is named after the master.
 pub const MASTER_CLASS: &str = "holdfast.buildbot.Master";
-/// Its key for the reason why the master owns nothing.
+/// The key in a master's object that says why the master owns nothing.
 pub const IDLE_KEY: &str = "idle";
-/// Its key for the layout, the lists and the last take-over.
+/// The key in a master's object for its layout, lists and last takeover.
 pub const STATUS_KEY: &str = "status";
-/// The class of the object that is named after a change source.
+/// The class of a change source's object. The object is named after the source.
 pub const POLL_CLASS: &str = "holdfast.buildbot.Poll";
-/// Its key for the [`Poll`].
+/// The key in a change source's object for its [`Poll`].
 pub const POLL_KEY: &str = "poll";
 
-/// The plug-in cuts its lists of names at this length.
+/// The plug-in truncates its lists of names to this length.
 pub const NAMES_MAX: usize = 1000;
 
 /// Where a master keeps its claims.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layout {
-    /// In a database that it shares with other masters.
+    /// In a database that the master shares with other masters.
     Shared,
-    /// In the cluster; it has its own database.
+    /// In the cluster. The master has its own database.
     Separate,
     /// The record is malformed, or names a layout of a later release.
     Unknown,
 }
 
-/// What a master says about itself. The lists are true only while it has a lease.
+/// The status that a master reports about itself. The lists are valid only while the master has a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Status {
-    /// Where it keeps its claims.
+    /// Where the master keeps its claims.
     pub(super) layout: Layout,
     /// The active schedulers.
     pub(super) schedulers: Option<Vec<String>>,
     /// The active change sources of the shared layout.
     pub(super) change_sources: Option<Vec<String>>,
-    /// Its last take-over.
+    /// The master's last takeover.
     pub(crate) takeover: Option<Takeover>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Status {
 pub struct Takeover {
     /// The master that was silent.
     pub from: String,
-    /// By the heir's wall clock.
+    /// The time of the takeover, by the heir's wall clock.
     pub at_unix_ms: u64,
     /// `claims` or `builds`.
     pub what: String,
@@ -75,7 +75,7 @@ pub struct Poll {
 }
 
 impl Layout {
-    /// As text and JSON spell it.
+    /// The name used in text and JSON.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Shared => "shared",
@@ -137,7 +137,7 @@ fn names(value: &Value) -> Option<Vec<String>> {
     Some(value.as_array()?.iter().filter_map(name).collect())
 }
 
-/// A text beyond the limit for names names nothing, and a lookup of it would be refused.
+/// Reads a name, but ignores text that exceeds the name limit. A lookup of such text would be refused.
 fn name(value: &Value) -> Option<String> {
     value.as_str().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len())).map(str::to_owned)
 }
@@ -148,7 +148,7 @@ fn seconds(value: &Value) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    //! What is read from values that are well formed, and from all others.
+    //! Tests parsing of well-formed and malformed values.
     use super::*;
     use serde_json::json;
 

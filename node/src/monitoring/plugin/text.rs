@@ -1,13 +1,13 @@
-//! The plug-in's reports in words.
+//! Formats the plug-in's reports as text.
 //!
-//! `now` is the viewer's wall clock, as the time since 1970; the stored times are those of the masters' wall clocks.
+//! `now` is the viewer's wall clock, as the time since 1970. The stored times come from the masters' wall clocks.
 
 use std::time::Duration;
 
 use super::{MasterReport, NAMES_MAX, SourceReport};
 use crate::monitoring::words::{ago, human};
 
-/// Overdue polls with a warning each. An outage of the network makes all polls hang, for one reason.
+/// Maximum number of overdue polls that get their own warning. A single network outage can make all polls hang.
 pub const WARNINGS_MAX: usize = 5;
 
 /// What to do about an overdue poll, in two lines.
@@ -16,14 +16,14 @@ pub const OVERDUE_HELP: [&str; 2] = [
     "A first clone may only need more time. With poll_limit set in master.cfg, another master takes over.",
 ];
 
-/// A poll that holds its change source up.
+/// A poll that blocks its change source.
 #[derive(Debug)]
 pub struct Overdue<'a> {
     /// The change source.
     pub source: &'a str,
     /// The master that polls.
     pub master: &'a str,
-    /// "12 min (limit 10 min)"
+    /// How long the poll has run, such as "12 min (limit 10 min)".
     pub running: String,
 }
 
@@ -38,7 +38,7 @@ pub fn overdue<'a>(
         .collect();
     overdue.sort_by_key(|(since, ..)| *since);
     let described = overdue.into_iter().map(|(since, source, poll)| {
-        // It has run for the limit at least, even if the master's clock is ahead of ours.
+        // The poll has run for at least the limit, even if the master's clock is ahead of ours.
         let age = now.saturating_sub(Duration::from_millis(since));
         let running = human(age.max(poll.limit.unwrap_or_default()));
         let limit = poll.limit.map(|l| format!(" (limit {})", human(l))).unwrap_or_default();
@@ -60,7 +60,7 @@ pub fn owns(report: &MasterReport) -> String {
     shared.map_or_else(|| report.claims.to_string(), count)
 }
 
-/// The length of a list, which the plug-in may have cut.
+/// The length of a list, which the plug-in may have truncated.
 pub fn count(names: &[String]) -> String {
     format!("{}{}", names.len(), if names.len() >= NAMES_MAX { "+" } else { "" })
 }

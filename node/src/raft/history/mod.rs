@@ -1,15 +1,13 @@
-//! What was applied lately: the changes that those who watch learn of, by revision.
+//! The recently applied changes, ordered by revision. Watchers read this history.
 //!
-//! The model: apply appends the changes of each revision at one end; at the other end the oldest go
-//! when all together take too much memory. Watchers read from any point between, each with a cursor
-//! of its own, so a slow one costs nothing. Changes share their bytes with the state. A watcher skips the
-//! revisions that do not concern it (`watchers.rs`).
+//! Applying an entry appends the changes of each revision. The oldest revisions are evicted when the history takes too
+//! much memory. Each watcher has its own cursor, so a slow watcher costs nothing. Changes share their bytes with the
+//! state. A watcher skips the revisions that do not concern it (`watchers.rs`).
 //!
 //! Invariants:
-//! - From `oldest` on every change is here, up to `newest`, which is the revision of the applied
-//!   state.
-//! - All changes of a revision come and go together.
-//! - A state that was installed from elsewhere has no history: it begins anew behind it.
+//! - The history has every change from `oldest` up to `newest`, the revision of the applied state.
+//! - All changes of a revision are added and evicted together.
+//! - A state installed from another node has no history, so the history restarts after that state's revision.
 
 pub(crate) mod watchers;
 
@@ -22,10 +20,10 @@ use holdfast_machine::{Change, Event, Fault};
 
 use watchers::{Filter, Marked, Watcher, Watchers};
 
-/// How much is remembered, in bytes. The names and values of a few minutes at a few thousand writes
-/// a second; a watcher that was away for longer reads the state anew.
+/// Maximum size of the history in bytes: a few minutes of names and values at a few thousand writes per second. A
+/// watcher that was away for longer must reread the state.
 const BYTES_MAX: usize = 64 << 20;
-/// What a remembered change takes beside its key and value, in bytes: pointers and counts.
+/// The overhead of a change beyond its key and value, in bytes: pointers and counts.
 const CHANGE_BYTES: usize = 160;
 
 /// The changes of one revision.
@@ -34,33 +32,33 @@ pub(crate) struct Revision {
     pub(crate) number: u64,
     changes: Vec<Change>,
     bytes: usize,
-    /// Read from the changes when first asked for.
+    /// Derived from the changes on first use.
     events: OnceLock<Result<Vec<Event>, Fault>>,
 }
 
 impl Revision {
-    /// What those who watch learn of it, in order.
+    /// The revision's events for watchers, in order.
     pub(crate) fn events(&self) -> Result<&[Event], Fault> {
         let read = || self.changes.iter().filter_map(|change| change.event().transpose()).collect();
         self.events.get_or_init(read).as_deref().map_err(Clone::clone)
     }
 }
 
-/// A run of revisions.
+/// A consecutive range of revisions.
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) revisions: Vec<Arc<Revision>>,
-    /// Everything up to this revision is in it.
+    /// The range is complete up to this revision.
     pub(crate) through: u64,
 }
 
-/// See the head of this file.
+/// The recent changes and their watchers; see the module docs.
 #[derive(Debug)]
 pub(crate) struct History {
     revisions: VecDeque<Arc<Revision>>,
     bytes: usize,
     bytes_max: usize,
-    /// Every change from this revision on is here.
+    /// The history is complete from this revision on.
     oldest: u64,
     newest: u64,
     watchers: Watchers,
@@ -69,18 +67,18 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Begins behind a state of this revision.
+    /// Creates a history that begins after this revision.
     pub(crate) fn new(revision: u64) -> History {
         History::within(revision, BYTES_MAX)
     }
 
-    /// Remembers less beside a small quota, which means a small machine.
+    /// Shrinks the history if the quota is small, because a small quota indicates a small machine.
     pub(crate) fn fit(&mut self, quota_bytes: u64) {
         self.bytes_max = usize::try_from(quota_bytes / 2)
             .map_or(BYTES_MAX, |half| half.clamp(BYTES_MAX / 8, BYTES_MAX));
     }
 
-    /// Forgets all changes, and begins again behind a state of this revision.
+    /// Discards all changes, and restarts after this revision.
     pub(crate) fn restart(&mut self, revision: u64) -> Marked {
         let marked = self.mark_all();
         self.revisions.clear();
@@ -116,7 +114,7 @@ impl History {
         }
     }
 
-    /// Adds a watcher that begins behind `cursor`.
+    /// Adds a watcher that starts after `cursor`.
     pub(crate) fn watch(&mut self, filters: Vec<Filter>, cursor: u64) -> Arc<Watcher> {
         self.watchers.add(filters, cursor + 1)
     }
@@ -125,12 +123,12 @@ impl History {
         self.watchers.remove(watcher);
     }
 
-    /// How many watchers there are.
+    /// The number of watchers.
     pub(crate) fn watches(&self) -> usize {
         self.watchers.count()
     }
 
-    /// Takes in what led to a state of this revision; returns the watchers to wake.
+    /// Appends the changes that led to `revision`, and returns the watchers to wake.
     pub(crate) fn append(&mut self, changes: Vec<Change>, revision: u64) -> Marked {
         for change in changes.into_iter().filter(Change::is_event) {
             #[cfg(feature = "sim")]
@@ -163,7 +161,7 @@ impl History {
         marked
     }
 
-    /// Marks the revisions behind `after` as unread for the watchers that they concern.
+    /// Marks each revision after `after` as unread for the watchers that the revision concerns.
     fn mark_behind(&self, after: u64) -> Marked {
         let mut marked = Marked::default();
         if self.watchers.count() == 0 {
@@ -176,15 +174,15 @@ impl History {
                         .iter()
                         .for_each(|event| self.watchers.mark(event, revision.number, &mut marked));
                 }
-                // The first watcher that reads it stops the node.
+                // The first watcher that reads this faulty revision stops the node.
                 Err(_) => self.watchers.mark_all(revision.number, &mut marked),
             }
         }
         marked
     }
 
-    /// As [`History::behind`], from the first revision behind `cursor` that may concern a watcher. The
-    /// watcher has then read the run.
+    /// Like [`History::behind`], but starts at the first revision after `cursor` that may concern the watcher. Marks
+    /// the returned range as read.
     pub(crate) fn read(
         &self,
         watcher: &Watcher,
@@ -201,8 +199,8 @@ impl History {
         self.revisions.partition_point(|revision| revision.number <= after)
     }
 
-    /// What comes behind `after`: as many revisions as these bytes hold, and at least one. An error
-    /// with the oldest revision, if not everything behind it is here.
+    /// The revisions after `after`: as many as fit in `bytes_max`, but at least one. If any revision after `after` was
+    /// evicted, the error holds the oldest available revision.
     pub(crate) fn behind(&self, after: u64, bytes_max: usize) -> Result<Run, u64> {
         if after + 1 < self.oldest {
             return Err(self.oldest);
@@ -233,7 +231,7 @@ mod tests {
     use super::watchers::Kind;
     use super::*;
 
-    /// A state with an object, and the history of how it came about.
+    /// A state with an object, and the history that produced it.
     struct Fixture {
         state: State,
         history: History,

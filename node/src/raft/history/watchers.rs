@@ -1,10 +1,10 @@
-//! The open watches of a node by their filters, so that a change wakes only the watches that it concerns.
+//! Indexes a node's watches by their filters, so that a change wakes only the watches that it concerns.
 //!
-//! The model: an event has a namespace, a kind, an id and a name. A filter names the first two, one id or all,
-//! and a prefix of the name. Each watcher records the first revision that it has yet to read; it skips all
-//! revisions before that one, even if the history has forgotten them.
+//! An event has a namespace, a kind, an id and a name. A filter selects a namespace, a kind, one id or all ids, and a
+//! name prefix. Each watcher records its first unread revision. The watcher skips all earlier revisions, even if the
+//! history has evicted them.
 //!
-//! Invariant: a watcher is marked for every event that passes one of its filters.
+//! Invariant: every event that matches one of a watcher's filters is marked as unread for that watcher.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,31 +13,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use holdfast_machine::{Event, objects, values};
 use tokio::sync::Notify;
 
-/// The mark of a watcher that has read everything.
+/// The value of `unread` for a watcher that has read everything.
 const NOTHING_UNREAD: u64 = u64::MAX;
 
 /// What an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// The id is the object's, the name the value's.
+    /// The id is the object's id, and the name is the value's name.
     State,
     Master,
     ChangeSource,
     StoredObject,
     /// The name is the key; there is no id.
     Variable,
-    /// The id is that of the lease that got the lock.
+    /// The id identifies the lease that got the lock.
     Lock,
 }
 
-/// Selects events. The order of the fields keeps filters together that differ only in their names.
+/// Selects events. The field order makes filters that differ only in their names sort together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Filter {
     pub(crate) namespace: Arc<str>,
     pub(crate) kind: Kind,
-    /// 0: all.
+    /// 0 matches all ids.
     pub(crate) id: u64,
-    /// A prefix of the name; for a lock, its whole name. Empty: all.
+    /// A prefix of the name, or the whole name for a lock. Empty matches all names.
     pub(crate) name: Vec<u8>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Filter {
 pub(crate) struct Watcher {
     number: u64,
     filters: Vec<Filter>,
-    /// No unread revision before this one has an event that passes. The history's lock orders all accesses.
+    /// No unread revision before this one has a matching event. The history's lock orders all accesses.
     unread: AtomicU64,
     wake: Notify,
 }
@@ -92,17 +92,17 @@ impl Filter {
 }
 
 impl Watcher {
-    /// Whether an event passes any of its filters.
+    /// Whether an event matches any of the watcher's filters.
     pub(crate) fn passes(&self, event: &Event) -> bool {
         self.filters.iter().any(|filter| filter.passes(event))
     }
 
-    /// Waits until it may have something to read. A wake-up that came before the call counts.
+    /// Waits until there may be something to read. A wake-up before the call is not lost.
     pub(crate) async fn woken(&self) {
         self.wake.notified().await;
     }
 
-    /// The first revision that it has yet to read; `None` if no revision so far concerns it.
+    /// The watcher's first unread revision; `None` if no revision so far concerns the watcher.
     pub(crate) fn unread(&self) -> Option<u64> {
         Some(self.unread.load(Ordering::Relaxed)).filter(|unread| *unread != NOTHING_UNREAD)
     }
@@ -113,7 +113,7 @@ impl Watcher {
 }
 
 impl Watchers {
-    /// Adds a watcher that has yet to read everything from a revision on.
+    /// Adds a watcher whose first unread revision is `unread`.
     pub(crate) fn add(&mut self, filters: Vec<Filter>, unread: u64) -> Arc<Watcher> {
         self.last_number += 1;
         self.count += 1;
@@ -155,7 +155,8 @@ impl Watchers {
         for id in std::iter::once(0).chain((id != 0).then_some(id)) {
             key.id = id;
             name.clone_into(&mut key.name);
-            // Prefixes sort before the name. Each filter on the way down tells how long the next one can be.
+            // Prefixes sort before the name, so search backwards. Each filter found limits the length of the next
+            // candidate.
             while let Some((filter, watchers)) = self.by_filter.range(..=&key).next_back()
                 && (filter.kind, filter.id, &filter.namespace) == (kind, id, &key.namespace)
             {
@@ -179,13 +180,13 @@ impl Marked {
         self.0.is_empty()
     }
 
-    /// Wakes them.
+    /// Wakes the marked watchers.
     pub(crate) fn wake(self) {
         self.0.iter().for_each(|watcher| watcher.wake.notify_one());
     }
 
     fn mark(&mut self, watcher: &Arc<Watcher>, revision: u64) {
-        // A watcher with an earlier mark reads on without a wake-up.
+        // A watcher that already has an unread revision keeps reading without a wake-up.
         if watcher.unread.fetch_min(revision, Ordering::Relaxed) == NOTHING_UNREAD {
             self.0.push(Arc::clone(watcher));
         }
@@ -217,7 +218,7 @@ fn subject(event: &Event) -> (Kind, u64, &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    //! Which watchers an event wakes.
+    //! Tests which watchers an event wakes.
 
     use holdfast_machine::{locks, stm};
 
@@ -231,7 +232,7 @@ mod tests {
         watchers.add(vec![filter], NOTHING_UNREAD)
     }
 
-    /// The numbers of the watchers that an event wakes, which then have read it.
+    /// The numbers of the watchers that an event wakes. Marks the event as read for them.
     fn woken(watchers: &Watchers, event: &Event) -> Vec<u64> {
         let mut marked = Marked::default();
         watchers.mark(event, 7, &mut marked);
@@ -246,7 +247,7 @@ mod tests {
         Event::Lock(locks::Event { namespace, name, slot: 0, holder: lease.map(|id| (id, 7)) })
     }
 
-    // L1: every grant woke every waiter.
+    // L1, regression test: every grant used to wake every waiter.
     #[test]
     fn a_grant_wakes_one_of_a_thousand_waiters() {
         let mut watchers = Watchers::default();
@@ -278,7 +279,7 @@ mod tests {
             }));
             events.push(Event::State(values::Event::Deleted { namespace, object: 1, name }));
         }
-        // All filters, and then ever fewer, so that the search meets gaps.
+        // Start with all filters and then use fewer and fewer, so that the search has to skip gaps.
         for step in [1, 5, 7, 11, 13] {
             let mut watchers = Watchers::default();
             let chosen = filters.iter().step_by(step).cloned();

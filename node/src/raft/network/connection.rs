@@ -1,11 +1,11 @@
 //! Connections that verify which member they have reached.
 //!
-//! A [`Link`] connects to one member for one purpose. It tries each endpoint that the [`Roster`] has for the member,
-//! resolves names again each time, and asks who answers before it sends anything else.
+//! A [`Link`] connects to one member for one purpose. The link tries each endpoint that the [`Roster`] has for the
+//! member, and resolves names again each time. It asks the other end to identify itself before it sends anything else.
 //!
-//! A [`Connection`] is exactly one TCP connection. tonic would reconnect silently, perhaps to another node. The node
-//! that answered first therefore answers all calls, unless a proxy hands each call to another node. To detect that,
-//! each call names its target and each answer its sender.
+//! A [`Connection`] is exactly one TCP connection, because tonic would reconnect silently, perhaps to another node. The
+//! node that answered first therefore answers all calls, unless a proxy hands each call to another node. To detect such
+//! a proxy, each call names its target, and each answer names its sender.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -22,13 +22,13 @@ use super::{MESSAGE_BYTES_MAX, deepest_cause};
 use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant, locked};
 
-/// How long each step of a new connection to a near node may take, `Hello` among them.
+/// Timeout for each step of connecting to a nearby node, including `Hello`.
 const STEP_MAX: Duration = Duration::from_millis(500);
 
 /// The generated client of the peer service.
 pub(super) type Rpc = PeerClient<Channel>;
 
-/// The metadata keys by which calls say who calls whom, and answers who gives them.
+/// The metadata keys that identify the caller and target of a call, and the sender of an answer.
 pub(crate) mod keys {
     pub(crate) const CLUSTER: &str = "holdfast-cluster";
     pub(crate) const NODE: &str = "holdfast-node";
@@ -45,9 +45,9 @@ pub(crate) struct Link {
     pub(super) to: u64,
     pub(super) roster: Arc<Roster>,
     dialer: Dialer,
-    /// Held while it is dialled, so that there is one connection.
+    /// Locked while dialling, so that there is only one connection.
     connection: Arc<tokio::sync::Mutex<Option<Connection>>>,
-    /// When and why it was last out of reach.
+    /// When and why the member was last unreachable.
     unreached: Arc<Mutex<Option<(Instant, String)>>>,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Connection {
     to: u64,
     incarnation: u64,
     nonce: u64,
-    /// Whether the node's release names itself in each answer.
+    /// Whether the other node runs a release that names the sender in each answer.
     names_itself: bool,
     /// Whether this node was secured when it dialled.
     is_secured: bool,
@@ -69,7 +69,7 @@ impl Link {
         Link { to, roster, dialer, connection: Arc::default(), unreached: Arc::default() }
     }
 
-    /// The connection to the member, made now if there is none.
+    /// The connection to the member. Dials if there is none.
     pub(super) async fn connection(&self) -> Result<Connection, Status> {
         let mut connection = self.connection.lock().await;
         if let Some(open) = &*connection
@@ -88,8 +88,8 @@ impl Link {
         }
     }
 
-    /// Whether a connection leads to the member's newest start. Always true for releases that do not name
-    /// themselves, because their starts are not known.
+    /// Whether a connection leads to the member's newest process. Always true for releases that do not name the sender
+    /// in their answers, because their restarts are not known.
     fn leads_there(&self, connection: &Connection) -> bool {
         let newest = self.roster.nonce(self.to);
         !connection.names_itself || newest.is_none_or(|newest| newest == connection.nonce)
@@ -180,15 +180,14 @@ impl Link {
         present.take_if(|open| open.nonce == connection.nonce);
     }
 
-    /// Returns when a new start has replaced the process at the other end of a connection.
+    /// Returns when the member at the other end of a connection has restarted.
     pub(super) async fn replaced(&self, connection: &Connection) {
         while self.leads_there(connection) {
             self.roster.renewed().await;
         }
     }
 
-    /// Why the node could not be reached, if that was not longer ago than this: then it is pointless
-    /// to dial it again.
+    /// Why the node was unreachable, if it was unreachable within the last `pause`. Redialling so soon is pointless.
     pub(super) fn unreached_within(&self, pause: Duration) -> Option<String> {
         let unreached = locked(&self.unreached);
         let (at, cause) = unreached.as_ref()?;
@@ -205,7 +204,7 @@ impl Connection {
         request
     }
 
-    /// What was answered, if the member has answered and nobody else.
+    /// Unwraps a response, if it came from the intended member.
     fn answered<T>(&self, response: Response<T>) -> Result<T, Status> {
         if self.names_itself {
             let by = (number(response.metadata(), keys::NODE), self.to);
@@ -220,7 +219,7 @@ impl Connection {
     }
 }
 
-/// Why a call failed, for people. tonic's own messages only name the layer.
+/// A human-readable cause of a failed call. tonic's own messages only name the layer.
 pub(super) fn cause(status: &Status) -> String {
     match std::error::Error::source(status) {
         Some(source) => format!("the connection broke: {}", deepest_cause(source)),
@@ -233,7 +232,7 @@ pub(crate) fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
     metadata.get(key)?.to_str().ok()?.parse().ok()
 }
 
-/// A request that says who sends it.
+/// A request that identifies its sender.
 fn signed<T>(roster: &Roster, message: T) -> Request<T> {
     let own = roster.own();
     let mut request = Request::new(message);
@@ -247,7 +246,7 @@ fn signed<T>(roster: &Roster, message: T) -> Request<T> {
     request
 }
 
-/// Asks who is at the other end of a connection.
+/// Asks the other end of a connection to identify itself.
 async fn greet(
     channel: &Channel,
     roster: &Roster,
@@ -263,7 +262,7 @@ async fn greet(
     }
 }
 
-/// A new connection, and who listens there. A secured node takes no answer from a stranger.
+/// Connects and returns the identity of the other end. A secured node rejects an answer from an unknown key.
 pub(super) async fn hello(
     roster: &Roster,
     dialer: &Dialer,

@@ -1,4 +1,4 @@
-//! Raft's own calls to a member. An error is the cause, for people.
+//! Raft's own calls to a member. Errors are human-readable strings.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ impl Link {
     ) -> Option<Result<Answer, String>> {
         let answer = runtime::select! {
             answer = answers.message() => answer.transpose()?,
-            // A machine that was switched off has closed nothing.
+            // A machine that was powered off never closed its connection.
             () = self.replaced(connection) => Err(Status::unavailable("it has restarted")),
         };
         match &answer {
@@ -92,7 +92,7 @@ impl Link {
         called.await.map(drop).map_err(|status| cause(&status))
     }
 
-    /// Sends a snapshot for as long as the member takes it, and returns the member's vote.
+    /// Sends a snapshot, without giving up as long as the member keeps reading. Returns the member's vote.
     pub(crate) async fn install_snapshot(
         &self,
         vote: Vote,

@@ -1,4 +1,4 @@
-//! The one place where a node opens a connection, to either port of another node.
+//! Opens all connections to other nodes, on both ports.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,33 +16,33 @@ use crate::raft::roster::Roster;
 use crate::runtime;
 use crate::security::{Security, certificates};
 
-/// Pings on every connection, also idle ones: a peer that is gone without a word is noticed after
-/// the sum of the two.
+/// Ping interval on every connection, even idle ones. A peer that vanishes is noticed after this interval plus the ping
+/// timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(2);
-/// HTTP/2 flow control: one whole message may be on its way.
+/// HTTP/2 flow-control window, large enough for one whole message in flight.
 const WINDOW_BYTES: u32 = 16 << 20;
 
 /// Opens connections as this node.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(crate) security: Arc<Security>,
-    /// Where connections to peer ports come from, if it was said.
+    /// The source address for connections to peer ports, if configured.
     pub(crate) source: Option<IpAddr>,
 }
 
-/// Whom a secured node accepts at a client port.
+/// The identity that a secured node expects when it dials a client port.
 #[derive(Clone, Copy)]
 pub(crate) enum Expected<'a> {
-    /// A member, by its key.
+    /// A member, identified by its key.
     Member(&'a Roster),
-    /// A node with a certificate of the CA that has this hash; `None` only if this node is not secured.
+    /// A node with a certificate from the CA with this hash; `None` only if this node is unsecured.
     Certified(Option<[u8; 32]>),
 }
 
 impl Dialer {
-    /// A connection to a peer port, and with TLS the key that the other end has proved. The caller checks it.
-    /// Each step may take as long as `step`.
+    /// Connects to a peer port. With TLS, also returns the other end's proven key. The caller must check that key.
+    /// `step` is the timeout for each step.
     pub(super) async fn peer(
         &self,
         endpoint: &str,
@@ -78,7 +78,7 @@ impl Dialer {
         channel(stream, settings(), STEP_MAX).await
     }
 
-    /// The key that the node at a client port proves; `None` if this node is not secured.
+    /// The key that the node at a client port proves to own; `None` if this node is unsecured.
     pub(crate) async fn key_at(&self, endpoint: &str) -> io::Result<Option<String>> {
         Ok(self.secure(reach(endpoint, None, STEP_MAX).await?, None, STEP_MAX).await?.1)
     }
@@ -100,11 +100,12 @@ impl Dialer {
 }
 
 fn settings() -> Endpoint {
-    // Where it leads is decided; the name only goes into the requests.
+    // The connection already exists, so the name only appears in requests.
     Endpoint::from_static("http://holdfast")
 }
 
-/// HTTP/2 on this connection and never another: the channel ends for good when the connection breaks.
+/// Creates an HTTP/2 channel on one connection. The channel never reconnects, and fails permanently when the connection
+/// breaks.
 async fn channel(
     stream: Box<dyn Transport>,
     settings: Endpoint,
@@ -122,7 +123,7 @@ async fn in_time<T>(limit: Duration, step: impl Future<Output = T>) -> io::Resul
     runtime::until(runtime::now() + limit, step).await.ok_or_else(|| io::Error::other("no answer"))
 }
 
-/// Looks the endpoint up and tries each address that it has.
+/// Resolves the endpoint and tries each of its addresses.
 async fn reach(endpoint: &str, source: Option<IpAddr>, step: Duration) -> io::Result<TcpStream> {
     if endpoint.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
         return Err(io::Error::other("it is not of the form HOST:PORT"));

@@ -1,6 +1,6 @@
 //! The calling side of the peer protocol: connections to other nodes, and the gRPC calls on them.
 //!
-//! Only `dial` uses sockets. The simulation replaces it, and runs the rest.
+//! Only `dial` uses sockets. The simulation replaces `dial`, and runs the other modules unchanged.
 
 mod connection;
 mod consensus;
@@ -20,12 +20,12 @@ pub(crate) use dial::Expected;
 pub(crate) use peers::{ForwardStream, Peers};
 pub(crate) use snapshot::Received;
 
-/// What peers accept in one message: an entry of 9 MiB, or a read of the log, with its envelope.
+/// Maximum size of a peer message. Fits a 9 MiB entry or one log read, plus its envelope.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// How long each step of a connection may take if the distance is not known: a step is one round trip.
+/// Timeout for each step of connecting if the distance is unknown. A step is one round trip.
 const STEP_MAX: Duration = Duration::from_secs(1);
 
-/// The outer errors only name the layers of the transport.
+/// The innermost error. The outer errors only name transport layers.
 fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), deepest_cause)
 }

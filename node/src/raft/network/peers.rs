@@ -1,4 +1,4 @@
-//! The calls between nodes that are not Raft's own.
+//! The calls between nodes that are not part of Raft.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,8 +16,8 @@ use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant, locked};
 use crate::security::Security;
 
-/// For how long a leader that could not be reached is not dialled again for writes: while it is dead
-/// and no other is elected, every waiting call comes by here again and again.
+/// How long to wait before redialling an unreachable leader to forward writes. Until a dead leader is replaced, every
+/// waiting call retries repeatedly.
 const REDIAL_FORWARD_AFTER: Duration = Duration::from_millis(20);
 
 /// All other nodes; cheap to clone.
@@ -49,7 +49,7 @@ impl Peers {
         self.roster.own()
     }
 
-    /// A link to a member with a separate connection.
+    /// Creates a link to a member. The link has a connection of its own.
     pub(crate) fn link(&self, to: u64) -> Link {
         Link::new(to, Arc::clone(&self.roster), self.dialer.clone())
     }
@@ -78,7 +78,7 @@ impl Peers {
         }
     }
 
-    /// The index that a linearizable read must see, from the leader.
+    /// Asks the leader for the index that a linearizable read must see.
     pub(crate) async fn read_index(
         &self,
         leader: u64,
@@ -87,7 +87,7 @@ impl Peers {
         self.read_log_id(leader, deadline).await.map(|log_id| log_id.index)
     }
 
-    /// The same with the leader's term.
+    /// Asks the leader for its term and the index that a linearizable read must see.
     pub(crate) async fn read_log_id(
         &self,
         leader: u64,
@@ -104,7 +104,7 @@ impl Peers {
         })
     }
 
-    /// The digest of another node's state at an index, if it remembers it.
+    /// The digest of another node's state at an index, if that node still remembers the digest.
     pub(crate) async fn digest(
         &self,
         node: u64,
@@ -137,7 +137,7 @@ impl Peers {
         self.call(node, deadline, peer::SpaceRequest {}, send).await
     }
 
-    /// The reports that another node has, and the round trip of that call. An older release has no reports.
+    /// Another node's reports, and the round-trip time of the call. An older release has no reports.
     pub(crate) async fn report(
         &self,
         node: u64,
@@ -155,7 +155,8 @@ impl Peers {
         }
     }
 
-    /// Gives another node these events, and returns its own; `None` if the call fails. An older release has none.
+    /// Sends these events to another node and returns that node's events; `None` if the call fails. An older release
+    /// has no events.
     pub(crate) async fn exchange_events(
         &self,
         node: u64,
@@ -168,7 +169,7 @@ impl Peers {
         }
     }
 
-    /// Asks who listens at an endpoint, without saying who asks.
+    /// Anonymously asks the node at an endpoint to identify itself.
     pub(crate) async fn ask_who(
         &self,
         endpoint: &str,
@@ -177,7 +178,7 @@ impl Peers {
         self.hello(endpoint, peer::HelloRequest::default(), deadline).await
     }
 
-    /// Tells a member at an endpoint who and where this node is, and what was heard from it.
+    /// Sends a member this node's identity and address, and what this node has heard from that member.
     pub(crate) async fn greet(
         &self,
         member: u64,
@@ -198,8 +199,8 @@ impl Peers {
         Ok(answered.ok_or_else(|| format!("{endpoint}: no answer in time"))??.1)
     }
 
-    /// Opens the stream on which writes travel to the leader. The connection is made first, so
-    /// that `NotSent` is certain.
+    /// Opens the stream that forwards writes to the leader. Connects first, so that `NotSent` reliably means that
+    /// nothing was sent.
     pub(crate) async fn forward(
         &self,
         leader: u64,
@@ -222,14 +223,14 @@ impl Peers {
     }
 }
 
-/// Answers of the leader to forwarded writes.
+/// The leader's answers to forwarded writes.
 pub(crate) struct ForwardStream {
     node: u64,
     opened: tonic::Streaming<peer::ForwardResponse>,
 }
 
 impl ForwardStream {
-    /// The next answer; an error once the stream has ended, whoever ended it.
+    /// The next answer. Fails once either side has ended the stream.
     pub(crate) async fn next(&mut self) -> Result<peer::ForwardResponse, PeerError> {
         let failed = |cause| PeerError::Failed { node: self.node, cause };
         match self.opened.message().await {

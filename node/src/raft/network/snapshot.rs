@@ -1,12 +1,11 @@
-//! A state on its way to another node: a header frame, rows as one byte stream cut into frames of
-//! at most 1 MiB, a frame for each chunk of a body that the rows name, and an end frame with their
-//! numbers and a checksum.
+//! Transfers a snapshot to another node. The stream has a header frame, the rows as a byte stream in frames of at most
+//! 1 MiB, one frame per body chunk that the rows refer to, and an end frame with counts and a checksum.
 //!
-//! The sender reads an O(1) clone of the applied state, so writes go on; a frame is made when the
-//! receiver has room for it. The receiver builds a state of its own, into which bodies go as they
-//! arrive, so that there are never more than a few in memory. It computes their hashes itself, and
-//! verifies the state's digest, and that exactly those bodies are there which it names, before openraft
-//! hears of it.
+//! The sender reads an O(1) clone of the applied state, so writes continue. The sender builds each frame when the
+//! receiver is ready for it. The receiver builds a separate state and stores each body there on arrival, so only a few
+//! bodies are ever in memory. The receiver computes the hashes of the bodies itself. Before passing the snapshot to
+//! openraft, the receiver verifies the state's digest, and checks that it has exactly the bodies that the state refers
+//! to.
 
 use std::io;
 use std::sync::Arc;
@@ -26,19 +25,19 @@ use crate::raft::{codec, convert};
 use crate::runtime::{self, watch};
 use crate::store::{Building, StateStore};
 
-/// The longest run of row bytes in one frame.
+/// Maximum row bytes per frame.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// The most frames that wait for the connection. The simulation has one thread, so its sender must never block.
+/// Maximum frames queued for the connection. The simulation has one thread, so there the sender must never block.
 const FRAMES_AHEAD: usize = if cfg!(feature = "sim") { 1 << 20 } else { 4 };
-/// For how long a receiver may take no frame: one is 1 MiB, and goes to its disk at most.
+/// Timeout for the receiver to take the next frame. The receiver has at most one 1 MiB frame to write to disk.
 pub(super) const FRAME_MAX: Duration = Duration::from_secs(30);
-/// How long it may take to build the state and make it durable once all frames are there. The log is
-/// kept for it no longer than this ([`Transfers`](crate::raft::replication::transfers::Transfers)).
+/// The time limit for building the state and making it durable after the last frame. The sender keeps its log for no
+/// longer than this ([`Transfers`](crate::raft::replication::transfers::Transfers)).
 pub(super) const INSTALL_MAX: Duration = Duration::from_secs(600);
-/// Longest key or value that a frame stream may announce: a corrupt length must not allocate more.
+/// Maximum announced length of a key or value, so that a corrupt length cannot allocate more.
 const PART_BYTES_MAX: usize = 16 << 20;
 
-/// The frames of a snapshot, made as they are taken.
+/// The frames of a snapshot, built on demand.
 pub(super) fn frames(
     vote: Vote,
     snapshot: &Snapshot,
@@ -52,32 +51,32 @@ pub(super) fn frames(
     runtime::spawn(async move {
         let sending = runtime::background(move || send_frames(header, &image, &frames));
         if let Err(error) = sending.await {
-            // Mostly that the receiver is gone; the transfer then fails on its own.
+            // Usually the receiver is gone, and the transfer then fails anyway.
             tracing::debug!(%error, "a snapshot was not sent completely");
         }
     });
     ReceiverStream::new(taken)
 }
 
-/// Frames whose taking can be watched: a receiver may answer pings and take nothing.
+/// Wraps frames so that their progress can be watched. A receiver may answer pings without taking any frames.
 pub(super) fn watched(
     frames: impl Stream<Item = peer::SnapshotFrame> + Send + 'static,
 ) -> (impl Stream<Item = peer::SnapshotFrame> + Send + 'static, Taken) {
     let (count, taken) = watch::channel(Some(0_u64));
     let frames = frames.map(Some).chain(stream::iter([None])).filter_map(move |frame| {
-        // None behind the last frame. Nobody may watch any more.
+        // The count becomes `None` after the last frame. There may be no watcher left.
         count.send_modify(|taken| *taken = taken.filter(|_| frame.is_some()).map(|n| n + 1));
         std::future::ready(frame)
     });
     (frames, Taken(taken))
 }
 
-/// How many frames a receiver has taken; None once it has them all.
+/// How many frames a receiver has taken; `None` once the receiver has all frames.
 pub(super) struct Taken(watch::Receiver<Option<u64>>);
 
 impl Taken {
-    /// Returns once the receiver has taken no frame for `frame_max`, or has not answered within
-    /// `install_max` of the last one. Says how long that was.
+    /// Waits until the receiver has taken no frame for `frame_max`, or has not answered within `install_max` of the
+    /// last frame. Returns a message that says how long it waited.
     pub(super) async fn stalls(mut self, frame_max: Duration, install_max: Duration) -> String {
         loop {
             let patience = match *self.0.borrow_and_update() {
@@ -86,7 +85,7 @@ impl Taken {
             };
             let moved = async {
                 if self.0.changed().await.is_err() {
-                    // All frames are out, and the answer is waited for.
+                    // All frames are sent, so wait for the answer.
                     std::future::pending::<()>().await;
                 }
             };
@@ -116,7 +115,7 @@ fn send_frames(
     send(Frame::End(peer::SnapshotEnd { rows, crc32, bodies }))
 }
 
-/// Sends all rows, the header's last; gives their number and checksum.
+/// Sends all rows, with the header row last. Returns their number and checksum.
 fn send_rows(state: &State, send: impl Fn(Frame) -> io::Result<()>) -> io::Result<(u64, u32)> {
     let mut crc = crc32fast::Hasher::new();
     let mut buffer = BytesMut::with_capacity(FRAME_BYTES_MAX);
@@ -154,7 +153,7 @@ fn send_rows(state: &State, send: impl Fn(Frame) -> io::Result<()>) -> io::Resul
 
 type Row = (Arc<[u8]>, Arc<[u8]>);
 
-/// A snapshot as it arrives.
+/// A snapshot that is being received.
 pub(crate) struct Received {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
@@ -163,9 +162,9 @@ pub(crate) struct Received {
     rows: Vec<Row>,
     crc: crc32fast::Hasher,
     store: StateStore,
-    /// How much of the disk it must leave free.
+    /// The disk space that the snapshot must leave free.
     spare_bytes: u64,
-    /// None before the first body.
+    /// `None` before the first body.
     building: Option<Building>,
     bodies: u64,
 }
@@ -194,7 +193,7 @@ impl Received {
         })
     }
 
-    /// Takes a body in. Blocks for the disk: call it off the runtime's threads.
+    /// Stores a received body. Blocks on the disk, so do not call it on a runtime thread.
     pub(crate) fn body(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.store.check_room(bytes.len() as u64, self.spare_bytes)?;
         let building = match &mut self.building {
@@ -236,8 +235,8 @@ impl Received {
         Ok(Some(Arc::from(&part[..])))
     }
 
-    /// Checks numbers, checksum, digest and bodies, and builds the state. Takes time: call it off the
-    /// runtime's threads.
+    /// Verifies the counts, checksum, digest and bodies, and builds the state. This is slow, so do not call it on a
+    /// runtime thread.
     pub(crate) fn finish(self, end: &peer::SnapshotEnd) -> io::Result<(Vote, Snapshot)> {
         let rows = self.rows.len() as u64;
         if rows != end.rows || self.key.is_some() || !self.buffer.is_empty() {
@@ -253,7 +252,7 @@ impl Received {
         if self.bodies != end.bodies {
             return Err(damaged(format_args!("{} of {} bodies arrived", self.bodies, end.bodies)));
         }
-        // Installing writes the rows, and a failure there would stop the node.
+        // Check for disk space now. Installing writes the rows, and a failure then would stop the node.
         let bytes = self.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         self.store.check_room(fresh_bytes(bytes, self.rows.len()), self.spare_bytes)?;
         let state = State::from_rows(self.rows).map_err(damaged)?;
@@ -270,7 +269,7 @@ mod tests {
     use crate::store::DataDir;
     use futures::FutureExt as _;
 
-    /// What a test waits for must take far less, and what it rules out far more.
+    /// A short timeout for what the test expects to expire, and a long one for what must not expire.
     const SHORT: Duration = Duration::from_millis(50);
     const LONG: Duration = Duration::from_secs(600);
 
@@ -314,7 +313,7 @@ mod tests {
         let mut stalls = std::pin::pin!(taken.stalls(SHORT, LONG));
         for _ in 0..3 {
             assert_eq!(stalls.as_mut().now_or_never(), None);
-            // The time for this frame is over when it is taken, and starts again.
+            // This frame is taken after its timeout has passed, but taking a frame restarts the timer.
             runtime::sleep(SHORT).await;
             frames.next().await.expect("a frame");
         }

@@ -1,9 +1,9 @@
-//! A leader's stream of appends to one node, whatever carries it.
+//! A leader's stream of appends to one node, independent of the transport.
 //!
 //! Invariants:
-//! - The transport reads a bounded channel, never openraft's own stream. hyper polls a request's body even after its
-//!   response was dropped, and openraft shares the state of that stream with the next one.
-//! - Answers come in the order of the appends, and each counts for the time at which its append was sent.
+//! - The transport reads from a bounded channel, never from openraft's own stream. hyper polls a request body even
+//!   after the response was dropped, and openraft shares the state of its stream with its next stream.
+//! - Answers arrive in the order of the appends. Each answer gets the time at which its append was sent.
 //! - An inconsistent append is neither sent nor accepted.
 
 use std::collections::VecDeque;
@@ -25,16 +25,17 @@ use crate::runtime::{self, Instant};
 
 pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
 pub(crate) type Answer = StreamAppendResult<TypeConfig>;
-/// What a transport gives back for a channel of appends. It connects when it is first polled.
+/// The answers that a transport returns for a channel of appends. The stream connects when it is first polled.
 pub(crate) type Answers = BoxStream<'static, Result<Answer, String>>;
 
-/// How long a node that could not be reached is not dialled again by the same sender. Shorter than the shortest
-/// election timeout, so that a node that comes back hears its leader before it stands.
+/// How long a sender waits before redialling an unreachable node. This is below the minimum election timeout, so that a
+/// returning node hears from its leader before it stands for election.
 pub(crate) const REDIAL_AFTER: Duration = Duration::from_millis(100);
-/// How long a near node may answer nothing before the stream is given up. An entry of 9 MiB with its sync takes a
-/// fraction of it.
+/// How long a nearby node may stay silent before the stream is abandoned. Sending and syncing a 9 MiB entry takes a
+/// fraction of this time.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// A new connection, the node's call back to the leader, and TCP's slow start for a large entry.
+/// The round trips needed for a new connection, for the node's callback to the leader, and for the TCP slow start of a
+/// large entry.
 const SILENCE_TRIPS: u32 = 2 * DIAL_TRIPS + 10;
 
 /// An append that Raft's rules do not allow.
@@ -46,8 +47,8 @@ pub(crate) enum Inconsistent {
     LaterCommit { term: u64, commit: u64 },
 }
 
-/// Checks what openraft 0.10.0-alpha.37 does not. The stream of an ended term can pick up the commit index of the
-/// next one, and a follower would then apply entries that the next term has replaced.
+/// Makes a check that openraft 0.10.0-alpha.37 lacks. The stream of an old term can pick up the commit index of the
+/// next term, and a follower would then apply entries that the next term has replaced.
 pub(crate) fn check(append: &Append) -> Result<(), Inconsistent> {
     let term = append.vote.leader_id.term;
     if let Some(commit) = append.leader_commit.filter(|commit| commit.leader_id.term > term) {
@@ -74,13 +75,13 @@ pub(crate) struct Appends {
     target: Target,
     requests: mpsc::Sender<Append>,
     answers: Answers,
-    /// The oldest first.
+    /// Oldest first.
     unanswered: VecDeque<Sent>,
-    /// The last answer, or the first append since then.
+    /// The time of the last answer, or of the first append sent after that answer.
     silent_since: Instant,
 }
 
-/// An append on its way.
+/// An append in flight.
 #[derive(Clone, Copy)]
 pub(crate) struct Sent {
     term: u64,
@@ -89,7 +90,7 @@ pub(crate) struct Sent {
 }
 
 impl Appends {
-    /// `ahead`: how many appends may wait for the transport.
+    /// Opens a stream on which up to `ahead` appends may wait for the transport.
     pub(crate) fn open(target: &Target, ahead: usize) -> Appends {
         let (requests, taken) = mpsc::channel(ahead);
         let (answers, unanswered) = (target.link.appends(taken), VecDeque::new());
@@ -97,7 +98,7 @@ impl Appends {
         Appends { target: target.clone(), requests, answers, unanswered, silent_since }
     }
 
-    /// Resolves when the transport can take another append. If it has ended, [`Appends::answer`] says why.
+    /// Resolves when the transport can take another append. If the transport has ended, [`Appends::answer`] says why.
     pub(crate) fn room(&self) -> impl Future<Output = ()> + Send + use<> {
         let requests = self.requests.clone();
         async move {
@@ -107,7 +108,7 @@ impl Appends {
         }
     }
 
-    /// Hands an append to the transport. Fails without [`Appends::room`].
+    /// Passes an append to the transport. Fails unless [`Appends::room`] has resolved.
     pub(crate) fn send(&mut self, append: Append) -> Result<(), String> {
         check(&append).map_err(|why| format!("an append was not sent: {why}"))?;
         let term = append.vote.leader_id.term;
@@ -125,7 +126,7 @@ impl Appends {
         self.unanswered.is_empty()
     }
 
-    /// The next answer, with its append. After an error or a refusal the stream is of no more use. Cancel-safe.
+    /// The next answer and its append. The stream is unusable after an error or a refusal. Cancel-safe.
     pub(crate) async fn answer(&mut self) -> Result<(Sent, Answer), String> {
         let (is_idle, Target { id, roster, .. }) = (self.is_idle(), &self.target);
         let next = self.answers.next();

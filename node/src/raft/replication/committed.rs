@@ -1,16 +1,17 @@
 //! Protects committed entries from a leader that lacks them.
 //!
-//! Raft elects no such leader while every voter keeps what it has stored. A disk that went back to an earlier state
-//! breaks that. openraft 0.10.0-alpha.37 then assumes that everything up to its commit index matches, so a follower
-//! would continue one history with the entries of another, or replace it by a snapshot.
+//! Raft elects no such leader as long as every voter keeps what it has stored, but a rolled-back disk breaks that
+//! guarantee. openraft 0.10.0-alpha.37 assumes that a node's log matches the leader's up to the node's commit index. So
+//! a follower would extend one history with the entries of another, or replace its history with a snapshot.
 //!
-//! One comparison finds this. Terms never fall within a log, so every entry of the leader must be in order with the
-//! last committed one, and the leader cannot replicate beyond that entry without naming its index. A snapshot skips
-//! entries, so the leader first names the places at which its term changed (`terms`).
+//! One comparison detects such a leader. Terms never decrease within a log, so every entry from the leader must be
+//! ordered consistently with the last committed entry. And the leader cannot replicate beyond that entry without naming
+//! the entry's index. A snapshot skips entries, so the leader first sends the positions at which the term changed
+//! (`terms`).
 //!
 //! Invariants:
-//! - A contradicting append never reaches openraft. The node stops, and accepts no append after it.
-//! - Nothing is recorded: the node can start again when that leader is gone.
+//! - A contradicting append never reaches openraft. The node stops, and accepts no further appends.
+//! - Nothing is recorded, so the node can restart once the contradicting leader is gone.
 
 use std::cmp::Ordering;
 use std::io;
@@ -28,7 +29,8 @@ use crate::runtime::watch;
 /// What this node knows to be committed.
 pub(crate) struct Committed {
     log: Log,
-    /// The last entry of the state at the start. The log's own mark may be older, because it has no sync of its own.
+    /// The last entry in the state at startup. The commit index stored in the log may be older, because that index is
+    /// not synced separately.
     stored: Option<LogId>,
     conflict: OnceLock<String>,
     stop_reason: watch::Sender<Option<String>>,
@@ -45,12 +47,12 @@ impl Committed {
         Committed { log, stored, conflict: OnceLock::new(), stop_reason }
     }
 
-    /// How a leader has contradicted this node; `None` if none has.
+    /// How a leader has contradicted this node; `None` if no leader has.
     pub(crate) fn conflict(&self) -> Option<&str> {
         self.conflict.get().map(String::as_str)
     }
 
-    /// Whether consensus may have this append. Stops the node if it contradicts a committed entry.
+    /// Whether this append may be passed to Raft. Stops the node if the append contradicts a committed entry.
     pub(crate) async fn allows(&self, append: &Append, raft: &Raft) -> bool {
         if self.conflict().is_some() {
             return false;
@@ -64,7 +66,7 @@ impl Committed {
                 return false;
             }
         };
-        // A deposed leader may lack committed entries, and consensus refuses it.
+        // A deposed leader may lack committed entries, and Raft refuses its appends anyway.
         match raft.with_raft_state(|state| state.vote_ref().leader_id.term).await {
             Ok(term) if leader.term < term => return true,
             Ok(_) => {}
@@ -94,7 +96,7 @@ impl Committed {
                 theirs.index, theirs.leader_id.term, own.index, own.leader_id.term
             )));
         }
-        // A node that has forgotten a term can lead it again, and give other entries the same ids.
+        // A node that has forgotten a term can lead it again, and reuse log ids for different entries.
         let Some(first) = append.entries.first().map(|entry| entry.log_id.index) else {
             return Ok(None);
         };

@@ -1,9 +1,9 @@
-//! Log entries on their way to one node: openraft's stream of requests, carried on [`Appends`].
+//! Replicates log entries to one node, by sending openraft's stream of requests over [`Appends`].
 //!
-//! Trap: openraft awaits its back-off *inside* that stream, before each request, until it has seen an answer. If the
-//! transport fails before the stream was polled, it is retried in a hot loop (0.8 of a core with one follower down).
-//! So the first request is pulled before anything is dialled. The second is pulled only after the first was answered,
-//! or a node that is back would wait for another back-off.
+//! Pitfall: until openraft has seen an answer, it awaits its backoff *inside* the request stream, before each request.
+//! If the transport fails before the stream is polled, openraft retries in a hot loop (0.8 of a core with one follower
+//! down). So the first request is pulled before dialling. The second request is pulled only after the first is
+//! answered. Otherwise a returning node would wait for another backoff.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -13,20 +13,20 @@ use futures::{Stream, StreamExt as _};
 use super::appends::{Answer, Append, Appends, Target};
 use crate::runtime;
 
-/// How many appends wait for the connection. Entries that wait in the log instead are sent together.
+/// Maximum number of appends queued for the connection. Further entries wait in the log, where they get batched.
 const AHEAD: usize = 2;
 
-/// Keeps its stream open between openraft's sessions, many of which are a single append.
+/// Keeps one stream open across openraft's sessions, because many sessions consist of a single append.
 pub(crate) struct Replication {
     target: Target,
-    /// Never locked. It only makes this type `Sync`, as openraft demands.
+    /// Never locked. The mutex only makes this type `Sync`, as openraft requires.
     kept: Mutex<Option<Appends>>,
 }
 
 /// One of openraft's streams, after its first append was accepted.
 struct Session<'a> {
     appends: Appends,
-    /// `None` once it has ended.
+    /// `None` once openraft's request stream has ended.
     requests: Option<BoxStream<'static, Append>>,
     kept: &'a mut Option<Appends>,
 }
@@ -53,7 +53,7 @@ impl Replication {
     }
 
     async fn send_first(&mut self, first: Append) -> Result<(Appends, Answer), String> {
-        // If it broke while nothing was sent, the failure costs one back-off.
+        // If the kept stream broke while idle, the failure costs one backoff.
         let mut appends = self.kept().take().unwrap_or_else(|| Appends::open(&self.target, AHEAD));
         appends.send(first)?;
         let (_, answer) = appends.answer().await?;
@@ -66,7 +66,7 @@ impl Replication {
 }
 
 impl<'a> Session<'a> {
-    /// Sends what openraft offers until an answer arrives. Returns the session too, if it goes on.
+    /// Sends openraft's requests until an answer arrives. Also returns the session, unless the session has ended.
     async fn next(mut self) -> Option<(Result<Answer, String>, Option<Session<'a>>)> {
         let answered = loop {
             let Some(requests) = &mut self.requests else {

@@ -1,10 +1,10 @@
 //! Heartbeats to one node, on one stream that stays open.
 //!
-//! openraft waits one heartbeat interval for an answer, and dates the answer by when the heartbeat was sent. A longer
-//! round trip would look like silence. So heartbeats are sent without waiting for earlier ones, and openraft is told
-//! "answered" if any answer has arrived since it was last told.
+//! openraft waits one heartbeat interval for an answer, and gives the answer the time at which the heartbeat was sent.
+//! A longer round trip would look like silence. So heartbeats are sent without waiting for earlier ones, and openraft
+//! gets an answer whenever any new answer has arrived.
 //!
-//! Invariant: reads do not rely on what openraft is told here. They wait for [`Followed`](crate::raft::roster::followed::Followed),
+//! Invariant: reads do not rely on these answers. Reads wait for [`Followed`](crate::raft::roster::followed::Followed),
 //! where an answer counts only for the time at which its own heartbeat was sent.
 
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use super::appends::{Answer, Append, Appends, REDIAL_AFTER, Sent, Target};
 use crate::runtime::{self, Instant, watch};
 
-/// How many heartbeats wait while a connection is made: more than are due before the stream is given up.
+/// How many heartbeats may queue while connecting. The stream is abandoned before this many can be due.
 const AHEAD: usize = 256;
 
-/// openraft's end. The task that sends ends when this is dropped.
+/// openraft's handle. Dropping it ends the sending task.
 pub(crate) struct Heartbeats {
     requests: mpsc::Sender<Append>,
     latest: watch::Receiver<Option<Latest>>,
@@ -30,7 +30,7 @@ pub(crate) struct Heartbeats {
 #[derive(Clone)]
 struct Latest {
     outcome: Result<(Sent, Answer), String>,
-    /// Whether no later heartbeat is on its way.
+    /// Whether no later heartbeat is in flight.
     is_last: bool,
 }
 
@@ -42,7 +42,7 @@ impl Heartbeats {
         Heartbeats { requests, latest, own_answer_max: interval / 2 }
     }
 
-    /// Sends a heartbeat, and returns an answer that openraft has not been given. Waits without a limit.
+    /// Sends a heartbeat, and returns an answer that openraft has not seen yet. Has no timeout.
     pub(crate) async fn beat(&mut self, request: Append) -> Result<Answer, String> {
         const ENDED: &str = "this node is stopping";
         let previous = request.prev_log_id;
@@ -50,7 +50,7 @@ impl Heartbeats {
         let mut own = self.latest.clone();
         own.mark_unchanged();
         self.requests.send(request).await.map_err(|_| ENDED)?;
-        // A near node answers before the next heartbeat, however often reads ask for one.
+        // Wait briefly, so that a nearby node answers before the next heartbeat, however often reads request one.
         let answered = async {
             while own.changed().await.is_ok() && !own.borrow().as_ref().is_some_and(|it| it.is_last)
             {
@@ -60,7 +60,7 @@ impl Heartbeats {
         self.latest.changed().await.map_err(|_| ENDED)?;
         let latest = self.latest.borrow_and_update().clone().ok_or(ENDED)?;
         match latest.outcome? {
-            // openraft would take it for a conflict at `previous`, and so for a log that has lost entries.
+            // openraft would take this answer for a conflict at `previous`, and conclude that the log has lost entries.
             (sent, Err(StreamAppendError::Conflict(_))) if sent.previous != previous => {
                 Err("an earlier heartbeat met a conflict".to_owned())
             }
@@ -93,7 +93,7 @@ async fn run(
     }
 }
 
-/// Runs one stream until it fails, a heartbeat is refused, or openraft's end is gone.
+/// Runs one stream until it fails, a heartbeat is refused, or openraft's handle is dropped.
 async fn stream(
     target: &Target,
     first: Append,

@@ -1,4 +1,4 @@
-//! What a node does with Raft's messages from others, whatever has carried them.
+//! Handles Raft messages from other nodes, independent of the transport.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use crate::raft::storage::machine::Applied;
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use crate::runtime::Pace;
 
-/// Consensus has stopped.
+/// Raft has stopped.
 type Stopped = RaftError<TypeConfig>;
 
-/// The receiving side of a node's consensus.
+/// The receiving side of a node's Raft instance.
 #[derive(Clone)]
 pub(crate) struct Inbox {
     pub(crate) raft: Raft,
@@ -31,7 +31,7 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    /// Answers a stream of appends in order. An inconsistent append ends it, and the leader opens another.
+    /// Answers a stream of appends in order. An inconsistent append ends the stream, and the leader opens a new one.
     pub(crate) fn append(
         &self,
         requests: impl Stream<Item = Append> + Send + 'static,
@@ -69,10 +69,11 @@ impl Inbox {
         Ok(response)
     }
 
-    /// Installs a snapshot, unless the log already has its last entry: then that entry is committed instead.
+    /// Installs a snapshot. If the log already has the snapshot's last entry, commits that entry instead.
     ///
-    /// openraft 0.10.0-alpha.37 can apply log entries while a snapshot waits in its queue. If they go beyond the
-    /// snapshot, installing it would take the state back. That needs a log that already has the snapshot's entries.
+    /// openraft 0.10.0-alpha.37 can apply log entries while a snapshot waits in its queue. If those entries go beyond
+    /// the snapshot, installing the snapshot would roll the state back. Such a rollback can only happen if the log
+    /// already has the snapshot's entries.
     pub(crate) async fn install(
         &self,
         vote: Vote,
@@ -93,7 +94,8 @@ impl Inbox {
         }
     }
 
-    /// Notes who leads and what is committed; false if the append is inconsistent, or contradicts a committed entry.
+    /// Records the leader and the commit index. Returns false if the append is inconsistent or contradicts a committed
+    /// entry.
     async fn admits(&self, request: &Append) -> bool {
         let leader = request.vote.leader_id;
         if let Err(why) = appends::check(request) {
@@ -189,7 +191,7 @@ mod tests {
         inbox.append(stream::iter([append])).map(Result::unwrap).collect().await
     }
 
-    /// A follower with the entries 0 to 6 of term 3, of which it has applied those up to 4.
+    /// A follower that has the entries 0 to 6 of term 3, and has applied the entries up to 4.
     async fn committed_to_4(path: &std::path::Path) -> (Inbox, StateStore) {
         let (inbox, store) = follower(path).await;
         let entries = (0..7).map(|index| Entry::new_blank(id(3, index))).collect();

@@ -1,28 +1,28 @@
-//! Whether a follower has caught up with its leader.
+//! Decides whether a follower has caught up with its leader.
 //!
-//! The model is that of the Raft dissertation, section 4.2.1: catching up goes in rounds, and each round ends when
-//! the node has applied what was committed at its start. A node has caught up once a round was short.
+//! As in the Raft dissertation, section 4.2.1, a node catches up in rounds. A round ends when the node has applied
+//! everything that was committed at its start. The node has caught up once a round is short.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// The longest round of a node that keeps up: several round trips at the longest distance.
+/// The longest round for a node that keeps up: several round trips at the maximum distance.
 const ROUND_MAX: Duration = Duration::from_secs(2);
-/// After such a silence of the leader, earlier rounds say nothing.
+/// If the leader is silent for this long, earlier rounds no longer count.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// What this node has heard of the commit index.
+/// What this node knows about the leader's commit index.
 #[derive(Default)]
 pub(crate) struct Lag(Mutex<Option<Rounds>>);
 
 #[derive(Clone, Copy)]
 struct Rounds {
-    /// The highest commit index that was heard, and when one was last heard.
+    /// The highest commit index received. The next field is when a commit index last arrived.
     committed: u64,
     heard: Instant,
-    /// The index that ends the present round, and its start.
+    /// The index that ends the current round. The next field is when the round began.
     goal: u64,
     began: Instant,
     /// Whether the last round was short.
@@ -42,7 +42,7 @@ impl Lag {
         *rounds = Some(Rounds::first(runtime::now(), committed));
     }
 
-    /// The commit index, if this node has not caught up with it.
+    /// The leader's commit index; `None` if this node has caught up.
     pub(crate) fn behind(&self, applied: u64) -> Option<u64> {
         self.behind_at(runtime::now(), applied)
     }
@@ -79,7 +79,7 @@ impl Rounds {
 mod tests {
     use super::*;
 
-    /// Hears `(milliseconds, committed, applied)` in turn; returns after which of them the node is behind.
+    /// Feeds in each `(milliseconds, committed, applied)`, and returns whether the node is behind after each step.
     fn behind(steps: &[(u64, u64, u64)]) -> Vec<bool> {
         let (lag, start) = (Lag::default(), runtime::now());
         let step = |&(ms, committed, applied): &(u64, u64, u64)| {

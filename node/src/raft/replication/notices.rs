@@ -1,8 +1,9 @@
-//! When followers learn what is committed.
+//! Decides when followers are told about commits.
 //!
-//! openraft tells them by an append without entries whenever nothing else is to be sent: 4 of the 9
-//! messages of a lone write. The next entry says the same and more, so such a notice waits for one,
-//! unless a read at a follower waits for the notice, or the follower's watches do ([`Interest`]).
+//! Whenever openraft has nothing else to send, it announces a commit with an empty append, called a notice. Notices
+//! account for 4 of the 9 messages of a lone write. The next entry carries the same information, so a notice is held
+//! back until the next entry. The exception is a follower that needs the notice for a read or for its watches
+//! ([`Interest`]).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,19 +14,19 @@ use openraft::raft::AppendEntriesRequest;
 use crate::raft::types::TypeConfig;
 use crate::runtime::{self, Instant, watch};
 
-/// How long a notice waits at most: longer than a near client needs to send its next write.
+/// Maximum delay of a notice. This is longer than a nearby client needs to send its next write.
 const WAIT_MAX: Duration = Duration::from_millis(1);
-/// A longer time without an entry ends a burst.
+/// A longer gap between entries ends a burst.
 const BURST_GAP_MAX: Duration = Duration::from_millis(10);
-/// After so many entries of a burst that concern no watch, the next one is unlikely to.
+/// Once this many entries of a burst have matched no watch, the next entry is unlikely to match one.
 const UNWATCHED_MAX: u32 = 32;
 
-/// What followers wait for.
+/// The commit notices that followers are waiting for.
 pub(crate) struct Notices(watch::Sender<Awaited>);
 
 #[derive(Default)]
 struct Awaited {
-    /// A follower waits until it knows that this index is committed.
+    /// A follower is waiting to learn that this index is committed.
     index: u64,
     /// The followers that wait for every commit.
     watched: BTreeSet<u64>,
@@ -38,7 +39,7 @@ impl Default for Notices {
 }
 
 impl Notices {
-    /// Notes that a follower waits until it knows that this index is committed.
+    /// Records that a follower is waiting to learn that this index is committed.
     pub(crate) fn hurry(&self, index: u64) {
         self.0.send_if_modified(|awaited| {
             let is_new = index > awaited.index;
@@ -55,7 +56,7 @@ impl Notices {
         });
     }
 
-    /// The appends to a follower, without the notices that a later append makes superfluous.
+    /// The appends to a follower, without the notices that a later append makes redundant.
     pub(crate) fn merged<S>(
         &self,
         follower: u64,
@@ -72,7 +73,7 @@ impl Notices {
             while next.entries.is_empty() {
                 let later = runtime::select! {
                     later = runtime::until(deadline, appends.next()) => later.flatten(),
-                    // Its sender is gone when the node stops.
+                    // The sender of `awaited` is gone when the node stops.
                     _ = awaited.wait_for(is_due) => None,
                 };
                 match later {
@@ -86,11 +87,11 @@ impl Notices {
     }
 }
 
-/// Whether a follower's watches need a notice of each commit. They do not during a long burst of other writes.
+/// Whether a follower's watches need a notice of each commit. They need none during a long burst of unwatched writes.
 #[derive(Default)]
 pub(crate) struct Interest {
     applied_at: Option<Instant>,
-    /// How many entries in a row of this burst concerned no watch.
+    /// How many consecutive entries of this burst matched no watch.
     unwatched: u32,
 }
 
@@ -120,7 +121,7 @@ mod tests {
     use super::*;
     use crate::raft::types::{Entry, LogId, Vote};
 
-    /// An append that says that `commit` is committed, with an entry or without.
+    /// An append with commit index `commit` and an optional entry.
     fn append(commit: u64, entry: Option<u64>) -> AppendEntriesRequest<TypeConfig> {
         let id = |index| LogId::new_term_index(1, index);
         AppendEntriesRequest {

@@ -1,7 +1,7 @@
-//! openraft's network: what a node sends to others, whatever carries it.
+//! Implements openraft's network: sends Raft messages to other nodes, independent of the transport.
 //!
-//! Entries and snapshots each have their own connection to a node, so that a large transfer never delays a sign of
-//! life. Heartbeats and votes share the connection for small calls, which is always open.
+//! Entries and snapshots each have their own connection to a node, so that a large transfer never delays a heartbeat.
+//! Heartbeats and votes share the connection for small calls, which is always open.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,11 +40,11 @@ pub(crate) struct Factory {
     pub(crate) pace: Arc<Pace>,
 }
 
-/// What is sent to one node for one purpose.
+/// Sends to one node for one purpose.
 pub(crate) struct Outbox {
     node: Factory,
     target: u64,
-    /// For entries or snapshots; it connects when it is first used.
+    /// The connection for entries or snapshots, opened on first use.
     link: Link,
     appends: Appending,
 }
@@ -88,7 +88,8 @@ impl Outbox {
         self.node.peers.shared_link(self.target)
     }
 
-    /// Names the changes of term that a snapshot hides, so that a node with another history stops before it loses it.
+    /// Sends the term changes that a snapshot hides. A node with a different history then stops before the snapshot
+    /// overwrites that history.
     async fn name_terms(&mut self, vote: Vote, leader_commit: Option<LogId>) -> Result<(), String> {
         let ids = self.node.log.purged_terms();
         let roster = Arc::clone(self.node.peers.roster());
@@ -97,7 +98,7 @@ impl Outbox {
         for prev_log_id in ids.into_iter().map(Some) {
             appends.send(Append { vote, prev_log_id, leader_commit, entries: Vec::new() })?;
         }
-        // After the first entry that the node lacks, it has committed nothing.
+        // Stop at the first entry that the node lacks, because the node has committed nothing beyond that entry.
         while !appends.is_idle() && appends.answer().await?.1.is_ok() {}
         Ok(())
     }
@@ -153,7 +154,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        // Not awaited here: openraft can cancel only the stream.
+        // Do not await here, because openraft can only cancel the stream.
         let answers = self.append(requests).flatten_stream();
         std::future::ready(Ok(answers.map(|answer| answer.map_err(unreachable)).boxed())).boxed()
     }
@@ -233,7 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
     }
 }
 
-/// Waits for the answer to a call of an election, also for a late one.
+/// Waits for the answer to an election call, even a late one.
 async fn in_time<T>(
     option: &RPCOption,
     call: impl Future<Output = Result<T, String>>,

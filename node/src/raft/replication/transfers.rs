@@ -1,8 +1,8 @@
-//! Snapshots on their way from this node to others, and what of the log they still need.
+//! Tracks outgoing snapshot transfers, and the part of the log that they still need.
 //!
-//! A node that takes in a snapshot goes on from the entry behind it. While it is busy the others
-//! write, take snapshots and purge; without a hold on the log it would find that entry gone and
-//! need the next snapshot, for ever if writes are fast enough (N3).
+//! A node that installs a snapshot continues with the next entry. Meanwhile the other nodes keep writing, taking
+//! snapshots and purging. Without a hold on the log, the node would find that entry purged and need another snapshot,
+//! forever if writes are fast enough (N3).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// For how long the log is held for one node, from the beginning of its transfer. Longer than a
-/// transfer of the largest state takes; a node that is slower than that must not fill the disk.
+/// How long the log is held for one node, from the start of its transfer. The time is enough for the largest state. The
+/// limit keeps the log held for a slower node from filling the disk.
 const HOLD_MAX: Duration = Duration::from_secs(600);
-/// For how long the log is held for a node that no longer answers. A node restarts within this time.
+/// How long the log is held for a node that no longer answers. Enough for a node to restart.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// The transfers of one node.
 #[derive(Clone, Default)]
 pub(crate) struct Transfers {
     holds: Arc<Mutex<BTreeMap<u64, Transfer>>>,
-    /// For each node that still needs a snapshot: the term, and how far the attempts of that term have come.
+    /// For each node that still needs a snapshot: the term, and the furthest stage reached in that term.
     attempts: Arc<Mutex<BTreeMap<u64, (u64, Stage)>>>,
 }
 
-/// How far an attempt has come.
+/// The progress of an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     Asking,
@@ -34,27 +34,27 @@ pub(crate) enum Stage {
 
 #[derive(Clone, Copy)]
 struct Transfer {
-    /// The last index that the snapshot stands for.
+    /// The last index that the snapshot covers.
     index: u64,
     began: Instant,
     under_way: bool,
 }
 
-/// One transfer; dropping it ends the transfer, successful or not, but not yet its hold.
+/// One transfer. Dropping it ends the transfer, successful or not, but its hold on the log remains.
 pub(crate) struct UnderWay {
     transfers: Transfers,
     node: u64,
 }
 
 impl Transfers {
-    /// Notes that a snapshot up to `index` goes to `node` from now on.
+    /// Records the start of a snapshot transfer to `node` that covers the log up to `index`.
     pub(crate) fn begin(&self, node: u64, index: u64) -> UnderWay {
         let transfer = Transfer { index, began: runtime::now(), under_way: true };
         locked(&self.holds).insert(node, transfer);
         UnderWay { transfers: self.clone(), node }
     }
 
-    /// Whether an attempt has come further than those before. A node that is down is tried ten times a second.
+    /// Whether this attempt got further than the earlier ones. A node that is down is retried ten times a second.
     pub(crate) fn advance(&self, node: u64, term: u64, stage: Stage) -> bool {
         let mut attempts = locked(&self.attempts);
         let is_further = attempts.get(&node).is_none_or(|before| *before < (term, stage));
@@ -64,15 +64,15 @@ impl Transfers {
         is_further
     }
 
-    /// Notes that the next snapshot for a node is a new one.
+    /// Records that a node has installed its snapshot, so that the next snapshot counts as a new transfer.
     pub(crate) fn installed(&self, node: u64) {
         locked(&self.attempts).remove(&node);
     }
 
-    /// The index behind which every entry is still needed, if any is.
+    /// The index after which all entries are still needed; `None` if no entries are held.
     ///
-    /// `matched` says up to which index each of the other nodes holds the log, and `purgeable` what
-    /// may go if nobody needs it: a node that has reached that needs no hold any more.
+    /// `matched` holds the match index of each other node. `purgeable` is how far the log could be purged without
+    /// holds. A node that has reached `purgeable` no longer needs a hold.
     pub(crate) fn hold(
         &self,
         now: Instant,
@@ -95,19 +95,19 @@ impl Transfers {
         transfers.iter().map(needed).min()
     }
 
-    /// Ends the hold for a node that has not answered for too long, unless its transfer is still under way.
+    /// Ends the hold for a node that has been silent for too long, unless its transfer is still in progress.
     pub(crate) fn note_silence(&self, node: u64, silence: Duration) {
         if silence > SILENCE_MAX {
             locked(&self.holds).retain(|other, transfer| *other != node || transfer.under_way);
         }
     }
 
-    /// Whether a snapshot is on its way to a node.
+    /// Whether a snapshot is being sent to a node.
     pub(crate) fn is_under_way(&self, node: u64) -> bool {
         locked(&self.holds).get(&node).is_some_and(|transfer| transfer.under_way)
     }
 
-    /// Forgets all holds: this node does not lead any more.
+    /// Drops all holds, because this node is no longer the leader.
     pub(crate) fn clear(&self) {
         locked(&self.holds).clear();
     }
@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(hold(None), None);
         let transfer = transfers.begin(NEW, 100);
         assert_eq!(hold(None), Some(100));
-        // Sent, and taken in: now it fetches what came since.
+        // The snapshot is installed, and the node now fetches the later entries.
         drop(transfer);
         assert_eq!(hold(None), Some(100));
         assert_eq!(hold(Some(300)), Some(300));
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(transfers.hold(now, &matched(None), 500), None);
     }
 
-    // A node that died right after it had joined kept the leader from purging for ten minutes.
+    // Regression test: a node that died right after joining kept the leader from purging for ten minutes.
     #[test]
     fn the_log_is_not_held_for_a_dead_node() {
         let transfers = Transfers::default();

@@ -6,29 +6,29 @@ use super::{Roster, Trust};
 /// What a call between nodes asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asks {
-    /// To stand for election.
+    /// The caller asks this node to stand for election.
     Stand,
-    /// A vote.
+    /// The caller asks for a vote.
     Vote,
-    /// To store entries or a state.
+    /// The caller asks this node to store entries or a state.
     Store,
-    /// Anything that promises nothing.
+    /// Any call that requires no promise from this node.
     Other,
 }
 
-/// Who calls, and whom it means.
+/// The sender and the target of a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,
     pub(crate) incarnation: u64,
-    /// Its number is 0 from a node in doubt, and in releases that do not count their starts.
+    /// The caller's boot count is 0 for a node in doubt, and for releases that do not count their boots.
     pub(crate) start: Start,
-    /// Node and incarnation; none from releases that name no target.
+    /// The target's id and incarnation; `None` for releases that name no target.
     pub(crate) to: Option<(u64, u64)>,
 }
 
-/// Why a caller is sent away. The first word is stable.
+/// Why a caller is refused. The first word of each message is stable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unwelcome {
     #[error("foreign-cluster: n{node} belongs to cluster {ours}, the caller to {theirs:?}")]
@@ -62,8 +62,8 @@ pub(crate) enum Unwelcome {
 }
 
 impl Roster {
-    /// Whether a call is for this node, and from a member; `leads` if this node leads, and so knows
-    /// them all.
+    /// Checks that a call is for this node and from a member. `leads` means that this node is the leader, and so knows
+    /// all members.
     pub(crate) fn admit(&self, caller: &Caller, asks: Asks, leads: bool) -> Result<(), Unwelcome> {
         let own = self.own.node_id;
         let is_allowed = match asks {
@@ -88,7 +88,7 @@ impl Roster {
         }
     }
 
-    /// Whether a call is from this node's cluster.
+    /// Checks that a call is from this node's cluster.
     pub(crate) fn admit_cluster(&self, theirs: &str) -> Result<(), Unwelcome> {
         let (node, ours) = (self.own.node_id, self.own.cluster_id.clone());
         match ours == theirs {
@@ -97,12 +97,12 @@ impl Roster {
         }
     }
 
-    /// Whether a call is from a member, whomever it is for.
+    /// Checks that a call is from a member, regardless of its target.
     pub(crate) fn admit_member(&self, caller: &Caller, leads: bool) -> Result<(), Unwelcome> {
         self.admit_cluster(&caller.cluster_id)?;
         let node = caller.node_id;
         let Some(member) = self.member(node) else {
-            // A node that is behind may not know a newer member.
+            // A lagging node may not know a newer member.
             return if leads { Err(Unwelcome::NotMember(node)) } else { Ok(()) };
         };
         let (known, found) = (member.incarnation, caller.incarnation);

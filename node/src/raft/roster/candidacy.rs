@@ -1,8 +1,9 @@
-//! Holds elections back for as long as the links need.
+//! Delays elections to suit the measured round-trip times.
 //!
-//! openraft's election timeouts are fixed, and at a distance they end before an answer can arrive. But each election
-//! that they start begins with a pre-vote, which changes nothing. So a pre-vote that comes too early for the measured
-//! links is not sent, and openraft tries again. Between near nodes the timeouts are always the longer wait.
+//! openraft's election timeouts are fixed, and between distant nodes they expire before an answer can arrive. But every
+//! election begins with a pre-vote, and a pre-vote changes nothing. So a pre-vote that is too early for the measured
+//! links is not sent, and openraft tries again later. Between nearby nodes, the election timeouts are always longer
+//! than this delay.
 //!
 //! Only liveness depends on this module.
 
@@ -12,45 +13,45 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// For how many round trips a node waits for the leader that it heard, or the candidate that it voted for. TCP
-/// needs about two to resend a lost packet.
+/// How many round trips a node waits for its last leader, or for the candidate that it voted for. TCP needs about two
+/// round trips to resend a lost packet.
 pub(crate) const LEADER_TRIPS: u32 = 4;
-/// For how many round trips a node waits for a voter's answer before it asks that voter again.
+/// How many round trips a node waits for a voter's answer before it asks that voter again.
 pub(crate) const ANSWER_TRIPS: u32 = 2;
 
-/// How often a node yields to one candidate for one term. A candidate that asks more often may be unable to win.
+/// How many times a node yields to one candidate per term. A candidate that asks more often may be unable to win.
 const YIELDS_MAX: u32 = 2;
 
-/// When this node may ask for votes.
+/// Decides when this node may ask for votes.
 #[derive(Default)]
 pub(crate) struct Candidacy(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// The leader that was last heard, or the candidate that last got this node's vote.
+    /// The leader that was last heard from, or the candidate that last got this node's vote.
     awaited: Option<(u64, Instant)>,
     /// When each voter was last asked.
     asked: BTreeMap<u64, Instant>,
     /// When this node last granted a pre-vote to a node with a lower id.
     yielded: Option<Instant>,
-    /// For which term it last yielded to each candidate, and how often.
+    /// For each candidate, the last term in which this node yielded to it, and how many times.
     yields: BTreeMap<u64, (u64, u32)>,
-    /// The last term that this node stood in, and the number of such terms.
+    /// The last term in which this node stood for election, and in how many terms it has stood.
     campaigns: (u64, u64),
 }
 
 impl Candidacy {
-    /// Notes that a node leads, or is about to.
+    /// Records that a node is the leader, or is about to be.
     pub(crate) fn await_leader(&self, node: u64) {
         locked(&self.0).awaited = Some((node, runtime::now()));
     }
 
-    /// Stops waiting for a leader whose process has ended.
+    /// Stops waiting for a leader whose process has exited.
     pub(crate) fn leader_ended(&self) {
         locked(&self.0).awaited = None;
     }
 
-    /// Whether to send a voter a pre-vote now. `trips` gives the time of so many round trips to a node.
+    /// Whether to send a pre-vote to a voter now. `trips` returns the duration of a number of round trips to a node.
     pub(crate) fn may_ask(&self, voter: u64, trips: impl Fn(u64, u32) -> Duration) -> bool {
         let (mut inner, now) = (locked(&self.0), runtime::now());
         let leader = inner.awaited.map(|(node, at)| at + trips(node, LEADER_TRIPS));
@@ -82,8 +83,8 @@ impl Candidacy {
         }
     }
 
-    /// Whether a pre-vote that was sent at `sent` has crossed that of a node with a lower id. If both went on to
-    /// stand, each would vote for itself.
+    /// Whether a pre-vote sent at `sent` has crossed one from a node with a lower id. If both nodes stood for election,
+    /// they would split the vote.
     pub(crate) fn has_yielded_since(&self, sent: Instant) -> bool {
         locked(&self.0).yielded.is_some_and(|yielded| yielded > sent)
     }
@@ -112,7 +113,7 @@ mod tests {
         assert_eq!([2, FAR].map(|voter| candidacy.may_ask(voter, trips)), [true, false]);
     }
 
-    // A near node that could not win kept the only one that could from standing.
+    // Regression test: a nearby node that could not win kept the only viable candidate from standing.
     #[test]
     fn a_node_yields_twice_to_a_candidate_for_a_term() {
         let (candidacy, sent) = (Candidacy::default(), runtime::now() - Duration::from_millis(1));

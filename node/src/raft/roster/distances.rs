@@ -1,7 +1,7 @@
-//! How far away each other member is, and whether calls reach it.
+//! Tracks the round-trip time to each other member, and whether calls reach it.
 //!
-//! `health::survey` measures the round trips. Every wait for another node is derived from them here, so that
-//! distance needs no setting, and one far node does not slow the waits between near ones.
+//! `health::survey` measures the round trips. Every timeout for another node is derived from them here, so distance
+//! needs no configuration, and one distant node does not lengthen the timeouts between nearby ones.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// The round trip that is assumed for a link without a recent measurement: the longest that Holdfast supports.
+/// The round-trip time assumed for a link without a recent measurement: the longest that Holdfast supports.
 const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
-/// A slower answer comes from a stalled process, not from a far one.
+/// A slower answer indicates a stalled process, not a distant one.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// The median of three ignores one late answer, and follows a new delay within two.
+/// The median of three samples ignores one late answer, and adapts to a new delay within two samples.
 const SAMPLES: usize = 3;
-/// How long a measurement counts. A node that was away for longer may come back anywhere.
+/// How long a measurement stays valid. A node that was away for longer may have moved.
 const MEASURED_FOR: Duration = Duration::from_secs(10);
 /// The round trips of a first call: TCP, TLS and `Hello`.
 pub(crate) const DIAL_TRIPS: u32 = 3;
@@ -24,17 +24,17 @@ pub(crate) const DIAL_TRIPS: u32 = 3;
 #[derive(Default)]
 pub(crate) struct Distances(Mutex<BTreeMap<u64, Link>>);
 
-/// The calls of this node to one other.
+/// The calls from this node to one other node.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
-    /// The newest last.
+    /// Newest last.
     samples: VecDeque<Duration>,
     measured_at: Instant,
-    /// When the first call began that ended as the last one did.
+    /// When the current run of successful calls, or of failed calls, began.
     pub(crate) since: Instant,
-    /// When the last call began, if it failed.
+    /// When the last call began; `None` if that call succeeded.
     pub(crate) failed_at: Option<Instant>,
-    /// Stays after the link works again; empty if no call has failed.
+    /// The last error, kept even after the link recovers. Empty if no call has failed.
     pub(crate) last_error: String,
 }
 
@@ -70,27 +70,27 @@ impl Distances {
         locked(&self.0).remove(&node);
     }
 
-    /// `None` before the first call has ended.
+    /// The link to a node; `None` until the first call has ended.
     pub(crate) fn link(&self, node: u64) -> Option<Link> {
         locked(&self.0).get(&node).cloned()
     }
 
-    /// So many measured round trips to a node; zero if none was measured. For waits that hold something back.
+    /// The duration of `trips` measured round trips to a node; zero if there is no measurement. Use this for delays.
     pub(crate) fn trips(&self, node: u64, trips: u32) -> Duration {
         self.round_trip(node).unwrap_or_default() * trips
     }
 
-    /// How long to wait for a node whose work takes `work` and needs so many round trips.
+    /// The timeout for a call to a node. The call needs the time `work`, plus `trips` round trips.
     pub(crate) fn patience(&self, node: u64, work: Duration, trips: u32) -> Duration {
         work + with_jitter(self.round_trip(node).unwrap_or(ROUND_TRIP_ASSUMED)) * trips
     }
 
-    /// The end of [`Distances::patience`], from now.
+    /// The deadline that is [`Distances::patience`] from now.
     pub(crate) fn deadline(&self, node: u64, work: Duration, trips: u32) -> Instant {
         runtime::now() + self.patience(node, work, trips)
     }
 
-    /// As [`Distances::patience`], for work that may involve any node that answers.
+    /// Like [`Distances::patience`], for work that may involve any responsive node.
     pub(crate) fn patience_for_any(&self, work: Duration, trips: u32) -> Duration {
         let farthest = locked(&self.0).values().filter_map(Link::round_trip).max();
         work + with_jitter(farthest.unwrap_or_default()) * trips
@@ -107,7 +107,7 @@ impl Link {
         Link { samples, measured_at: since, since, failed_at: None, last_error }
     }
 
-    /// `None` if none was measured lately.
+    /// The round-trip time; `None` without a recent measurement.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         let mut sorted: Vec<Duration> = self.samples.iter().copied().collect();
         sorted.sort_unstable();
@@ -116,7 +116,7 @@ impl Link {
     }
 }
 
-/// A single round trip may take half as long again as the median.
+/// A single round trip may take 1.5 times the median.
 fn with_jitter(round_trip: Duration) -> Duration {
     round_trip * 3 / 2
 }

@@ -1,9 +1,9 @@
-//! Who follows this leader, and since when that is known.
+//! Records which nodes follow this leader, and as of when.
 //!
-//! A read is answered once a quorum has followed the leader after the read began. openraft's own record is not exact
-//! enough for that. It takes an answer for one to the last append that ends with the same entry (0.10.0-alpha.37,
-//! `InflightAppendQueue::drain_acked`), and [`heartbeats`](crate::raft::replication::heartbeats) gives it late answers as new ones.
-//! Here an answer counts only for the time and the term of its own append.
+//! A read is answered once a quorum has followed the leader after the read began. openraft's own record is too inexact
+//! for reads. openraft attributes an answer to the last append that ends with the same entry (0.10.0-alpha.37,
+//! `InflightAppendQueue::drain_acked`). Also, [`heartbeats`](crate::raft::replication::heartbeats) passes late answers
+//! to openraft as if they were new. Here an answer counts only for the time and the term of its own append.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -23,13 +23,13 @@ pub(crate) struct Followed {
 #[derive(Clone, Debug)]
 pub(crate) struct Contact {
     term: u64,
-    /// When the newest append was sent that the node has accepted.
+    /// The send time of the newest append that the node has accepted.
     sent: Option<Instant>,
-    /// When the last answer arrived, or else when the first append was sent.
+    /// When the last answer arrived. Before the first answer, this is when the first append was sent.
     pub(crate) heard: Instant,
-    /// Why heartbeats have failed since then.
+    /// Why heartbeats have failed since `heard`.
     pub(crate) error: Option<String>,
-    /// Since when entries, which have their own connection, have failed while heartbeats did not, and why.
+    /// Since when and why sending entries has failed, although heartbeats succeed. Entries use a separate connection.
     pub(crate) entries_error: Option<(Instant, String)>,
 }
 
@@ -55,7 +55,7 @@ impl Followed {
         });
     }
 
-    /// Notes why entries did not reach a node, or with `None` that they do.
+    /// Records why entries did not reach a node. `None` means that the entries arrived.
     pub(crate) fn entries(&self, node: u64, term: u64, error: Option<&str>) {
         self.update(node, term, |contact| {
             let since = || contact.entries_error.as_ref().map_or_else(runtime::now, |(at, _)| *at);
@@ -63,13 +63,12 @@ impl Followed {
         });
     }
 
-    /// `None` if the node was not addressed in that term.
+    /// The contact with a node; `None` if nothing was sent to it in that term.
     pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Contact> {
         locked(&self.contacts).get(&node).filter(|contact| contact.term == term).cloned()
     }
 
-    /// Returns once a majority of each of these sets of voters is known to have followed this node, as the leader
-    /// of a term, after a moment.
+    /// Waits until a majority of each voter set has accepted this node as the leader of a term, after a given instant.
     pub(crate) async fn after(
         &self,
         moment: Instant,
@@ -93,7 +92,7 @@ impl Followed {
         voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
     }
 
-    /// Ignores the news of an earlier term.
+    /// Ignores updates for an earlier term.
     fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Contact)) {
         let new = || Contact {
             term,

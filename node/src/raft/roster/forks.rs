@@ -29,12 +29,12 @@ impl Forks {
         locked(&self.0).invitation = Some(fork);
     }
 
-    /// A fork of this cluster that was heard of since the last call.
+    /// A fork of this cluster that was announced since the last call.
     pub(crate) fn take_invitation(&self) -> Option<Fork> {
         locked(&self.0).invitation.take()
     }
 
-    /// What the moved nodes are waiting for, in words for the operator.
+    /// A description for the operator of what the moved nodes are waiting for.
     pub(crate) fn waits(&self) -> Option<String> {
         locked(&self.0).waits.clone()
     }

@@ -11,7 +11,7 @@ use crate::raft::storage::machine::snapshot_meta;
 use crate::runtime::locked;
 use crate::store::boot_count::Fork;
 
-/// Why what a node says does not count.
+/// Why a node's answer does not count.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Stranger {
     #[error("{endpoint} belongs to cluster {theirs}, not to {ours}")]
@@ -35,7 +35,7 @@ pub(crate) enum Stranger {
 }
 
 impl Roster {
-    /// How this node greets another one, of which it may know something.
+    /// This node's greeting to another node. `to` is that node's id, if known.
     pub(crate) fn greeting(&self, to: Option<u64>) -> peer::HelloRequest {
         let own = self.own.clone();
         let from = peer::Introduction {
@@ -50,7 +50,7 @@ impl Roster {
         peer::HelloRequest { from: Some(from), heard, fork: self.invitation() }
     }
 
-    /// What this node answers to a greeting.
+    /// This node's answer to a greeting.
     pub(crate) fn answer(&self, greeting: &peer::HelloRequest) -> peer::HelloResponse {
         let from = greeting.from.clone().unwrap_or_default();
         let is_ours = from.cluster_id == self.own.cluster_id;
@@ -85,8 +85,8 @@ impl Roster {
         }
     }
 
-    /// Decides whether an answer from an endpoint is that of the member that was meant, and remembers
-    /// what it says. Blocks for the disk when a member has started anew.
+    /// Checks whether an answer from an endpoint came from the intended member, and records the answer's content.
+    /// Blocks on the disk if the member has restarted.
     pub(crate) fn recognise(
         &self,
         meant: u64,
@@ -121,7 +121,8 @@ impl Roster {
                 Stranger::Starting { node }
             });
         }
-        // Before any call: a leader whose disk went back must not get this member's vote, or cut its log.
+        // Check before making any call. A leader with a rolled-back disk must not get this member's vote or truncate
+        // the member's log.
         if let Some(lost) = self.loss_in_answer(answer) {
             self.forget(&lost);
             return Err(Stranger::Witness { node: meant });
@@ -136,7 +137,7 @@ impl Roster {
         Ok(())
     }
 
-    /// Remembers who has answered at an endpoint where a member was expected, whoever that is.
+    /// Records whichever node answered at an endpoint where a member was expected.
     pub(crate) fn meet(&self, expected: u64, endpoint: &str, answer: &peer::HelloResponse) {
         self.note_invitation(&answer.fork);
         if answer.cluster_id == self.own.cluster_id {
@@ -147,7 +148,7 @@ impl Roster {
         }
     }
 
-    /// Logs who has answered in the place of a member, once for each answer.
+    /// Logs which node answered in a member's place, once per distinct answer.
     pub(crate) fn tell(&self, expected: u64, stranger: &Stranger) {
         let text = stranger.to_string();
         let mut told = locked(&self.told);
@@ -160,7 +161,7 @@ impl Roster {
                  earlier releases counted such answers as those of n{expected}, so writes that they \
                  acknowledged may be on this node only"
             ),
-            // Every node that joins is met like this, and every one that starts again.
+            // This is normal for every node that joins or restarts.
             Stranger::Newcomer { .. } => tracing::info!("{text}; its answers are ignored"),
             Stranger::InDoubt { .. } => tracing::info!("{text}"),
             Stranger::Starting { .. } | Stranger::Witness { .. } => tracing::debug!("{text}"),
@@ -173,7 +174,7 @@ impl Roster {
         told.insert(expected, text);
     }
 
-    /// Takes note of the fork that began another node's cluster, if it is a fork of this one.
+    /// Records the fork that created another node's cluster, if that cluster is a fork of this one.
     pub(crate) fn note_invitation(&self, line: &str) {
         if let Some(fork) = Fork::parse(line).filter(|fork| fork.from == self.own.cluster_id) {
             self.forks.invite(fork);
@@ -184,7 +185,7 @@ impl Roster {
         self.own.fork.as_ref().map(Fork::to_string).unwrap_or_default()
     }
 
-    /// Who has answered in the place of a member.
+    /// Identifies the node that answered in a member's place.
     fn stranger(&self, meant: u64, endpoint: &str, answer: &peer::HelloResponse) -> Stranger {
         let (endpoint, theirs) = (endpoint.to_owned(), answer.cluster_id.clone());
         if theirs.is_empty() {
@@ -199,7 +200,7 @@ impl Roster {
         }
     }
 
-    /// A member is said to be somewhere: worth a try once it is not found where it was.
+    /// Records a member's reported address, as a fallback if the member is not found at its known address.
     fn note_elsewhere(&self, told: &peer::Whereabouts) {
         let mut known = self.write();
         let Some(known) = known.get_mut(&told.node_id) else { return };
@@ -212,10 +213,10 @@ impl Roster {
         }
     }
 
-    /// The ids of nodes that were removed, by what was applied here.
+    /// The ids of removed nodes, according to the applied state.
     fn removed(&self) -> BTreeSet<u64> {
         let Some(applied) = self.applied.get() else { return BTreeSet::new() };
-        // A membership that cannot be read is a fault, which the state machine finds by itself.
+        // An unreadable membership is a fault, which the state machine detects itself.
         let Ok(meta) = snapshot_meta(&applied.state()) else { return BTreeSet::new() };
         let members = meta.last_membership.membership();
         let removed = members.nodes().flat_map(|(_, member)| member.removed.iter().copied());

@@ -1,9 +1,9 @@
-//! Which key belongs to which member of a secured cluster.
+//! Maps keys to the members of a secured cluster.
 //!
-//! The membership records the keys. A node that is new, or was away, does not have all of it, so it also believes
-//! what a member tells it. Node ids are never reused, so such knowledge only grows.
+//! The membership records the keys. A node that is new or was offline may have an incomplete membership, so it also
+//! accepts keys that a member reports. Node ids are never reused, so the set of known keys only grows.
 //!
-//! Invariant: a node that is known to be removed has no key, whoever vouches for it.
+//! Invariant: a node that is known to be removed has no key, even if a member vouches for that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,16 +32,16 @@ impl Roster {
         found.filter(|_| !key.is_empty()).map(|(id, _)| *id)
     }
 
-    /// Believes that these nodes have these keys.
+    /// Accepts that these nodes have these keys.
     pub(crate) fn vouch(&self, keys: impl IntoIterator<Item = (u64, String)>) {
         locked(&self.vouched).keys.extend(keys.into_iter().filter(|(_, key)| !key.is_empty()));
     }
 
-    /// Whether an answer counts whose sender has proved `answer.key`; learns the members from one that does.
+    /// Whether to trust an answer whose sender has proved `answer.key`. Learns the members from a trusted answer.
     pub(crate) fn believe(&self, answer: &peer::HelloResponse) -> bool {
         let holder = self.holder(&answer.key);
         if answer.cluster_id != self.own.cluster_id {
-            // A newcomer claims nothing, and a recovered cluster has the key of the survivor.
+            // A newcomer claims no identity, and a recovered cluster has the key of the surviving node.
             return (answer.cluster_id.is_empty() && answer.node_id == 0) || holder.is_some();
         }
         if holder != Some(answer.node_id) {

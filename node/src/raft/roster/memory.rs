@@ -1,8 +1,9 @@
-//! What nodes remember of each other, and what follows for a directory that went back.
+//! What nodes remember about each other, and how these memories reveal a rolled-back directory.
 //!
-//! A node remembers the latest start of each other one, and how far its log went: the leader from the acknowledgements
-//! of its followers, and they from what the leader says that it has synced. A start is durable at once. The end of a
-//! log is written now and then, so after a crash a node may remember an earlier one.
+//! For each other node, a node remembers the latest start and the end of the log. The leader learns the log ends from
+//! its followers' acknowledgements. Followers learn the leader's log end from the synced position that the leader
+//! reports. A start is made durable immediately. A log end is written only periodically, so after a crash a node may
+//! remember an earlier log end.
 
 use std::io;
 
@@ -23,13 +24,13 @@ pub(crate) struct Start {
 }
 
 impl Roster {
-    /// This start, as calls name it. Without a number nobody records it.
+    /// This start, as sent in calls. A node in doubt sends a boot count of 0, which no peer records.
     pub(crate) fn start(&self) -> Start {
         let starts = if self.trust() == Trust::None { 0 } else { self.own.starts };
         Start { starts, nonce: self.own.nonce }
     }
 
-    /// Follows how far consensus has synced the log.
+    /// Tracks how far Raft has synced the log.
     pub(crate) fn follow_syncs(&self, raft: &Raft) {
         let (own, flushed) = (self.own.node_id, raft.watch_log_progress());
         let synced = move || {
@@ -37,24 +38,24 @@ impl Roster {
             let (leader, last) =
                 (point.vote.leader_id, point.last_log_id.map(convert::log_id_to_wire));
             let leads = point.vote.committed && leader.voted_for == own;
-            // After a start, the point is the stored vote without an entry.
+            // Right after startup, Raft's synced position is just the stored vote, without an entry.
             (leads && last.is_some()).then_some(peer::Progress { term: leader.term, last })
         };
-        // A process has one node.
+        // This is set only once, because a process runs only one node.
         let _ = self.synced.set(Box::new(synced));
     }
 
-    /// The last entry on this node's disk, if it is the leader of that term.
+    /// The last entry on this node's disk, if this node is the leader of `term`.
     pub(crate) fn synced(&self, term: u64) -> Option<peer::LogId> {
         self.synced.get()?().filter(|synced| synced.term == term)?.last
     }
 
-    /// Remembers what a member has acknowledged to this node as leader of a term.
+    /// Records what a member has acknowledged to this node as the leader of a term.
     pub(crate) fn note_acknowledged(&self, id: u64, acknowledged: peer::Progress) {
         self.note_had(id, self.nonce(id).unwrap_or(0), acknowledged);
     }
 
-    /// Remembers what a start of a member has on its disk.
+    /// Records what a member has on disk, as reported by its process with this nonce.
     pub(crate) fn note_had(&self, id: u64, nonce: u64, progress: peer::Progress) {
         let (term, Some(last)) = goes_to(progress) else { return };
         let mut known = self.write();
@@ -64,18 +65,20 @@ impl Roster {
         }
     }
 
-    /// Makes durable what the members had. Blocks for the disk if there is news.
+    /// Persists the members' known log ends. Blocks on the disk if any has changed.
     pub(crate) fn save_logs(&self) -> io::Result<()> {
         let heard = self.members().into_keys().filter_map(|id| Some((id, self.memory(id)?)));
         self.dir.hear_all(&heard.collect::<Vec<_>>())
     }
 
-    /// What this node has forgotten, by the greeting of another one. A node in doubt goes by answers only.
+    /// The data that this node has lost, according to another node's greeting. A node in doubt ignores what greetings
+    /// claim, and considers only answers.
     pub(crate) fn own_loss(&self, heard: Option<&peer::Heard>) -> Option<String> {
         self.loss(heard.filter(|_| self.trust() != Trust::None)?)
     }
 
-    /// The same by an answer. An old copy may still be needed for a fork, unless the leader of a quorum answers.
+    /// The data that this node has lost, according to an answer. A node in doubt believes only the leader of a quorum,
+    /// because the node's old copy may still be needed for a fork.
     pub(crate) fn loss_in_answer(&self, answer: &peer::HelloResponse) -> Option<String> {
         let is_final = answer.standing.as_ref().is_none_or(|it| it.leader_id == answer.node_id);
         self.loss(answer.heard.as_ref().filter(|_| is_final || self.trust() != Trust::None)?)
@@ -87,28 +90,28 @@ impl Roster {
         }
         let now = Start { starts: self.own.starts, nonce: self.own.nonce };
         forgotten(now, self.began_at.get().copied(), heard).or_else(|| {
-            // A machine that was put back with its memory still leads in the same start.
+            // A machine that was rolled back together with its RAM has not restarted, and still acts as the leader.
             let (had, has) = (heard.acknowledged?, self.synced.get()?()?);
             let is_same_lead = heard.acknowledged_by == now.nonce && had.term == has.term;
             (is_same_lead && goes_to(has) < goes_to(had)).then(|| shortened(had, has))
         })
     }
 
-    /// The nonce of a member's newest start that this node has heard of.
+    /// The nonce of a member's latest known start.
     pub(crate) fn nonce(&self, id: u64) -> Option<u64> {
         self.dir.heard(id).map(|heard| heard.nonce)
     }
 
-    /// Returns once some member has started anew.
+    /// Waits until some member has restarted.
     pub(crate) async fn renewed(&self) {
         let mut renewed = self.renewed.subscribe();
         if renewed.changed().await.is_err() {
-            // The roster is gone, and whoever waits with it.
+            // The roster is gone, and the waiter is about to be dropped too.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Remembers a new start of a member, durably. Blocks for the disk.
+    /// Durably records a member's new start. Blocks on the disk.
     pub(crate) fn hear(&self, id: u64, incarnation: u64, start: Start) {
         let Start { starts, nonce } = start;
         let known = self.dir.heard(id).filter(|known| known.incarnation == incarnation);
@@ -116,14 +119,14 @@ impl Roster {
         if known == Some(heard) {
             return;
         }
-        // A failed write stops the node by the fault of its directory.
+        // A failed write is a fault of the directory, which stops the node.
         if let Err(error) = self.dir.hear(id, heard) {
             tracing::error!("cannot record the start of n{id}: {error}");
         }
         self.renewed.send_modify(|renewed| *renewed += 1);
     }
 
-    /// What this node tells another one that it has heard from it; nothing while it is in doubt.
+    /// What this node reports having heard from another node; `None` while this node is in doubt.
     pub(super) fn testimony(&self, id: u64) -> Option<peer::Heard> {
         self.heard(id).filter(|_| self.trust() != Trust::None)
     }
@@ -138,7 +141,7 @@ impl Roster {
         Some(peer::Heard { incarnation, starts, nonce, acknowledged, acknowledged_by })
     }
 
-    /// What this node knows from another one's own word; none of another directory's node.
+    /// What another node has reported about itself; `None` if the report came from a different incarnation.
     fn memory(&self, id: u64) -> Option<HeardOf> {
         let known = self.read().get(&id).map(|known| (known.member.incarnation, known.had));
         let heard = self.dir.heard(id)?;
@@ -147,11 +150,10 @@ impl Roster {
     }
 }
 
-/// What a directory lacks that its node was once heard to have.
+/// What a directory lacks compared with what its node was known to have.
 ///
-/// A directory that was put back to an earlier state counts its starts from there, and so comes by a
-/// number that others have heard already. Within one start the log tells: under the leader of one term
-/// it only grows.
+/// A rolled-back directory resumes its boot count from the earlier state, and so reuses a count that other nodes have
+/// already seen. Without a restart, the log reveals a rollback, because a log only grows under the leader of one term.
 pub(super) fn forgotten(
     now: Start,
     began_at: Option<peer::Progress>,
@@ -169,7 +171,7 @@ pub(super) fn forgotten(
         ));
     }
     let (had, has) = (heard.acknowledged?, began_at?);
-    // A start can be heard of before its log is.
+    // This node may learn of a member's start before it learns of that start's log.
     let is_less = now.nonce != heard.acknowledged_by && goes_to(has) < goes_to(had);
     is_less.then(|| shortened(had, has))
 }
@@ -185,7 +187,7 @@ fn shortened(had: peer::Progress, has: peer::Progress) -> String {
     )
 }
 
-/// In the order in which a log grows: under a newer leader it may have been cut.
+/// A sort key for log progress. The term comes first, because a newer leader may have truncated the log.
 fn goes_to(progress: peer::Progress) -> (u64, Option<(u64, u64)>) {
     (progress.term, progress.last.map(|last| (last.term, last.index)))
 }

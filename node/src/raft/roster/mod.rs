@@ -1,21 +1,20 @@
-//! The other members: who they are, where they are now, and what they were heard to have.
+//! The other members: their identities, their current addresses, and what they are known to have stored.
 //!
-//! The model: an address says nothing about who listens there. A member is known by its id and its
-//! incarnation, which is its data directory; a start of that directory by its number and a nonce.
-//! The membership records an endpoint for each member, and nodes tell each other where they really
-//! are, so that a member is found again also while there is no leader to record anything. What is
-//! told is tried, never trusted: who answers says who it is.
+//! An address says nothing about which process listens there. A member is identified by its id and its incarnation. The
+//! incarnation stands for the member's data directory. Each start of that directory is identified by a boot count and a
+//! nonce. The membership records an endpoint for each member. Nodes also tell each other their actual addresses, so
+//! that a member can be found even when there is no leader to record a move. Such addresses are tried but never
+//! trusted: the node that answers must identify itself.
 //!
 //! Invariants:
-//! - Nothing that a node says counts before it was recognised as the member that was meant.
-//! - The newest start of a member is durable here before anything counts that this start says. So a
-//!   directory that was put back to an earlier state is noticed, as long as one of those who counted on
-//!   it can be asked.
-//! - A node that hears that it has forgotten something believes it, and stops for good.
-//! - A node in doubt leaves no trace and accuses nobody, so trying a copy does not harm the originals.
+//! - A node's messages count only after the node is recognised as the intended member.
+//! - A member's latest start is durable here before any message from that start counts. So a rolled-back directory is
+//!   detected, as long as one of the nodes that relied on the directory is reachable.
+//! - A node that is told it has lost data believes the report, and stops permanently.
+//! - A node in doubt leaves no trace and accuses no other node, so trying out a copy does not harm the originals.
 //!
-//! What nobody can see is a disk that was put back in place while those who heard from the node are
-//! away (docs/operations.md).
+//! An in-place rollback of a node's disk cannot be detected while all nodes that heard from that node are down
+//! (docs/operations.md).
 
 mod callers;
 mod candidacy;
@@ -49,7 +48,7 @@ use distances::Distances;
 use followed::Followed;
 pub(crate) use memory::Start;
 
-/// How many endpoints are remembered for a member beside the one that the membership records.
+/// How many endpoints are remembered per member, in addition to the one in the membership.
 const ELSEWHERE_MAX: usize = 3;
 
 type Synced = Box<dyn Fn() -> Option<peer::Progress> + Send + Sync>;
@@ -59,26 +58,26 @@ pub(crate) struct Roster {
     own: Own,
     dir: DataDir,
     known: RwLock<BTreeMap<u64, Known>>,
-    /// Nodes of this cluster that were met, but are not in the membership that this node has.
+    /// Nodes of this cluster that were contacted but are not in this node's copy of the membership.
     unlisted: Mutex<BTreeMap<u64, Member>>,
-    /// The keys of members, as others have told them.
+    /// The keys of members, as reported by other members.
     vouched: Mutex<keys::Vouched>,
-    /// How far the log went when this process opened it.
+    /// The end of the log when this process opened it.
     began_at: OnceLock<peer::Progress>,
-    /// How far the log is synced, while this node leads.
+    /// How far the log is synced while this node is the leader.
     synced: OnceLock<Synced>,
-    /// The applied state, which says who was removed.
+    /// The applied state, which records the removed nodes.
     applied: OnceLock<Arc<Applied>>,
-    /// Whether all members read level 2, and who names no target is refused.
+    /// Whether all members support feature level 2. If so, calls that name no target are refused.
     is_strict: AtomicBool,
     trust: RwLock<Trust>,
-    /// The cluster that was recovered from this one, once it has answered at a member's address.
+    /// The cluster that was recovered from this one. Set once that cluster has answered at a member's address.
     pub(crate) successor: OnceLock<String>,
-    /// What was last logged of who answers in a member's place.
+    /// For each member, the last message logged about another node answering in its place.
     told: Mutex<BTreeMap<u64, String>>,
-    /// Rises with each new start of a member that was heard of.
+    /// Incremented whenever a member is seen to have restarted.
     renewed: watch::Sender<u64>,
-    /// Who is known to follow this node, and since when.
+    /// Which nodes are known to follow this node, and as of when.
     pub(crate) followed: Followed,
     pub(crate) notices: Notices,
     pub(crate) distances: Distances,
@@ -89,23 +88,23 @@ pub(crate) struct Roster {
 /// How far this node trusts its own data directory; `tasks::rejoin` explains why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// It neither votes nor stores anything.
+    /// The node neither votes nor stores anything.
     None,
-    /// It stores what a leader sends.
+    /// The node stores what a leader sends.
     Follows,
-    /// It votes, but does not stand for election: it lacks the first state of its fork.
+    /// The node votes, but does not stand for election, because it lacks the first state of its fork.
     Votes,
-    /// It votes, and stands for election.
+    /// The node votes, and stands for election.
     Full,
 }
 
-/// What this node knows of a member.
+/// What this node knows about a member.
 #[derive(Clone, Debug, Default)]
 struct Known {
     member: Member,
-    /// Where it was met or is said to be, the newest first.
+    /// Other endpoints where the member was found or reported, newest first.
     elsewhere: Vec<String>,
-    /// What it has told this process that it has on disk, as a follower or as the leader.
+    /// How much log the member has on disk, as it has reported to this process as a follower or as the leader.
     had: Option<Had>,
 }
 
@@ -137,14 +136,14 @@ impl Roster {
         &self.own
     }
 
-    /// Says what this node has on disk, before it says anything else to anybody.
+    /// Records what this node has on disk. Must be called before the node sends any message.
     pub(crate) fn begin(&self, began_at: peer::Progress, applied: &Arc<Applied>) {
-        // A second call would come from a second life in one process, which there is not.
+        // This is called only once, because a process has only one boot.
         let _ = self.began_at.set(began_at);
         let _ = self.applied.set(Arc::clone(applied));
     }
 
-    /// From now on, nodes that check no target neither count nor are listened to.
+    /// From now on, ignores and refuses nodes whose release does not check the target of a call.
     pub(crate) fn be_strict(&self) {
         self.is_strict.store(true, Ordering::Relaxed);
     }
@@ -154,8 +153,8 @@ impl Roster {
         *self.trust.write().expect("no code panics while it holds this lock") = trust;
     }
 
-    /// This node has lost something that it had promised to keep: from now on it votes for nobody and stores
-    /// nothing, also after its next start.
+    /// Records that this node has lost data that it promised to keep. From now on it neither votes nor stores anything,
+    /// even after a restart.
     pub(crate) fn forget(&self, what: &str) {
         if let Err(error) = self.dir.set_forgot(what) {
             tracing::error!("cannot record that this directory has lost data: {error}");
@@ -167,12 +166,12 @@ impl Roster {
         *self.trust.read().expect("no code panics while it holds this lock")
     }
 
-    /// Whether this node may vote, and stand for election.
+    /// Whether this node may vote and stand for election.
     pub(crate) fn is_trusted(&self) -> bool {
         self.trust() == Trust::Full
     }
 
-    /// Whether this node may not vote.
+    /// Whether this node is barred from voting.
     pub(crate) fn is_in_doubt(&self) -> bool {
         matches!(self.trust(), Trust::None | Trust::Follows)
     }
@@ -181,7 +180,7 @@ impl Roster {
         self.is_strict.load(Ordering::Relaxed)
     }
 
-    /// Takes over a new membership; what is known of those who stay is kept.
+    /// Adopts a new membership, and keeps what is known about the remaining members.
     pub(crate) fn set_members<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Member)>) {
         let mut known = self.write();
         let mut next = BTreeMap::new();
@@ -196,7 +195,7 @@ impl Roster {
         *known = next;
     }
 
-    /// Adds a member that consensus knows already, and the rest of the node not yet.
+    /// Adds a member that Raft already knows but the rest of the node does not.
     pub(crate) fn add_member(&self, id: u64, member: &Member) {
         let new = || Known { member: member.clone(), ..Known::default() };
         self.write().entry(id).or_insert_with(new);
@@ -206,7 +205,7 @@ impl Roster {
         self.read().get(&id).map(|known| known.member.clone())
     }
 
-    /// All members, this node among them.
+    /// All members, including this node.
     pub(crate) fn members(&self) -> BTreeMap<u64, Member> {
         self.read().iter().map(|(id, known)| (*id, known.member.clone())).collect()
     }
@@ -216,7 +215,7 @@ impl Roster {
         self.read().keys().copied().filter(|id| *id != self.own.node_id).collect()
     }
 
-    /// Where a member may be, the likeliest endpoint first; empty if it is not a member.
+    /// A member's possible endpoints, most likely first. Empty if it is not a member.
     pub(crate) fn endpoints(&self, id: u64) -> Vec<String> {
         let known = self.read();
         let Some(known) = known.get(&id) else { return Vec::new() };
@@ -227,7 +226,7 @@ impl Roster {
         endpoints
     }
 
-    /// Every endpoint at which some member may be, with the one that was there last; not this node's own.
+    /// The possible endpoints of all members, except this node's own. Each comes with a member that was seen there.
     pub(crate) fn places(&self) -> Vec<(String, u64)> {
         let mut places = BTreeMap::new();
         for id in self.members().into_keys() {
@@ -239,7 +238,7 @@ impl Roster {
         places.into_iter().collect()
     }
 
-    /// Remembers where a member is, or is said to be. Nothing if this is another directory's node.
+    /// Records a member's observed or reported endpoint. Ignores a node with a different incarnation.
     pub(crate) fn note_endpoint(&self, id: u64, incarnation: u64, endpoint: &str) {
         let mut known = self.write();
         let Some(known) = known.get_mut(&id) else {

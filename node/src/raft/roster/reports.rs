@@ -1,4 +1,4 @@
-//! The latest report that this node has of each other member.
+//! Stores the latest report from each other member.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -10,7 +10,7 @@ use super::distances::Distances;
 use crate::monitoring::words::millis;
 use crate::runtime::{self, Instant, locked};
 
-/// How long a report counts. One that is passed on by a third node, at the longest distance, is younger.
+/// How long a report stays valid. Even a report that a third node relays at the maximum distance arrives sooner.
 const AGE_MAX: Duration = Duration::from_millis(3500);
 
 /// Reports by the node that made them.
@@ -18,14 +18,14 @@ const AGE_MAX: Duration = Duration::from_millis(3500);
 pub(crate) struct Reports(Mutex<BTreeMap<u64, Kept>>);
 
 struct Kept {
-    /// With the age that it had on arrival.
+    /// The report, with the age that it had on arrival.
     report: v1::NodeReport,
     arrived: Instant,
 }
 
 impl Reports {
-    /// Keeps the reports of an answer that are newer than those here. The whole round trip counts towards their
-    /// age, so that passing a report on never makes it younger.
+    /// Stores those reports of an answer that are newer than the stored reports. The whole round trip is added to each
+    /// report's age, so that relaying a report never makes it younger.
     pub(crate) fn take_in(&self, answer: peer::ReportResponse, round_trip: Duration) {
         let mut kept = locked(&self.0);
         kept.retain(|_, kept| kept.age() < AGE_MAX);
@@ -39,8 +39,8 @@ impl Reports {
         }
     }
 
-    /// The recent reports, with their present age. A report that was made before the link to its node began to fail
-    /// is left out, because the node may have died since.
+    /// The recent reports, with their current age. Omits a node's report if the link to that node began to fail after
+    /// the report was made, because the node may have died.
     pub(crate) fn all(&self, distances: &Distances) -> BTreeMap<u64, v1::NodeReport> {
         let is_recent = |(id, kept): &(&u64, &Kept)| {
             let failing = distances.link(**id).filter(|link| link.failed_at.is_some());

@@ -1,4 +1,4 @@
-//! Who counts as whom (N1, N8).
+//! Tests how nodes identify each other (N1, N8).
 
 use super::greeting::Stranger;
 use super::memory::forgotten;
@@ -18,7 +18,7 @@ fn own(node_id: u64, starts: u64) -> Own {
     }
 }
 
-/// The roster of a node at its start of that number, which knows n1 to n3 at their own endpoints.
+/// The roster of a node with boot count `starts`, which knows n1 to n3 at their usual endpoints.
 fn roster(dir: &tempfile::TempDir, node_id: u64, starts: u64) -> Roster {
     let path = dir.path().join(format!("n{node_id}"));
     let dir = DataDir::open(path, Arc::new(|_: &str| {})).expect("open");
@@ -33,7 +33,7 @@ fn roster(dir: &tempfile::TempDir, node_id: u64, starts: u64) -> Roster {
     started(roster)
 }
 
-/// A roster whose node has read its log, which is empty.
+/// A roster whose node has read its empty log.
 fn started(roster: Roster) -> Roster {
     roster.began_at.set(peer::Progress::default()).expect("it has just begun");
     roster
@@ -64,7 +64,7 @@ fn a_call_is_taken_by_whom_it_is_for_and_nobody_else() {
     let other_directory = Caller { to: Some((2, 99)), ..caller(&one, None) };
     let refused = two.admit(&other_directory, Asks::Store, false);
     assert_eq!(refused, Err(Unwelcome::OtherIncarnation { own: 2 }));
-    // Releases before level 2 name no target, until the cluster has left them behind.
+    // Releases before level 2 name no target. They are accepted until the whole cluster is upgraded.
     assert_eq!(two.admit(&caller(&one, None), Asks::Store, false), Ok(()));
     two.be_strict();
     assert_eq!(two.admit(&caller(&one, None), Asks::Store, false), Err(Unwelcome::NoTarget));
@@ -113,14 +113,14 @@ fn an_answer_counts_only_from_whom_was_asked() {
     let (one, two, three) = (roster(&dir, 1, 1), roster(&dir, 2, 1), roster(&dir, 3, 1));
     let answer = two.answer(&one.greeting(Some(2)));
     assert_eq!(one.recognise(2, "n2:7481", &answer), Ok(()));
-    // Before its log is read, nobody can tell whether it has kept what it promised.
+    // Until a node has read its log, it is unknown whether it has kept its promises.
     let early = peer::HelloResponse { began_at: None, ..answer };
     assert_eq!(one.recognise(2, "n2:7481", &early), Err(Stranger::Starting { node: 2 }));
-    // A leader that reaches itself has no second copy.
+    // A leader that reaches itself must not count that as a second copy.
     let itself = one.answer(&one.greeting(Some(2)));
     let stranger = one.recognise(2, "here:7481", &itself);
     assert!(matches!(stranger, Err(Stranger::OtherNode { found: 1, meant: 2, .. })));
-    // Who answers in another one's place is found there from now on.
+    // If a node answers at another node's address, it is looked for at that address from now on.
     let answer = three.answer(&one.greeting(Some(2)));
     assert!(one.recognise(2, "n2:7481", &answer).is_err());
     assert_eq!(one.endpoints(3), ["n2:7481", "n3:7481"]);
@@ -140,7 +140,7 @@ fn an_older_directory_is_noticed_by_its_number_of_starts() {
     assert_eq!(one.recognise(2, "n2:7481", &at_start(4)), Ok(()));
     let forgetful = one.recognise(2, "n2:7481", &at_start(3));
     assert!(matches!(forgetful, Err(Stranger::Forgetful { node: 2, .. })), "{forgetful:?}");
-    // And it learns so from the greeting, also after a restart of the one who remembers.
+    // The node learns of its data loss from the greeting, even after the greeting node has restarted.
     drop(one);
     let one = roster(&dir, 1, 2);
     let two = Roster::new(own(2, 3), one.dir.clone());
@@ -159,7 +159,7 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
         acknowledged,
         acknowledged_by: 4,
     };
-    // Also if this start was heard of before its log was.
+    // The loss is also detected if this start became known before its log did.
     let lost = |has, had| {
         let lost = [4, 5].map(|starts| forgotten(now, has, &heard(had, starts)).is_some());
         assert_eq!(lost[0], lost[1]);
@@ -167,17 +167,18 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
     };
     assert!(lost(Some(progress(3, 99)), Some(progress(3, 100))));
     assert!(!lost(Some(progress(3, 100)), Some(progress(3, 100))));
-    // Under a newer leader the end may have been cut; under an older one the vote is lost as well.
+    // A newer leader may have truncated the log. An older term means that the vote was lost too.
     assert!(!lost(Some(progress(4, 90)), Some(progress(3, 100))));
     assert!(lost(Some(progress(2, 200)), Some(progress(3, 100))));
     assert!(!lost(None, Some(progress(3, 100))));
     assert!(!lost(Some(progress(3, 1)), None));
-    // What this very start has acknowledged came after its log was opened.
+    // Entries that the current process acknowledged arrived after that process opened its log.
     let itself = peer::Heard { acknowledged_by: 5, ..heard(Some(progress(3, 100)), 5) };
     assert_eq!(forgotten(now, Some(progress(3, 99)), &itself), None);
 }
 
-// Copies that waited for a leader condemned their originals, and so did the nodes that had met them.
+// Regression test: copies that waited for a leader accused their originals of data loss. The nodes that had met the
+// copies made the same accusation.
 #[test]
 fn a_node_in_doubt_leaves_no_trace_and_accuses_nobody() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -188,7 +189,7 @@ fn a_node_in_doubt_leaves_no_trace_and_accuses_nobody() {
     assert_eq!(one.recognise(2, "n2:7481", &answer), Err(Stranger::InDoubt { node: 2 }));
     assert_eq!((one.nonce(2), copy.start().starts), (None, 0));
     assert_eq!((answer.heard, copy.greeting(Some(1)).heard), (None, None));
-    // Once it stores entries, it is on record before they count.
+    // Once the copy stores entries, its start is recorded before those entries count.
     copy.set_trust(Trust::Follows);
     assert_eq!(one.recognise(2, "n2:7481", &copy.answer(&one.greeting(Some(2)))), Ok(()));
     assert_eq!(one.nonce(2), Some(copy.own.nonce));
@@ -226,9 +227,9 @@ fn a_leader_that_went_back_gets_no_line_to_a_follower_that_remembers() {
         dialled.is_ok()
     };
     assert!(dials(2, progress(3, 100), None) && !dials(2, progress(3, 99), None));
-    // After a plain restart, consensus reports the stored vote without an entry.
+    // After a normal restart, Raft reports the stored vote without an entry.
     assert!(dials(2, progress(3, 100), Some(peer::Progress { term: 3, last: None })));
-    // With its memory, so without a new start.
+    // The leader was rolled back together with its RAM, so it has not restarted.
     assert!(dials(1, progress(2, 1), Some(progress(3, 100))));
     assert!(!dials(1, progress(2, 1), Some(progress(3, 99))));
 }

@@ -1,7 +1,8 @@
-//! Members that a node in doubt does not find in its own directory.
+//! Members that are missing from the directory of a node in doubt.
 //!
-//! Such a node stores nothing before it has asked the leader, so the log cannot tell it who joined later.
-//! It learns that from the members that it knows, or, if they are all gone, from the nodes that greet it.
+//! A node in doubt stores nothing until it has asked the leader, so its log does not show which nodes joined later. The
+//! node learns about later members from the members that it knows. If those are all gone, it learns from the nodes that
+//! greet it.
 
 use holdfast_proto::peer;
 
@@ -9,7 +10,7 @@ use super::Roster;
 use crate::raft::types::Member;
 use crate::runtime::locked;
 
-/// How many unlisted nodes are remembered. One that is alive is enough, because it names the others.
+/// Maximum number of unlisted nodes to remember. One live node is enough, because it reports the others.
 pub(super) const UNLISTED_MAX: usize = 16;
 
 impl Roster {
@@ -20,7 +21,7 @@ impl Roster {
         }
     }
 
-    /// Adds the nodes of this cluster that this node has met without knowing them.
+    /// Adds the unlisted nodes of this cluster that this node has met.
     pub(crate) fn learn_unlisted(&self) {
         let unlisted = std::mem::take(&mut *locked(&self.unlisted));
         for (id, member) in &unlisted {

@@ -1,8 +1,8 @@
-//! A snapshot as consensus hands it about: a state, and where the bodies are that it names.
+//! A snapshot as Raft passes it around: a state, and the location of the bodies that the state refers to.
 //!
-//! The rows are shared with the state that they are taken from. Bodies stay where they are: in this
-//! node's store, which keeps them for as long as the image lives, or, if the image came from another
-//! node, in the state that is being built of it.
+//! The rows are shared with the state that they come from, and bodies are not copied. The bodies of a local image stay
+//! in this node's store, which keeps them as long as the image exists. The bodies of an image from another node are in
+//! the state that is being built from that image.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -12,17 +12,17 @@ use holdfast_machine::{State, objects};
 use crate::runtime::locked;
 use crate::store::{Building, Pin, StateStore};
 
-/// What a row takes in sled beside its bytes.
+/// sled's overhead per row, in bytes.
 const ROW_BYTES: u64 = 16;
-/// A new database takes up to so many times the size of its rows and bodies.
+/// A new database takes up to this many times the size of its rows and bodies.
 const FRESH_TIMES: u64 = 3;
 
-/// The most that a new generation takes on the disk for so many bytes in so many rows.
+/// The maximum disk space of a new generation with `bytes` bytes in `rows` rows.
 pub(crate) fn fresh_bytes(bytes: u64, rows: usize) -> u64 {
     FRESH_TIMES * (bytes + rows as u64 * ROW_BYTES)
 }
 
-/// See the head of this file; a clone costs nothing.
+/// A snapshot; see the module docs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Image {
     state: State,
@@ -33,10 +33,10 @@ pub(crate) struct Image {
 enum Bodies {
     Kept {
         store: StateStore,
-        /// Held, not looked at.
+        /// The pin is only held to keep the bodies, and is never read.
         _pin: Arc<Pin>,
     },
-    /// None once it is installed.
+    /// `None` once the image is installed.
     Arrived(Arc<Mutex<Option<Building>>>),
 }
 
@@ -45,12 +45,12 @@ fn damaged(what: impl std::fmt::Display) -> io::Error {
 }
 
 impl Image {
-    /// Of a state of this node, whose bodies the pin keeps.
+    /// The image of a local state. The pin keeps the state's bodies.
     pub(crate) fn kept(state: State, store: StateStore, pin: Pin) -> Image {
         Image { state, bodies: Bodies::Kept { store, _pin: Arc::new(pin) } }
     }
 
-    /// Of a state from elsewhere. An error if not exactly those bodies have arrived that it names.
+    /// The image of a received state. Fails unless exactly the bodies that the state refers to have arrived.
     pub(crate) fn arrived(state: State, building: Building) -> io::Result<Image> {
         let mut named = objects::chunks(&state).map(|chunk| chunk.map(|(hash, _)| hash.0));
         for arrived in building.bodies() {
@@ -73,7 +73,7 @@ impl Image {
         &self.state
     }
 
-    /// Calls `each` with every body that the state names, in order of their hashes. Blocks for the disk.
+    /// Calls `each` with every body that the state refers to, in hash order. Blocks on the disk.
     pub(crate) fn for_each_body<E: From<io::Error>>(
         &self,
         mut each: impl FnMut(Arc<[u8]>) -> Result<(), E>,
@@ -88,7 +88,7 @@ impl Image {
         Ok(())
     }
 
-    /// The state, and one in the making that has its bodies. Blocks for the disk.
+    /// Returns the state, and the `Building` that holds the state's bodies. Blocks on the disk.
     pub(crate) fn into_building(self, own: &StateStore) -> io::Result<(State, Building)> {
         if let Bodies::Arrived(building) = &self.bodies {
             let building =

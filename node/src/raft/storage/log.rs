@@ -1,9 +1,9 @@
-//! openraft's log storage on our log store.
+//! Implements openraft's log storage on our log store.
 //!
-//! An append returns at once: the record is readable from memory, and openraft is told when the
-//! store's writer has made it durable together with everything else that was waiting (group
-//! commit). A vote is durable before `save_vote` returns. `save_committed` rides with the next
-//! append: losing it costs a restarted node a round of catching up, never data.
+//! An append returns immediately, and the record is readable from memory. openraft is notified when the store's writer
+//! has made the record durable, along with everything else that was queued (group commit). A vote is durable before
+//! `save_vote` returns. The index from `save_committed` is written with the next append. Losing that index only costs a
+//! restarted node a round of catching up, never data.
 
 use std::fmt::Debug;
 use std::io;
@@ -22,8 +22,8 @@ use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::runtime::{self, locked};
 use crate::store::{LogStart, LogStore};
 
-/// How many bytes of entries one read returns at most, so that a message to a follower stays far
-/// below the 16 MiB that peers accept: at least one entry (at most 9 MiB) is always returned.
+/// Maximum bytes of entries per read, so that a message to a follower stays far below the 16 MiB that peers accept. A
+/// read always returns at least one entry (at most 9 MiB).
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// The log of one node, as openraft sees it.
@@ -33,7 +33,7 @@ pub(crate) struct Log {
     cached: Arc<Mutex<Cached>>,
 }
 
-/// What openraft asks for often; equal to what was last handed to the store.
+/// Values that openraft reads often. They match what was last passed to the store.
 struct Cached {
     vote: Option<Vote>,
     committed: Option<LogId>,
@@ -71,7 +71,7 @@ impl Log {
         Ok(Log { store, cached: Arc::new(Mutex::new(cached)) })
     }
 
-    /// The index of the last entry that was purged; 0 if none was.
+    /// The index of the last purged entry; 0 if nothing was purged.
     pub(crate) fn purged_index(&self) -> u64 {
         locked(&self.cached).purged.map_or(0, |purged| purged.index)
     }
@@ -82,13 +82,13 @@ impl Log {
         cached.committed.max(cached.purged)
     }
 
-    /// The purged entries before and after each change of term, as far as they are remembered.
+    /// The purged entries on both sides of each term change, as far as they are remembered.
     pub(crate) fn purged_terms(&self) -> Vec<LogId> {
         let cached = locked(&self.cached);
         cached.purged.map_or(Vec::new(), |purged| cached.terms.up_to(purged.index).to_vec())
     }
 
-    /// How far the log goes, and under which term's leader.
+    /// The end of the log, and the term of the leader under which the log was written.
     pub(crate) fn progress(&self) -> peer::Progress {
         let cached = locked(&self.cached);
         let term = cached.vote.map_or(0, |vote| vote.leader_id.term);
@@ -98,7 +98,7 @@ impl Log {
     /// The entries of a range, as many as fit.
     async fn entries(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let read = || decode_all(self.store.read(range.clone(), bytes_max)?);
-        // Older ones come from the disk, and heartbeats do not wait for that.
+        // Older entries are read from disk, which must not delay heartbeats.
         if range.start < self.store.in_memory_from() {
             runtime::in_place(read).await
         } else {
@@ -115,7 +115,7 @@ impl RaftLogReader<TypeConfig> for Log {
         self.entries(indexes(&range), u64::MAX).await
     }
 
-    /// In parts: whoever applies entries may be far behind, and they are not to be in memory together.
+    /// Reads in parts, because apply may be far behind and the entries should not all be in memory at once.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -129,7 +129,7 @@ impl RaftLogReader<TypeConfig> for Log {
                 return None;
             }
             if !is_first {
-                // Entries that are ready are applied at once, so these are not ready yet.
+                // Yield between parts. Otherwise all parts would be ready at once, and would be applied together.
                 tokio::task::yield_now().await;
             }
             let part = log.entries(range.clone(), READ_BYTES_MAX).await;
@@ -225,7 +225,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let from = last.map_or(0, |last| last.index + 1);
         {
             let mut cached = locked(&self.cached);
-            // Truncating behind the end leaves the end where it is.
+            // Truncating beyond the end does not move the end.
             if cached.last.is_some_and(|present| present.index >= from) {
                 if cached.committed.is_some_and(|committed| committed.index >= from) {
                     return Err(io::Error::other(format!("refused to cut committed entry {from}")));
@@ -249,7 +249,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             }
             cached.terms.purge(upto, committed)
         };
-        // Nothing waits for a purge: what it leaves behind is purged again after a restart.
+        // Nothing waits for a purge. Any leftovers are purged again after a restart.
         self.store.purge_to(upto.index, mark, Box::new(|_| ()));
         Ok(())
     }
@@ -259,7 +259,7 @@ impl RaftLogStorage<TypeConfig> for Log {
 async fn durable(start: impl FnOnce(Box<dyn FnOnce(io::Result<()>) + Send>)) -> io::Result<()> {
     let (done, wait) = oneshot::channel();
     start(Box::new(move |result| {
-        // The waiter is gone only when raft has been stopped.
+        // The waiter is gone only if Raft has stopped.
         let _ = done.send(result);
     }));
     wait.await.map_err(|_| io::Error::other("the log store has stopped"))?
@@ -273,7 +273,8 @@ mod tests {
     use crate::raft::types::Batch;
     use crate::store::DataDir;
 
-    /// Of a large object that a node applies more slowly than it is sent, all entries were in memory together.
+    /// Regression test: when a node applied a large object more slowly than the object arrived, all of the object's
+    /// entries were in memory at once.
     #[tokio::test]
     async fn entries_to_apply_are_ready_a_few_at_a_time() {
         let temp = tempfile::tempdir().expect("a directory");

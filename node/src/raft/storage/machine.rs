@@ -1,17 +1,16 @@
-//! openraft's state machine on ours: applies committed batches, publishes the result to readers,
-//! and hands the changes to the state store.
+//! Implements openraft's state machine on ours: applies committed batches, publishes the result to readers, and passes
+//! the changes to the state store.
 //!
 //! Invariants:
-//! - Readers see a state only whole: it is published after a run of entries, before any of their
-//!   answers leaves.
-//! - The state store is not durable when `apply` returns. A restart loads what is durable and
-//!   applies the log again from there, so the log is purged only up to what the store has synced:
-//!   a snapshot that openraft asked for is reported to it only after that sync, and of the one that it
-//!   finds when it starts `trim` believes no more than is on disk.
-//! - What those who watch learn is remembered before the state that it led to is published, and they are
-//!   woken after that.
-//! - A snapshot is a clone of the state, which shares its memory, and a pin that keeps its bodies:
-//!   O(1), made on demand, and never kept between transfers.
+//! - Readers never see a partial state. The state is published after a run of entries, before any of their answers is
+//!   sent.
+//! - The state store is not durable when `apply` returns. A restart loads the durable state and replays the log from
+//!   there, so the log is purged only up to what the store has synced. A snapshot that openraft requests is reported
+//!   only after the store has synced. For the snapshot that openraft finds at startup, `log_purge` trusts only what is
+//!   on disk.
+//! - Changes are added to the watch history before their state is published, and watchers are woken afterwards.
+//! - A snapshot consists of a memory-sharing clone of the state, and a pin that keeps the state's bodies. A snapshot
+//!   costs O(1), is created on demand, and is never kept between transfers.
 
 use std::io;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -33,16 +32,16 @@ use crate::raft::types::{
 use crate::runtime::{self, locked, watch};
 use crate::store::{Building, Pin, Pins, Row, RowChange, StateStore};
 
-/// How many ready entries are applied before their answers leave. Bounds the time for which the
-/// first of them waits for the last.
+/// Maximum number of ready entries in one run. Answers are sent after the run, so this limits how long the first entry
+/// waits for the last.
 const APPLY_RUN_MAX: usize = 64;
-/// A run also ends after the entry that brings it to so many changes, or bytes of them. The store cannot split
-/// a run, and its batches must be short.
+/// A run of entries also ends at this many changes, or at the byte limit below. The store cannot split a run, and the
+/// store's batches must be short.
 const APPLY_CHANGES_MAX: usize = 2048;
 const APPLY_BYTES_MAX: usize = 1 << 20;
-/// Digests are remembered at multiples of this index, so that nodes remember the same ones.
+/// Digests are recorded at multiples of this index, so that all nodes record the same ones.
 const DIGEST_EVERY: u64 = 256;
-/// How many digests are remembered.
+/// How many digests are kept.
 const DIGESTS_MAX: usize = 64;
 
 /// The applied state as the rest of the node reads it.
@@ -63,7 +62,7 @@ impl Applied {
         self.state.read().expect("no code panics while it holds this lock").clone()
     }
 
-    /// The newest applied state, and what keeps the bodies that it names.
+    /// The newest applied state, and a pin that keeps its bodies.
     pub(crate) fn pinned(&self) -> (State, Pin) {
         let state = self.state.read().expect("no code panics while it holds this lock");
         let pin = self.pins.pin(applied_index(&state));
@@ -75,29 +74,29 @@ impl Applied {
         *self.index.borrow()
     }
 
-    /// Follows the applied index.
+    /// Subscribes to the applied index.
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.index.subscribe()
     }
 
-    /// The state once `index` is applied, or `None` if the deadline comes first.
+    /// The state once `index` is applied, or `None` if the deadline passes first.
     pub(crate) async fn reach(&self, index: u64, deadline: runtime::Instant) -> Option<State> {
         let mut applied = self.index.subscribe();
         runtime::until(deadline, applied.wait_for(|applied| *applied >= index)).await?.ok()?;
         Some(self.state())
     }
 
-    /// The remembered digests, oldest first, each with the index it is of.
+    /// The recorded digests with their indexes, oldest first.
     pub(crate) fn digests(&self) -> Vec<(u64, [u8; 32])> {
         locked(&self.digests).clone()
     }
 
-    /// The recent changes and their watchers. Apply waits while this is held.
+    /// The recent changes and their watchers. No entry is applied while the returned guard is held.
     pub(crate) fn history(&self) -> RwLockReadGuard<'_, History> {
         self.history.read().expect("no code panics while it holds this lock")
     }
 
-    /// As [`Applied::history`], to change it.
+    /// Like [`Applied::history`], but mutable.
     pub(crate) fn history_mut(&self) -> RwLockWriteGuard<'_, History> {
         self.history.write().expect("no code panics while it holds this lock")
     }
@@ -107,17 +106,17 @@ impl Applied {
         self.history_mut().fit(quota_bytes);
     }
 
-    /// How many watches there are.
+    /// The number of watches.
     pub(crate) fn watches(&self) -> usize {
         self.history().watches()
     }
 
-    /// Whether the leader should tell this node of each commit at once, for its watches.
+    /// Whether this node's watches need the leader to announce each commit immediately.
     pub(crate) fn wants_notices(&self) -> bool {
         self.watches() > 0 && locked(&self.interest).wants_notices(runtime::now())
     }
 
-    /// Ends everybody's watching.
+    /// Ends all watches.
     pub(crate) fn end_watches(&self) {
         self.history_mut().end().wake();
     }
@@ -128,8 +127,8 @@ impl Applied {
         self.publish_behind_history(state, marked);
     }
 
-    /// Publishes a state that did not come about here: there is no history up to it. Returns the
-    /// state in whose place it is, all of whose rows may be the caller's to free.
+    /// Publishes an installed state, which has no history. Returns the replaced state, because dropping that state may
+    /// free all of its rows.
     fn publish_installed(&self, state: State) -> State {
         let marked = self.history_mut().restart(state.header().revision);
         self.publish_behind_history(state, marked)
@@ -169,7 +168,7 @@ pub(crate) fn load_state(rows: Vec<Row>) -> Result<State, Fault> {
     if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) }
 }
 
-/// Replaces the stored state by `state`, whose bodies are in `building`. Blocks for the disk.
+/// Replaces the stored state by `state`, whose bodies are in `building`. Blocks on the disk.
 pub(crate) fn install_state(
     store: &StateStore,
     building: Building,
@@ -179,7 +178,7 @@ pub(crate) fn install_state(
     store.install(building, rows, state.header_row(), applied_index(state))
 }
 
-/// What openraft drives.
+/// The state machine that openraft drives.
 pub(crate) struct StateMachine {
     applied: Arc<Applied>,
     store: StateStore,
@@ -242,8 +241,8 @@ impl StateMachine {
             is_new: change.is_new,
         };
         let rows = changes.iter().map(row).collect();
-        // Nobody else writes, so that what is not full now does not block; moving the thread's
-        // other tasks elsewhere costs more than most writes.
+        // This task is the only writer, so a store that is not full now will not block. Moving this thread's other
+        // tasks to another thread costs more than most writes.
         if self.store.is_full() {
             runtime::in_place(|| self.store.write(rows, bodies, header, index)).await?;
         } else {
@@ -258,7 +257,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// The state as it is now.
+    /// An image of the current state.
     fn image(&self) -> Image {
         let (state, pin) = self.applied.pinned();
         Image::kept(state, self.store.clone(), pin)
@@ -334,7 +333,7 @@ pub(crate) fn apply_entry(
     applied.map_err(io::Error::other)
 }
 
-/// The leader's wall clock in an entry that was applied and has changed rows.
+/// The leader's wall-clock time in an applied entry that changed rows.
 #[cfg(not(feature = "sim"))]
 fn wall_ms(entry: &Entry) -> u64 {
     let EntryPayload::Normal(batch) = &entry.payload else { return 0 };
@@ -353,7 +352,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (done, synced) = oneshot::channel();
         self.store.sync(Box::new(move |result| {
-            // The waiter is gone only when raft has been stopped.
+            // The waiter is gone only if Raft has stopped.
             let _ = done.send(result);
         }));
         synced.await.map_err(|_| io::Error::other("the state store has stopped"))??;
@@ -362,7 +361,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// What openraft wants to know about a state: its last log id and membership.
+/// A state's metadata for openraft: its last log id and membership.
 pub(crate) fn snapshot_meta(state: &State) -> io::Result<SnapshotMeta> {
     let header = state.header();
     let last_membership = match &header.membership {

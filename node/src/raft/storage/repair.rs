@@ -1,4 +1,4 @@
-//! Opens the log at a start, and repairs damage in entries that the stored state already has.
+//! Opens the log at startup, and repairs damage in entries that the stored state already contains.
 
 use holdfast_machine::State;
 

@@ -1,4 +1,4 @@
-//! Applies a log to a stored state while consensus does not run: for a recovery, and for a fork.
+//! Applies a log to a stored state while Raft is not running, for a recovery or a fork.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,7 @@ use crate::store::{Hash, LogStart, LogStore, StateStore};
 
 /// How much of the log is read at a time, in bytes.
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// How many of the last entries are searched for a time. Those of elections and members have none.
+/// How many of the last entries are searched for a timestamp. Election and membership entries have none.
 const DATED_WITHIN: u64 = 64;
 
 /// A state in memory that is ahead of the stored one.
@@ -24,7 +24,7 @@ pub(crate) struct Replayed {
     pub(crate) state: State,
     /// The bodies that the store does not have.
     pub(crate) bodies: BTreeMap<Hash, Arc<[u8]>>,
-    /// The time of its last dated entry, in milliseconds since 1970.
+    /// The time of the last entry that has a timestamp, in milliseconds since 1970.
     pub(crate) unix_ms: Option<u64>,
 }
 
@@ -33,13 +33,13 @@ impl Replayed {
         Replayed { state, bodies: BTreeMap::new(), unix_ms: None }
     }
 
-    /// Notes only the time of an entry, if it can be read.
+    /// Records an entry's time without applying the entry. Does nothing if the time cannot be read.
     pub(crate) fn note_time(&mut self, index: u64, record: &[u8]) {
         let entry = codec::decode_record(index, &Bytes::copy_from_slice(record));
         self.unix_ms = entry.ok().as_ref().and_then(time).or(self.unix_ms);
     }
 
-    /// A body of its state.
+    /// Reads a body of the replayed state.
     pub(crate) fn body(&self, store: &StateStore, hash: &Hash) -> io::Result<Arc<[u8]>> {
         self.bodies.get(hash).cloned().map_or_else(|| store.body(hash), Ok)
     }
@@ -49,7 +49,7 @@ impl Replayed {
         self.state.header().applied.map_or(0, |at| at.index + 1)
     }
 
-    /// Applies the whole log, since each entry may have been acknowledged.
+    /// Applies the whole log, because any entry may have been acknowledged.
     pub(crate) fn apply_log(&mut self, log: &LogStore, start: &LogStart) -> io::Result<()> {
         let end = start.last_index.map_or(0, |last| last + 1);
         let dated_from = end.saturating_sub(DATED_WITHIN);
@@ -62,7 +62,7 @@ impl Replayed {
         Ok(())
     }
 
-    /// Applies an entry unless the state has it, and notes its time if it is not before `dated_from`.
+    /// Applies an entry unless the state already has it. Records the entry's time if `index` is at least `dated_from`.
     pub(crate) fn take(&mut self, index: u64, record: &Bytes, dated_from: u64) -> io::Result<()> {
         let entry = codec::decode_record(index, record)?;
         if index >= dated_from {
@@ -80,7 +80,7 @@ impl Replayed {
     }
 }
 
-/// `None` also for a batch that cannot be decoded; applying it reports that.
+/// An entry's time, if any. Also `None` for an undecodable batch; applying the batch reports that error.
 fn time(entry: &Entry) -> Option<u64> {
     let EntryPayload::Normal(batch) = &entry.payload else { return None };
     holdfast_machine::Entry::decode(&batch.0).ok().map(|batch| batch.wall_ms)

@@ -1,35 +1,36 @@
-//! Where the term changes in a log, also in its purged part.
+//! The positions at which the term changes in a log, including its purged part.
 //!
-//! A snapshot names only its last entry. From the entries on both sides of each change of term, its receiver can
-//! tell whether it continues the receiver's own history (`committed`).
+//! A snapshot names only its last entry. With the entries on both sides of each term change, the receiver can tell
+//! whether the snapshot continues the receiver's own history (`committed`).
 //!
-//! Invariant: every remembered id is, or was until it was purged, that of an entry in this log.
+//! Invariant: every remembered id belongs to an entry that is in this log, or was purged from it.
 //!
-//! What it leaves out: changes before the last [`PURGED_MAX`] ids, and those within a snapshot that this node received.
+//! Not covered: term changes before the last [`PURGED_MAX`] ids, and term changes inside a snapshot that this node
+//! received.
 
 use std::io;
 
 use crate::raft::codec;
 use crate::raft::types::LogId;
 
-/// How many ids of purged entries are kept: those of 32 elections. They are in the header of each file of the log.
+/// How many ids of purged entries are kept, enough for 32 elections. They are stored in the header of each log file.
 const PURGED_MAX: usize = 64;
 
-/// The last entry of each term and the first of the next one, in the order of the log.
+/// The last entry of each term and the first entry of the next, in log order.
 #[derive(Default)]
 pub(super) struct Terms(Vec<LogId>);
 
 impl Terms {
-    /// Reads the mark of [`Terms::purge`]: the last purged entry, and what was known up to it.
+    /// Decodes the purge record from [`Terms::purge`]: the last purged entry, and the term changes up to that entry.
     pub(super) fn from_mark(mark: &[u8]) -> io::Result<(LogId, Terms)> {
-        // Older releases, and a restore, write the first part alone.
+        // Older releases and restores write only the last purged entry, without the term changes.
         if let Ok(purged) = codec::decode("purged log id", mark) {
             return Ok((purged, Terms::default()));
         }
         codec::decode("purged log id", mark).map(|(purged, ids)| (purged, Terms(ids)))
     }
 
-    /// Finds the changes between two entries by bisection. `id_at` reads the log.
+    /// Finds the term changes between two entries by bisection. `id_at` reads the log.
     pub(super) fn search(
         &mut self,
         from: LogId,
@@ -60,7 +61,7 @@ impl Terms {
         self.0.retain(|id| id.index < from);
     }
 
-    /// Returns the mark to store with a purge. A snapshot also purges entries that were never committed.
+    /// Returns the record to store with a purge. A snapshot may also purge uncommitted entries; the record omits those.
     pub(super) fn purge(&mut self, upto: LogId, committed: Option<LogId>) -> Vec<u8> {
         self.0.retain(|id| id.index > upto.index || Some(id.index) <= committed.map(|at| at.index));
         self.0.drain(..self.up_to(upto.index).len().saturating_sub(PURGED_MAX));
@@ -81,7 +82,7 @@ mod tests {
         LogId::new_term_index(term, index)
     }
 
-    /// The changes in a log whose entries have these terms.
+    /// The term changes in a log whose entries have these terms.
     fn of(terms: &[u64]) -> Terms {
         let id_at = |index| Ok(id(terms[usize::try_from(index).unwrap()], index));
         let (first, last) = (id_at(0).unwrap(), id_at(terms.len() as u64 - 1).unwrap());

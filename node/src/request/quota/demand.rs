@@ -1,15 +1,15 @@
-//! What a request asks of the quota and of the disks.
+//! Estimates how much quota and disk space a request needs.
 
 use holdfast_machine::{Command, Request, State, fenced, keyed, stm, values};
 
-/// What a request needs room for.
+/// The space that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Demand {
-    /// The most bytes that it adds to the state.
+    /// The maximum number of bytes that the request adds to the state.
     pub(super) growth: u64,
-    /// The bytes that it writes: the request, and a value that it changes in part.
+    /// The bytes written: the request itself, plus any value that the request partially changes.
     pub(super) bytes: u64,
-    /// Whether it stores data, new or in place of old data.
+    /// Whether the request stores data, by adding new data or by overwriting old data.
     pub(super) stores: bool,
 }
 
@@ -23,7 +23,7 @@ impl Demand {
     }
 }
 
-/// If the command writes a value or a variable: how many bytes of the old value it writes again.
+/// For a command that writes a value or a variable, returns how many bytes of the old value are rewritten.
 fn overwrite(command: &Command, state: &State) -> Option<usize> {
     if let Command::State(command)
     | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. }) = command
@@ -31,7 +31,7 @@ fn overwrite(command: &Command, state: &State) -> Option<usize> {
         return match command {
             values::Command::Set { .. } | values::Command::Create { .. } => Some(0),
             values::Command::Edit { namespace, object, name, .. } => {
-                // A row that cannot be read is left for apply to find.
+                // Ignore an unreadable row here. Applying the request reports the error.
                 let found = values::get(state, namespace, *object, name).unwrap_or(None);
                 Some(found.map_or(0, |found| found.value.len()))
             }
@@ -82,7 +82,7 @@ mod tests {
         commit(stm::Write::Put { key, codec: stm::Codec::Bytes, value })
     }
 
-    /// The demand of a command on a state that has the value of `set` and the variable of `put`.
+    /// The demand of a command, on a state that holds what the helpers `set` and `put` write.
     fn demand(command: Command) -> Demand {
         let (namespace, name, class_name) = ("default".into(), "object".into(), "Test".into());
         let object = values::Command::GetObjectId { namespace, name, class_name };

@@ -1,17 +1,16 @@
-//! Whether there is room to grow: the quota of the state, and the disks of the voters.
+//! Limits the state's growth by the quota and by the free space on the voters' disks.
 //!
-//! The model: the leader asks here before it proposes a request that adds to the state. A refusal is
-//! the leader's alone and part of no entry, so that nodes with other settings apply the same.
-//! Whatever does not grow (see [`State::growth`](holdfast_machine::State::growth)) goes on: beyond
-//! the quota there is memory, and below the floor there is disk, which `reserve` shares out.
+//! The leader checks here before it proposes a request that grows the state. Only the leader refuses, and the refusal
+//! is not in any entry, so nodes with different settings still apply the same entries. Requests that do not grow the
+//! state (see [`State::growth`](holdfast_machine::State::growth)) continue, because there is still memory beyond the
+//! quota and disk space below the floor. `reserve` divides up that disk space.
 //!
-//! A disk can run out of inodes before it runs out of bytes. So as many are kept free as there would be files
-//! if the bytes that are kept free were used up by the smallest values that get a file of their own.
+//! A disk can run out of inodes before it runs out of bytes. So there is also a floor for inodes: the number of files
+//! needed to fill the byte floor with the smallest values that get their own file.
 //!
 //! Invariants:
-//! - What is admitted never brings the state beyond its quota, also when all that is on its way is
-//!   applied first.
-//! - What begins at one value ends only at another one, so that nothing flaps at a limit.
+//! - An admitted request never takes the state beyond its quota, even if all requests in flight are applied first.
+//! - Each condition starts and ends at different thresholds, so that nothing flaps at a limit.
 
 mod demand;
 mod reserve;
@@ -27,14 +26,14 @@ use crate::store::StateStore;
 pub(crate) use demand::Demand;
 use reserve::Reserve;
 
-/// Once more than this part of what is left above the floor was admitted, or of the floor itself,
-/// disks are looked at: somebody else may have filled them meanwhile.
+/// Disks are checked again once the admitted growth exceeds this fraction of the space above the floor, or of the floor
+/// itself. Another process may have filled the disks in the meantime.
 const LOOK_SHARE: u64 = 64;
-/// Inodes for all that is not a large value: the log, the state, and what is written aside and renamed. A node that
-/// takes in a snapshot has another state for a while, with some ten files.
+/// Inodes for everything except large values: the log, the state, and temporary files that are renamed. A node that
+/// receives a snapshot briefly has a second state, with about ten files.
 const INODES_BESIDE: u64 = 64;
 
-/// A request for which there is no room. It was not proposed.
+/// Why there is no space for a request. The request was not proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoRoom {
     #[error(
@@ -57,33 +56,33 @@ pub(crate) enum NoRoom {
     Inodes { node: u64, actual: u64, allowed: u64 },
 }
 
-/// What one node knows of the disk that its data is on.
+/// The free space on a node's data disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) node: u64,
-    /// What will be free when the node has written the state that it has applied.
+    /// The bytes that will be free once the node has written its applied state.
     pub(crate) free_bytes: u64,
     pub(crate) floor_bytes: u64,
-    /// How many files can still be made; `u64::MAX` where the file system sets no limit.
+    /// How many more files can be created; `u64::MAX` if the file system has no limit.
     pub(crate) free_inodes: u64,
     pub(crate) floor_inodes: u64,
-    /// One of them fell below its floor, and not both have risen well above it since.
+    /// Set when free bytes or free inodes fall below their floor. Cleared when both are well above their floors.
     pub(crate) is_low: bool,
 }
 
 impl Space {
-    /// The free bytes that overwrites must leave: the half of the reserve that is for deletes and leases.
+    /// The bytes that overwrites must leave free. This half of the reserve is kept for deletes and leases.
     pub(crate) fn overwrite_floor(self) -> u64 {
         self.floor_bytes / 2
     }
 
-    /// How much a new generation of the state leaves free. Deletes make sled grow, so a disk that is low because of
-    /// the state can only recover by a new generation; that may take half of what is left.
+    /// The bytes that a new generation of the state must leave free. Deletes make sled grow, so only a new generation
+    /// can free a disk that the state has filled. The new generation may use half of the remaining space.
     pub(crate) fn spare_bytes(self) -> u64 {
         if self.is_low { self.free_bytes / 2 } else { self.floor_bytes }
     }
 
-    /// What a disk that is low lacks: that of which the smaller part of its floor is left.
+    /// The refusal for a low disk. Names bytes or inodes, whichever is lower relative to its floor.
     pub(crate) fn no_room(self) -> NoRoom {
         let Space { node, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low: _ } = self;
         let part = |free: u64, of_other: u64| u128::from(free) * u128::from(of_other);
@@ -95,16 +94,16 @@ impl Space {
     }
 }
 
-/// See the head of this file.
+/// Admits requests by the quota and the disk space; see the module docs.
 pub(crate) struct Quota {
     quota_bytes: u64,
     floor_bytes: u64,
     floor_inodes: u64,
     sums: Arc<Sums>,
     disks: Mutex<Disks>,
-    /// One permit: whoever looks at this node's disk has it.
+    /// A single permit, held while this node's disk is being checked.
     looking: Arc<Semaphore>,
-    /// Told when so much was admitted that disks are to be looked at before their time.
+    /// Notified when enough growth was admitted that the disks should be checked early.
     look_soon: Notify,
     refused_quota: AtomicU64,
     refused_disk: AtomicU64,
@@ -113,22 +112,22 @@ pub(crate) struct Quota {
 #[derive(Default)]
 struct Disks {
     own: Option<Space>,
-    /// Growth that was admitted since then.
+    /// The growth admitted since the last check.
     admitted: u64,
-    /// Why nothing may grow, while this node leads.
+    /// Why growth is refused. Only set on the leader.
     no_room: Option<NoRoom>,
     reserve: Reserve,
 }
 
 #[derive(Debug, Default)]
 struct Sums {
-    /// Growth that was admitted and is not known to be applied.
+    /// Growth that was admitted but is not known to be applied.
     in_flight: AtomicU64,
-    /// The cost to the disk of all requests that were applied or given up.
+    /// The disk cost of all requests that were applied or abandoned.
     finished: AtomicU64,
 }
 
-/// A request on its way into the state, until it is dropped.
+/// An admitted request, which counts as in flight until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     growth: u64,
@@ -159,7 +158,7 @@ impl Quota {
         }
     }
 
-    /// Admits a request, or says why not; `state_bytes` tells how large the newest applied state is.
+    /// Admits a request or returns why not. `state_bytes` returns the size of the latest applied state.
     pub(crate) fn admit(
         &self,
         demand: Demand,
@@ -188,8 +187,8 @@ impl Quota {
             self.refused_disk.fetch_add(1, Ordering::Relaxed);
             return Err(no_room);
         }
-        // In this order: what is applied between the two looks is counted twice, not never. One
-        // task admits, so nothing is added meanwhile.
+        // Order matters: a request applied between the two reads is counted twice instead of being missed. Only one
+        // task admits requests, so no request is added between the reads.
         let in_flight = self.sums.in_flight.load(Ordering::Acquire);
         let actual = state_bytes().saturating_add(in_flight);
         let allowed = self.quota_bytes;
@@ -205,7 +204,7 @@ impl Quota {
         Admitted { growth, cost: 0, sums: Arc::clone(&self.sums) }
     }
 
-    /// Notes how much of this node's disk is free.
+    /// Records the free space on this node's disk.
     pub(crate) fn note_free(&self, node: u64, free_bytes: u64, free_inodes: u64) -> Space {
         let (floor_bytes, floor_inodes) = (self.floor_bytes, self.floor_inodes);
         let mut disks = locked(&self.disks);
@@ -218,34 +217,35 @@ impl Quota {
         own
     }
 
-    /// The one permit to look at this node's disk, which may hang.
+    /// The single permit for checking this node's disk. A check may hang.
     pub(crate) fn looking(&self) -> &Arc<Semaphore> {
         &self.looking
     }
 
-    /// Waits until it is time to look at disks, whatever the time.
+    /// Waits until the disks need an early check.
     pub(crate) async fn look_is_due(&self) {
         self.look_soon.notified().await;
     }
 
-    /// The cost to the disk of all requests that were applied or given up, for [`Quota::note_voters`].
+    /// The disk cost of all requests that were applied or abandoned, for [`Quota::note_voters`].
     pub(crate) fn finished(&self) -> u64 {
         self.sums.finished.load(Ordering::Acquire)
     }
 
-    /// Decides what is admitted by the disks of the voters that answered, the own among them, and the number
-    /// of all voters; `None` if this node does not lead. `finished` was read before the disks were measured.
+    /// Updates the admission limits. `voters` holds the disks of the voters that answered, including this node, and the
+    /// total number of voters. `voters` is `None` if this node is not the leader. `finished` was read before the disks
+    /// were measured.
     pub(crate) fn note_voters(&self, voters: Option<(&[Space], usize)>, finished: u64) {
         let mut disks = locked(&self.disks);
         let Some(own) = disks.own else { return };
         disks.no_room = voters.and_then(|(spaces, voters)| judge(own.node, spaces, voters));
         let (spaces, voters) = voters.unwrap_or_default();
-        // Disks that fill up together differ a little, and overwrites must not stop the fullest one.
+        // Disks that fill up together differ slightly, and overwrites must not stop the node with the fullest disk.
         let needed = if disks.no_room.is_some() { voters } else { voters / 2 + 1 };
         disks.reserve.note(own, spaces, needed, finished);
     }
 
-    /// This node's disk as it was last looked at.
+    /// This node's disk space at the last check.
     pub(crate) fn space(&self) -> Option<Space> {
         locked(&self.disks).own
     }
@@ -254,7 +254,7 @@ impl Quota {
         self.quota_bytes
     }
 
-    /// How many requests were refused since the start: for the quota, and for a disk.
+    /// How many requests were refused since startup: first the count for the quota, then the count for low disks.
     pub(crate) fn refused(&self) -> (u64, u64) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (count(&self.refused_quota), count(&self.refused_disk))
@@ -262,8 +262,8 @@ impl Quota {
 }
 
 impl Disks {
-    /// Why nothing may grow; else counts the growth. What is admitted comes to the disk several
-    /// times, in log and state, so a look is due once it is a small part of what is left.
+    /// Counts the growth, or returns why it is refused. Admitted bytes reach the disk several times, in the log and in
+    /// the state. So a disk check is due once the admitted bytes reach a small fraction of the free space.
     fn admit(&mut self, growth: u64, look_soon: &Notify) -> Option<NoRoom> {
         if self.no_room.is_some() {
             return self.no_room;
@@ -286,13 +286,13 @@ impl Disks {
     }
 }
 
-/// Low below the floor, and from there on until an eighth more than the floor is free.
+/// A disk becomes low when its free space falls below the floor. It stays low until the free space is an eighth above
+/// the floor.
 fn is_low(was_low: bool, free: u64, floor: u64) -> bool {
     free < if was_low { floor.saturating_add(floor / 8) } else { floor }
 }
 
-/// Nothing grows while the leader's own disk is low, nor while so many voters' are that the rest
-/// is no quorum.
+/// Growth is refused while the leader's own disk is low, or while the voters with enough space are not a quorum.
 fn judge(own: u64, spaces: &[Space], voters: usize) -> Option<NoRoom> {
     let low: Vec<Space> = spaces.iter().copied().filter(|space| space.is_low).collect();
     if let Some(space) = low.iter().find(|space| space.node == own) {
@@ -303,13 +303,12 @@ fn judge(own: u64, spaces: &[Space], voters: usize) -> Option<NoRoom> {
     lowest.filter(|_| !is_quorum_left).map(Space::no_room)
 }
 
-/// How the state stands against its quota.
+/// How full the state is relative to its quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QuotaLevel {
-    /// At 80 % or above, and from there on until below 75 %.
+    /// Set at 80 % or above, and cleared below 75 %.
     pub(crate) is_near: bool,
-    /// Growth was refused, and from there on until nothing was refused between two looks and less
-    /// than 95 % are used.
+    /// Set when growth is refused. Cleared when nothing was refused between two checks and usage is below 95 %.
     pub(crate) is_full: bool,
 }
 

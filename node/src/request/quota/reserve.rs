@@ -1,7 +1,8 @@
-//! Who may use the reserve: the disk space below the floor.
+//! Decides which requests may use the reserve, the disk space below the floor.
 //!
-//! Every request takes disk space for a while, in the log and in the state, even if it adds nothing to the state.
-//! The leader subtracts what it has admitted from the free space that it last measured, and refuses by the result:
+//! Every request temporarily takes disk space in the log and in the state, even if it does not grow the state. The
+//! leader subtracts the admitted bytes from the last measured free space, and refuses a request that would leave too
+//! little:
 //!
 //! | request | must leave |
 //! |---|---|
@@ -11,30 +12,30 @@
 
 use super::{Demand, NoRoom, Space};
 
-/// What a byte of a request takes on the disk: one in the log, and two in the state.
+/// Disk bytes per request byte: one in the log, and two in the state.
 const COPIES: u64 = 3;
-/// Enough for a request with a namespace and two names of the greatest length.
+/// Enough for a request with a namespace and two names of maximum length.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
-/// What only small requests may use: two files of the log.
+/// The space that only small requests may use: two log files.
 const LAST_BYTES: u64 = 16 << 20;
-/// The disks are measured again once requests may have taken this part of what is left for overwrites.
+/// The disks are measured again once requests may have used this fraction of the space left for overwrites.
 const LOOK_SHARE: u64 = 8;
-/// But not for less than this, so that keep-alives on a full disk do not cause a measurement each.
+/// Minimum bytes between measurements, so that a full disk is not measured after every keep-alive.
 const LOOK_BYTES_MIN: u64 = 1 << 20;
 
-/// The leader's estimate of the free space. Its sums count bytes on the disk since the node started.
+/// The leader's estimate of the free space. Its totals count disk bytes since the node started.
 #[derive(Default)]
 pub(super) struct Reserve {
-    /// The disk that limits writes; `None` if none has a floor.
+    /// The disk that limits writes; `None` if no disk has a floor.
     tightest: Option<Space>,
     /// The cost of all admitted requests.
     admitted: u64,
-    /// The part of it that the free space of `tightest` accounts for.
+    /// The part of `admitted` that is already reflected in the free space of `tightest`.
     measured: u64,
 }
 
 impl Reserve {
-    /// Admits a request and returns its cost, or says why there is no room.
+    /// Admits a request and returns its cost, or returns why there is no space.
     pub(super) fn admit(&mut self, demand: Demand) -> Result<u64, NoRoom> {
         let cost = demand.bytes * COPIES;
         if let Some(disk) = self.tightest
@@ -62,9 +63,11 @@ impl Reserve {
         self.tightest.is_some_and(is_much)
     }
 
-    /// Notes a measurement that began when requests of the cost `finished` had been applied or given up.
+    /// Records a measurement. `finished` is the cost of the requests that were applied or abandoned before the
+    /// measurement began.
     ///
-    /// The leader's own disk must have room, and so must `needed` of the `voters`, which include the leader.
+    /// The leader's own disk must have space. So must at least `needed` of the disks in `voters`, which includes the
+    /// leader's.
     pub(super) fn note(&mut self, own: Space, voters: &[Space], needed: usize, finished: u64) {
         let mut voters = voters.to_vec();
         voters.sort_by_key(|disk| std::cmp::Reverse(room(disk)));
@@ -114,7 +117,7 @@ mod tests {
         reserve.admit(overwrite(400)).expect("it just fits");
         let refused = NoRoom::Disk { node: 1, actual: FLOOR / 2, allowed: FLOOR };
         assert_eq!(reserve.admit(overwrite(1)), Err(refused));
-        // The first one has taken no space, and the second one is not applied yet.
+        // The first request took no space, and the second is not applied yet.
         reserve.note(own, &[own], 1, first);
         assert!(reserve.admit(overwrite(601)).is_err());
         assert!(reserve.admit(overwrite(600)).is_ok());

@@ -18,9 +18,9 @@ pub(crate) struct LogStore(Arc<OpenLog>);
 
 struct OpenLog {
     dir: DataDir,
-    /// As it reads, synced or not.
+    /// The log as readers see it, including unsynced writes.
     image: Mutex<LogImage>,
-    /// Who waits for the next sync.
+    /// The callbacks waiting for the next sync.
     waiting: Mutex<Vec<Done>>,
     urgent: Notify,
 }
@@ -107,7 +107,7 @@ impl LogStore {
 }
 
 impl OpenLog {
-    /// The writer: group commit until the process dies.
+    /// The writer task, which does group commits until the process dies.
     async fn write(self: Arc<OpenLog>) {
         loop {
             self.urgent.notified().await;

@@ -1,13 +1,12 @@
-//! The store of a simulated node, in memory, with what a disk may do to it.
+//! The in-memory store of a simulated node, with disk faults.
 //!
-//! The model is that of `store`: one writer for the log, which makes whatever waits durable with
-//! one sync, and one for the state's rows, which makes a checkpoint now and then. A sync takes time,
-//! and what no sync has covered is at the mercy of a crash: some first part of it is there
-//! afterwards, perhaps none, perhaps all; the write at its end may be torn, so that only its first
-//! entries are there. What a sync has covered is there.
+//! Like `store`, this module has two writers. The log writer makes all queued writes durable with one sync. The state
+//! writer writes periodic checkpoints of the rows. A sync takes time. Synced data always survives a crash. Of the
+//! unsynced writes, an arbitrary prefix survives, from none to all. The last surviving write may be torn, so that only
+//! its first entries remain.
 //!
-//! Invariant, as of the real store: after a crash the log is a prefix of what was written, which
-//! contains everything that was acknowledged; rows and bodies are those of one applied index.
+//! Invariant, as in the real store: after a crash the log is a prefix of what was written, and contains everything that
+//! was acknowledged. Rows and bodies belong to one applied index.
 
 mod log;
 mod state;
@@ -29,9 +28,9 @@ pub(crate) use crate::store::pins::{Pin, Pins};
 pub(crate) use log::LogStore;
 pub(crate) use state::{Building, StateStore};
 
-/// What a sync of a disk in order takes.
+/// The duration of a sync on a healthy disk.
 const SYNC: Range<Duration> = Duration::from_micros(100)..Duration::from_millis(3);
-/// One sync in so many takes much longer: the disk was busy.
+/// One sync in this many takes much longer, as on a busy disk.
 const STALL_ONE_IN: u32 = 500;
 const STALL: Range<Duration> = Duration::from_millis(20)..Duration::from_millis(400);
 
@@ -39,17 +38,17 @@ const STALL: Range<Duration> = Duration::from_millis(20)..Duration::from_millis(
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Key and value of a row.
 pub(crate) type Row = (Arc<[u8]>, Arc<[u8]>);
-/// A change of a row: its key, and its new value unless it was removed.
+/// A change to a row: the key, and the new value unless the row was removed.
 pub(crate) struct RowChange {
     pub(crate) key: Arc<[u8]>,
     pub(crate) value: Option<Arc<[u8]>>,
     pub(crate) is_new: bool,
 }
-/// What a body is found by.
+/// The hash that identifies a body.
 pub(crate) type Hash = [u8; 32];
-/// A body that comes, or without bytes goes.
+/// A body to add (with its bytes) or to remove (`None`).
 pub(crate) type BodyChange = (Hash, Option<Arc<[u8]>>);
-/// Nothing here keeps a store from opening.
+/// A simulated store never fails to open.
 pub(crate) type StoreError = std::convert::Infallible;
 /// Recording a boot never fails either.
 pub(crate) type DirError = std::convert::Infallible;
@@ -61,35 +60,35 @@ pub(crate) mod sync {
     }
 }
 
-/// What is on one node's disk; clones share it. It outlives the node's processes.
+/// The contents of one node's disk, which outlive the node's processes. Clones share them.
 #[derive(Clone)]
 pub(crate) struct DataDir(Arc<Mutex<Platter>>);
 
 struct Platter {
     random: SmallRng,
     log: LogImage,
-    /// Written, and not yet covered by a sync; the oldest first.
+    /// Writes that are not synced yet, oldest first.
     unsynced: VecDeque<Work>,
     rows: BTreeMap<Arc<[u8]>, Arc<[u8]>>,
     bodies: BTreeMap<Hash, Arc<[u8]>>,
     applied_index: u64,
     /// The checkpoint that is being written.
     checkpoint: Option<Pending>,
-    /// Multiplies what syncs take.
+    /// A multiplier for sync durations.
     slowness: u32,
-    /// No sync ends before this time of the simulation.
+    /// No sync completes before this simulation time.
     stalled_until: Duration,
-    /// Drawn when the disk was new.
+    /// Chosen when the disk was created.
     incarnation: u64,
-    /// Whether another disk has been where this one is, so that it may lack what that one had.
+    /// Whether this disk replaced another disk, and so may lack the old disk's data.
     may_lack: bool,
-    /// Both durable at once: the real store returns only then.
+    /// `boot` and `heard` are durable immediately, because the real store syncs them before it returns.
     boot: BootRecord,
     heard: Heard,
 }
 
 impl DataDir {
-    /// An empty disk, known by this incarnation.
+    /// An empty disk with this incarnation.
     pub(crate) fn new(seed: u64, incarnation: u64) -> DataDir {
         DataDir(Arc::new(Mutex::new(Platter {
             random: SmallRng::seed_from_u64(seed),
@@ -108,13 +107,13 @@ impl DataDir {
         })))
     }
 
-    /// The same disk for a machine that had another one.
+    /// Marks this disk as the replacement for another one.
     pub(super) fn in_place_of_another(self) -> DataDir {
         self.lock().may_lack = true;
         self
     }
 
-    /// A copy for the same machine, of what a crash would leave now.
+    /// A copy of what would survive a crash now, for the same machine.
     pub(super) fn copy(&self) -> DataDir {
         let mut platter = self.lock();
         let seed = platter.random.random();
@@ -143,7 +142,7 @@ impl DataDir {
         self.lock().may_lack
     }
 
-    /// What no crash takes of the entry at this index.
+    /// What the disk durably holds of the entry at this index.
     pub(super) fn entry(&self, index: u64) -> Kept {
         let platter = self.lock();
         let is_purged = platter.log.purged.as_ref().is_some_and(|(purged, _)| *purged >= index);
@@ -174,34 +173,34 @@ impl DataDir {
         self.lock().incarnation
     }
 
-    /// Whether this is a copy, and nobody has accepted that yet.
+    /// Whether this is a copy that has not been accepted yet.
     pub(crate) fn is_copy(&self) -> bool {
         self.lock().boot.is_copy
     }
 
-    /// Accepts a copy if it was `moved`; see `store`. Whoever starts a node looks at `is_copy`.
+    /// Accepts a copy if `moved` is set; see `store`. The code that starts a node checks `is_copy`.
     pub(crate) fn check_place(&self, moved: bool) -> Result<(), DirError> {
         self.lock().boot.is_copy &= !moved;
         Ok(())
     }
 
-    /// Notes for good that this disk has forgotten what its node promised; see `store`.
+    /// Permanently records that this disk has lost data that its node promised to keep; see `store`.
     pub(crate) fn set_forgot(&self, why: &str) -> Result<(), DirError> {
         self.lock().boot.forget(why);
         Ok(())
     }
 
-    /// Why its node may never vote or acknowledge again.
+    /// Why this disk's node may never vote or acknowledge again.
     pub(crate) fn forgot(&self) -> Option<String> {
         self.lock().boot.forgot.clone()
     }
 
-    /// The latest that was heard of a node.
+    /// The latest information about another node.
     pub(crate) fn heard(&self, node: u64) -> Option<HeardOf> {
         self.lock().heard.of(node)
     }
 
-    /// Remembers what was heard of a node, if it is news; see `store`.
+    /// Records information about another node, if it is new; see `store`.
     pub(crate) fn hear(&self, node: u64, heard: HeardOf) -> io::Result<()> {
         let all = &mut self.lock().heard;
         if all.is_news(node, &heard) {
@@ -210,28 +209,27 @@ impl DataDir {
         Ok(())
     }
 
-    /// For messages only.
+    /// A path that is only used in messages.
     pub(crate) fn state_dir(&self) -> std::path::PathBuf {
         "state".into()
     }
 
-    /// Remembers what was heard of several nodes; see `store`.
+    /// Records information about several nodes; see `store`.
     pub(crate) fn hear_all(&self, heard: &[(u64, HeardOf)]) -> std::io::Result<()> {
         heard.iter().try_for_each(|(node, heard)| self.hear(*node, *heard))
     }
 
-    /// Makes every sync take so many times as long from now on.
+    /// Multiplies the duration of all future syncs by `slowness`.
     pub(crate) fn set_slowness(&self, slowness: u32) {
         self.lock().slowness = slowness;
     }
 
-    /// Lets no sync that begins from now on end within this time.
+    /// Keeps new syncs from completing until `lasts` has passed.
     pub(crate) fn stall(&self, lasts: Duration) {
         self.lock().stalled_until = runtime::since_start() + lasts;
     }
 
-    /// What the end of the process or of the power makes of what was not synced. Call it once the
-    /// process is dead.
+    /// Applies the effect of a crash or power cut to the unsynced writes. Call this once the process is dead.
     pub(crate) fn crash(&self) {
         let mut platter = self.lock();
         let platter = &mut *platter;
@@ -292,11 +290,11 @@ impl Platter {
 pub(super) enum Kept {
     Nothing,
     Entry(Bytes),
-    /// No longer as an entry, but what came of it.
+    /// The entry is gone, but its result is in the state.
     InTheState,
 }
 
-/// A log as it is after some writes.
+/// The contents of a log after some writes.
 #[derive(Clone, Default)]
 struct LogImage {
     vote: Option<Vec<u8>>,

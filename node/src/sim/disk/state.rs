@@ -11,10 +11,10 @@ use tokio::sync::Notify;
 use super::{BodyChange, DataDir, Done, Hash, Pending, Pins, Row, RowChange, StoreError};
 use crate::runtime::{self, locked};
 
-/// A checkpoint of the rows is made this long after the one before, as in the real store.
+/// The interval between checkpoints of the rows, as in the real store.
 const CHECKPOINT_EVERY: Duration = Duration::from_millis(500);
 
-/// Bodies with the index from which on nobody reads them.
+/// Removed bodies, each with the index at which it was removed.
 type Leaving = BTreeMap<Hash, (Arc<[u8]>, u64)>;
 
 /// The open rows of the state.
@@ -25,7 +25,7 @@ struct OpenRows {
     dir: DataDir,
     pending: Mutex<Pending>,
     pins: Pins,
-    /// Bodies that no row names any more, and from which index on nobody reads them.
+    /// Bodies that no row refers to, kept for readers of earlier states.
     leaving: Mutex<Leaving>,
     waiting: Mutex<Vec<Done>>,
     synced_index: AtomicU64,
@@ -33,7 +33,7 @@ struct OpenRows {
 }
 
 impl StateStore {
-    /// See `store`; nothing takes a file here.
+    /// See `store`. The simulation uses no files.
     pub(crate) const FILE_BYTES_MIN: u64 = 128 << 10;
 
     pub(crate) fn open(dir: &DataDir) -> Result<(StateStore, Vec<Row>), StoreError> {
@@ -75,17 +75,17 @@ impl StateStore {
         Ok(())
     }
 
-    /// Nothing ever waits for room here.
+    /// Writes never wait for space in the simulation.
     pub(crate) fn is_full(&self) -> bool {
         false
     }
 
-    /// Who reads which state; see `store`.
+    /// The pinned states; see `store`.
     pub(crate) fn pins(&self) -> &Pins {
         &self.0.pins
     }
 
-    /// A body that a pinned state names.
+    /// A body that a pinned state refers to.
     pub(crate) fn body(&self, hash: &Hash) -> io::Result<Arc<[u8]>> {
         let bytes = self.0.body(hash).ok_or_else(|| io::Error::other("a body is not there"))?;
         assert_eq!(blake3::hash(&bytes).as_bytes(), hash, "a body has its hash");
@@ -97,12 +97,12 @@ impl StateStore {
         Ok(())
     }
 
-    /// Begins another state; see `store`.
+    /// Starts building a new state; see `store`.
     pub(crate) fn build(&self) -> io::Result<Building> {
         Ok(Building::default())
     }
 
-    /// The last applied index that a crash leaves.
+    /// The last applied index that survives a crash.
     pub(crate) fn synced_index(&self) -> u64 {
         self.0.synced_index.load(Ordering::Relaxed)
     }
@@ -112,7 +112,7 @@ impl StateStore {
         self.0.urgent.notify_one();
     }
 
-    /// Puts a snapshot in the place of all rows, durably and at once.
+    /// Replaces all rows with a snapshot, atomically and durably.
     pub(crate) fn install(
         &self,
         building: Building,
@@ -121,7 +121,7 @@ impl StateStore {
         applied_index: u64,
     ) -> io::Result<()> {
         let rows = rows.chain([Ok(header_row)]).collect::<io::Result<_>>()?;
-        // Whoever sees the old state reads all its bodies from memory.
+        // Readers of the old state get all its bodies from memory.
         self.0.leave_all(applied_index);
         *locked(&self.0.pending) = Pending::default();
         let mut platter = self.0.dir.lock();
@@ -135,7 +135,7 @@ impl StateStore {
     }
 }
 
-/// A state in the making; see `store`.
+/// A state under construction; see `store`.
 #[derive(Default)]
 pub(crate) struct Building {
     bodies: BTreeMap<Hash, Arc<[u8]>>,
@@ -156,7 +156,7 @@ impl Building {
 }
 
 impl OpenRows {
-    /// Holds bodies in memory that go, until nobody reads them any more.
+    /// Keeps removed bodies in memory until no reader needs them.
     fn leave<'a>(&self, bodies: impl Iterator<Item = &'a BodyChange>, applied_index: u64) {
         for (hash, _) in bodies {
             if let Some(bytes) = self.body(hash) {
@@ -189,11 +189,11 @@ impl OpenRows {
         on_disk.or_else(|| locked(&self.leaving).get(hash).map(|(bytes, _)| bytes.clone()))
     }
 
-    /// The writer: a checkpoint whenever one is due or asked for.
+    /// The writer task, which writes a checkpoint whenever one is due or requested.
     async fn write(self: Arc<OpenRows>) {
         loop {
             let due = runtime::now() + CHECKPOINT_EVERY;
-            // Either way it is time.
+            // Write the checkpoint after either the timeout or a request.
             let _ = runtime::until(due, self.urgent.notified()).await;
             let waiting = std::mem::take(&mut *locked(&self.waiting));
             let pending = std::mem::take(&mut *locked(&self.pending));
@@ -202,7 +202,7 @@ impl OpenRows {
                 let time = self.dir.sync_time();
                 runtime::sleep(time).await;
                 let mut platter = self.dir.lock();
-                // None if a snapshot has taken its place meanwhile.
+                // `None` if a snapshot has replaced the checkpoint in the meantime.
                 if let Some(checkpoint) = platter.checkpoint.take() {
                     platter.take_checkpoint(checkpoint);
                     self.synced_index.store(platter.applied_index, Ordering::Relaxed);

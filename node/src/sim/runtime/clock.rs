@@ -1,6 +1,6 @@
-//! Clocks that run fast or slow, and the instants they show.
+//! Simulated clocks that may run fast or slow, and their instants.
 //!
-//! Invariant: what waits for an instant of a clock wakes when that clock shows it, never earlier.
+//! Invariant: a task that waits for an instant wakes when its clock reaches that instant, never earlier.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -8,28 +8,27 @@ use std::time::Duration;
 
 use super::{Host, since_start};
 
-/// What a clock shows when it begins to run, in nanoseconds: a day, so that a time-out can be
-/// subtracted from it.
+/// A clock's initial reading in nanoseconds: one day, so that a timeout can be subtracted from it.
 const BEGIN_NANOS: u64 = 86_400 * 1_000_000_000;
-/// The rate of a clock that is right.
+/// The rate of an accurate clock.
 pub(crate) const RIGHT: u64 = 1_000_000;
 
 /// A monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    /// When it began to run, in nanoseconds since the start of the simulation.
+    /// When the clock started, in nanoseconds since the start of the simulation.
     began: u64,
-    /// How many microseconds it counts in a second.
+    /// How many microseconds the clock counts per second.
     rate: u64,
 }
 
 impl Clock {
-    /// One that begins now.
+    /// Starts a clock now.
     pub(crate) fn start(rate: u64) -> Clock {
         Clock { began: nanos(since_start()), rate }
     }
 
-    /// That of the present host, or of the simulation outside of any.
+    /// The current host's clock, or the simulation's clock outside any host.
     pub(crate) fn current() -> Clock {
         Host::current().map_or(Clock { began: 0, rate: RIGHT }, |host| host.clock())
     }
@@ -40,12 +39,12 @@ impl Clock {
         Instant(BEGIN_NANOS + u64::try_from(shown).expect("a simulation lasts less than 500 years"))
     }
 
-    /// How long it takes until the clock has counted this much.
+    /// The simulation time that this clock needs to count `duration`.
     pub(super) fn to_pass(self, duration: Duration) -> Duration {
         self.until(self.now() + duration)
     }
 
-    /// How long it takes until the clock shows this.
+    /// The simulation time until this clock reaches `deadline`.
     pub(super) fn until(self, deadline: Instant) -> Duration {
         let shown = u128::from(deadline.0.saturating_sub(BEGIN_NANOS));
         let true_nanos = (shown * u128::from(RIGHT)).div_ceil(u128::from(self.rate));
@@ -58,8 +57,7 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX / 4)
 }
 
-/// What a host's clock shows, in nanoseconds. Those of different hosts have nothing to do with each
-/// other.
+/// A reading of a host's clock, in nanoseconds. Instants of different hosts are not comparable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Instant(u64);
 
@@ -116,7 +114,7 @@ impl SubAssign<Duration> for Instant {
 impl Sub<Instant> for Instant {
     type Output = Duration;
 
-    /// Zero if the other is later, as in tokio.
+    /// Saturates at zero, as in tokio.
     fn sub(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

@@ -1,10 +1,10 @@
-//! The process of one node: a clock, and tasks that die with it.
+//! The simulated process of one node: a clock, and tasks that die with it.
 //!
 //! Invariants:
-//! - A task is polled and dropped with its host as the present one, so whatever it spawns or asks
-//!   the time of is the host's.
-//! - After [`Host::kill`] no code of the host runs again, but for destructors.
-//! - A panic ends the task it comes from and is remembered: nothing in a node may panic.
+//! - A task's host is the current host while the task is polled or dropped. So the task uses that host's clock, and
+//!   spawns onto that host.
+//! - After [`Host::kill`], no code of the host runs again except destructors.
+//! - A panic ends its task and is recorded, because nothing in a node may panic.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ impl Host {
 
     /// The host of the task that is being polled.
     pub(crate) fn current() -> Option<Arc<Host>> {
-        // Gone when the thread ends, and with it every host.
+        // The thread-local is destroyed when the thread ends, along with every host.
         CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
     }
 
@@ -55,7 +55,7 @@ impl Host {
         self.clock
     }
 
-    /// Starts a task in this host, from wherever.
+    /// Spawns a task on this host, from any context.
     pub(crate) fn spawn<F>(self: &Arc<Host>, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -64,7 +64,7 @@ impl Host {
         spawn_in(Some(Arc::clone(self)), future)
     }
 
-    /// Ends every task where it stands, in the order they were started.
+    /// Aborts every task, in the order they were spawned.
     pub(crate) fn kill(self: &Arc<Host>) {
         let alive = {
             let mut tasks = locked(&self.tasks);
@@ -77,7 +77,7 @@ impl Host {
     }
 }
 
-/// Makes a host the present one, until dropped.
+/// Makes a host the current one until dropped.
 struct Entered(Option<Arc<Host>>);
 
 impl Entered {
@@ -89,12 +89,12 @@ impl Entered {
 impl Drop for Entered {
     fn drop(&mut self) {
         let before = self.0.take();
-        // An error means that the thread ends, where nothing asks any more.
+        // An error means that the thread is ending, so the value no longer matters.
         let _ = CURRENT.try_with(|current| current.replace(before));
     }
 }
 
-/// Values under the locks here change in single steps, so a panic elsewhere leaves them whole.
+/// Each update under these locks is a single step, so a panic cannot leave a value inconsistent.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -105,7 +105,7 @@ type Body = Pin<Box<dyn Future<Output = ()> + Send>>;
 struct Slot {
     host: Option<Arc<Host>>,
     number: u64,
-    /// None while it is polled, and once it has ended.
+    /// `None` while the task is being polled, and after it has ended.
     body: Mutex<Option<Body>>,
     aborted: std::sync::atomic::AtomicBool,
     waker: Mutex<Option<Waker>>,
@@ -129,7 +129,7 @@ impl Slot {
     }
 }
 
-/// What the executor polls.
+/// The future that the executor polls.
 struct Runner(Arc<Slot>);
 
 impl Future for Runner {
@@ -156,7 +156,7 @@ impl Future for Runner {
 
 impl Drop for Runner {
     fn drop(&mut self) {
-        // The simulation ends: destructors still ask for the time.
+        // The simulation is ending, but destructors may still read the clock.
         let body = locked(&self.0.body).take();
         if let Some(body) = body {
             self.0.drop_body(body);
@@ -179,7 +179,7 @@ where
             }
             JoinError::Panicked(text)
         });
-        // Nobody waits for most tasks.
+        // Most tasks are never awaited.
         let _ = sender.send(result);
     };
     let mut number = 0;
@@ -187,7 +187,7 @@ where
         let mut tasks = locked(&host.tasks);
         if tasks.dead {
             drop(tasks);
-            // The sender goes with the body: whoever waits learns that it was aborted.
+            // The sender is dropped with the body, so a waiter sees the task as aborted.
             return JoinHandle { result, slot: Weak::new() };
         }
         tasks.spawned += 1;
@@ -213,14 +213,14 @@ fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
     text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
 
-/// Resolves to a task's output; dropping it leaves the task alone.
+/// Resolves to a task's output. Dropping it detaches the task.
 pub(crate) struct JoinHandle<T> {
     result: oneshot::Receiver<Result<T, JoinError>>,
     slot: Weak<Slot>,
 }
 
 impl<T> JoinHandle<T> {
-    /// Ends the task at once.
+    /// Aborts the task immediately.
     pub(crate) fn abort(&self) {
         if let Some(slot) = self.slot.upgrade() {
             slot.abort();

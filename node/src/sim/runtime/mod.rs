@@ -1,13 +1,12 @@
-//! The runtime of a simulation: one thread, virtual time, everything drawn from one seed.
+//! The simulated runtime: one thread, virtual time, and all randomness from one seed.
 //!
-//! It is openraft-rt-sim, which polls tasks in the order they became runnable and jumps to the next
-//! timer when none is, with what a cluster in one process needs beside it: a [`Host`] for each
-//! node's process, which has a clock of its own and can be killed with all its tasks, whoever
-//! spawned them. A task belongs to the host of the task that spawned it; those of the network and
-//! of the test belong to none, and have the clock of the simulation itself.
+//! It builds on openraft-rt-sim, which polls tasks in the order they became runnable, and jumps to the next timer when
+//! no task is runnable. To run a cluster in one process, it adds a [`Host`] for each node's process. A host has its own
+//! clock and can be killed with all its tasks, including those that libraries spawned. A task belongs to the host of
+//! the task that spawned it. Tasks of the network and of the test have no host, and use the simulation's own clock.
 //!
-//! What differs from run to run is not here: branches of [`select`] are looked at in the order they
-//! are written, and [`watch`] wakes its receivers in the order they came.
+//! Runs are deterministic: [`select`] polls its branches in source order, and [`watch`] wakes its receivers in arrival
+//! order.
 
 mod clock;
 mod host;
@@ -24,13 +23,13 @@ use openraft_rt_sim::{SimInstant, SimRuntime};
 pub(crate) use clock::{Clock, Instant};
 pub(crate) use host::{Host, JoinError, JoinHandle};
 
-/// tokio's, with the branches in the order they are written.
+/// tokio's `select!`, with the branches polled in source order.
 macro_rules! select {
     ($($branches:tt)*) => { tokio::select! { biased; $($branches)* } };
 }
 pub(crate) use select;
 
-/// Starts a task in the present host.
+/// Spawns a task on the current host.
 pub(crate) fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -39,7 +38,7 @@ where
     host::spawn_in(Host::current(), future)
 }
 
-/// Starts a task that no host's death ends.
+/// Spawns a task that belongs to no host, and so survives any kill.
 pub(crate) fn spawn_outside<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -48,7 +47,7 @@ where
     host::spawn_in(None, future)
 }
 
-/// Runs work that would block where it is: there is no other thread, and it takes no time.
+/// Runs blocking work inline. There is no other thread, and the work takes no virtual time.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     work()
 }
@@ -69,7 +68,7 @@ pub(crate) async fn sleep(duration: Duration) {
     Base::sleep(duration).await;
 }
 
-/// Keeps the task's own phase, so that runs vary more.
+/// Does not align the task to other tasks' periods, so that runs vary more.
 pub(crate) async fn next_period(period: Duration) {
     sleep(period).await;
 }
@@ -100,18 +99,18 @@ pub(crate) fn now() -> Instant {
     Clock::current().now()
 }
 
-/// Virtual time in milliseconds, some time in 2023.
+/// Virtual wall-clock time in milliseconds, starting in 2023.
 pub(crate) fn wall_ms() -> u64 {
     const BEGIN_MS: u64 = 1_700_000_000_000;
     BEGIN_MS + u64::try_from(since_start().as_millis()).unwrap_or(u64::MAX - BEGIN_MS)
 }
 
-/// How long the simulation has run, by no host's clock.
+/// How long the simulation has run, independent of any host's clock.
 pub(crate) fn since_start() -> Duration {
     <SimInstant as openraft::Instant>::now().elapsed_since_start()
 }
 
-/// What openraft runs on.
+/// The runtime that openraft runs on.
 #[derive(Debug)]
 pub(crate) struct Base(SimRuntime);
 
@@ -121,7 +120,7 @@ impl Base {
     }
 }
 
-/// Fails once its time is over.
+/// A future that fails when its timeout expires.
 pub(crate) struct Timeout<F> {
     future: Pin<Box<F>>,
     sleep: Pin<Box<<SimRuntime as AsyncRuntime>::Sleep>>,
@@ -138,7 +137,7 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// The time was over first.
+/// The timeout expired first.
 #[derive(Debug, thiserror::Error)]
 #[error("the deadline has passed")]
 pub(crate) struct TimedOut;

@@ -1,13 +1,13 @@
-//! A value that many follow, as tokio's `watch`, but with receivers woken in the order they came.
+//! A channel like tokio's `watch` that wakes its receivers in arrival order.
 //!
-//! tokio spreads its receivers over several lists by a random number, and wakes list by list.
+//! tokio assigns its receivers to several lists at random, and wakes them list by list.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use tokio::sync::Notify;
 
-/// A guard of the value.
+/// A read guard for the value.
 pub(crate) struct Ref<'a, T>(RwLockReadGuard<'a, T>);
 
 impl<T> std::ops::Deref for Ref<'_, T> {
@@ -138,7 +138,7 @@ impl<T> Receiver<T> {
 
     pub(crate) async fn changed(&mut self) -> Result<(), Closed> {
         loop {
-            // Made before looking, so that it hears of what comes after the look.
+            // Register before checking, so that a change after the check is not missed.
             let changed = self.shared.changed.notified();
             let version = self.shared.version.load(Ordering::Relaxed);
             if version != self.seen {

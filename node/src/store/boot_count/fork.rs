@@ -1,6 +1,6 @@
 //! The decision to continue copied directories as a new cluster (decision 25).
 //!
-//! It is one line of text, in LIFE and on the wire: `FROM TO FOUNDER TERM INDEX ID/TICKET/ENDPOINT…`.
+//! It is encoded as one line of text, both in LIFE and on the wire: `FROM TO FOUNDER TERM INDEX ID/TICKET/ENDPOINT…`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,16 +11,16 @@ pub(crate) struct Fork {
     /// The ids of the old cluster and of the new one.
     pub(crate) from: String,
     pub(crate) to: String,
-    /// The node whose log becomes the first state.
+    /// The node whose log provides the initial state.
     pub(crate) founder: u64,
-    /// The log of the new cluster begins at this term and index, or later. Both are above those of all guests.
+    /// The new cluster's log begins at or after this term and index. Both are higher than in any guest's log.
     pub(crate) term: u64,
     pub(crate) index: u64,
-    /// The members that were present, the founder among them.
+    /// The members that were present, including the founder.
     pub(crate) guests: BTreeMap<u64, Guest>,
 }
 
-/// The one directory of a member that may vote in the new cluster at once.
+/// The only copy of a member's directory that may vote in the new cluster immediately.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Guest {
     pub(crate) ticket: u64,
@@ -32,8 +32,8 @@ impl Fork {
         self.guests.get(&node).is_some_and(|guest| guest.ticket == ticket)
     }
 
-    /// Whether the first state can replace a log in this term that is committed up to this index. If not, the old
-    /// cluster has gone on with that node.
+    /// Whether the fork's initial state can replace a log with this term and commit index. If it cannot, the old
+    /// cluster has continued with the node that has this log.
     pub(crate) fn follows(&self, term: u64, committed: u64) -> bool {
         term < self.term && committed < self.index
     }
@@ -53,8 +53,8 @@ impl Fork {
         is_valid.then_some(Fork { from, to, founder, term, index, guests })
     }
 
-    /// The id of a fork. It ends like the old id, but does not [succeed](holdfast_proto::succeeds) it, so neither the
-    /// originals nor their clients give way to it.
+    /// The cluster id of a fork. The new id has the same ending as the old id, but does not
+    /// [succeed](holdfast_proto::succeeds) it. So neither the original nodes nor their clients yield to the fork.
     pub(crate) fn id_from(old: uuid::Uuid) -> uuid::Uuid {
         let (mut new, old) = (uuid::Uuid::now_v7().into_bytes(), old.into_bytes());
         new[11] = !old[11];

@@ -1,10 +1,10 @@
-//! What a data directory remembers of its own life, and of the lives of other nodes.
+//! What a data directory remembers about its own boots and those of other nodes.
 //!
-//! A *life* is the time from one start of a directory to the next. A node whose peers have heard of
-//! a later start than it remembers lives in an older copy of its directory; what follows from that is
-//! decided elsewhere. How it is kept on disk is the store's affair.
+//! A *boot* lasts from one start of a directory to the next. If a node's peers have seen a later start than it
+//! remembers, the node runs on an older copy of its directory. Other modules decide what to do about that, and the
+//! store handles persistence.
 //!
-//! Invariant: the count of starts never falls, and what was forgotten stays forgotten.
+//! Invariant: the boot count never decreases, and a directory that is marked as having lost data stays marked.
 
 mod fork;
 
@@ -12,56 +12,55 @@ use std::collections::BTreeMap;
 
 pub(crate) use fork::{Fork, Guest};
 
-/// What was heard of another node.
+/// What this node knows about another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeardOf {
-    /// Of its data directory.
+    /// The incarnation of the other node's data directory.
     pub incarnation: u64,
-    /// The latest start of that directory.
+    /// The start count of that directory at its latest known start.
     pub starts: u64,
-    /// The nonce that came with it. Another one with the same start is that of another copy of the
-    /// directory.
+    /// The nonce of the latest start. The same start count with another nonce means another copy of the directory.
     pub nonce: u64,
-    /// How far its log is known to have gone. It may lag behind what the running node knows.
+    /// How far the other node's log is known to have reached. May lag behind what the running node knows.
     pub had: Option<Had>,
 }
 
-/// What a node had on its disk. Later values are greater.
+/// The end of the log that a node had on disk. Later values compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Had {
-    /// The term of the leader at that time.
+    /// The leader's term when the node had this log.
     pub term: u64,
-    /// The term and the index of its last entry.
+    /// The term and the index of the log's last entry.
     pub last: (u64, u64),
-    /// The nonce of the start that said so.
+    /// The nonce of the start during which the node reported this log end.
     pub nonce: u64,
 }
 
-/// What a directory remembers of its own life.
+/// What a directory remembers about its own boots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct BootRecord {
-    /// Those of commit ea948bb do not count.
+    /// The number of starts. The release of commit ea948bb does not count them.
     pub(crate) starts: u64,
-    /// Whether this was copied here, and nobody has accepted that yet.
+    /// Whether the directory is a copy that has not been accepted yet.
     pub(crate) is_copy: bool,
     /// Why the node may never vote or acknowledge again.
     pub(crate) forgot: Option<String>,
-    /// A random number that every copy draws anew; 0 before the first one.
+    /// A random number that is regenerated for every copy; 0 before the first copy.
     pub(crate) ticket: u64,
     /// The last fork that this node has decided to take part in.
     pub(crate) fork: Option<Fork>,
-    /// The node stands for election only with a state of this term or a later one: that of its fork.
+    /// The term of the node's fork. The node stands for election only once its state has reached this term.
     pub(crate) first_term: u64,
 }
 
 impl BootRecord {
-    /// The number of the start that begins now.
+    /// Counts a new start and returns its number.
     pub(crate) fn begin(&mut self) -> u64 {
         self.starts = self.starts.saturating_add(1);
         self.starts
     }
 
-    /// Keeps the first reason, on one line.
+    /// Records that the directory has lost data. Keeps only the first reason, as one line.
     pub(crate) fn forget(&mut self, why: &str) {
         let words: Vec<&str> = why.split_whitespace().collect();
         self.forgot.get_or_insert_with(|| words.join(" "));
@@ -77,7 +76,7 @@ impl Heard {
         self.0.get(&node).copied()
     }
 
-    /// Whether that is not known, and no earlier start or shorter log than the one known.
+    /// Whether `heard` is new information. An earlier start or a shorter log than already known does not count.
     pub(crate) fn is_news(&self, node: u64, heard: &HeardOf) -> bool {
         self.0.get(&node).is_none_or(|known| {
             known.incarnation != heard.incarnation

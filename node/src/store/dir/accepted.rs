@@ -4,7 +4,7 @@ use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};
 use super::record::Record;
 
-/// The newest format, dated 2026-12.
+/// The current format, dated 2026-12.
 const FORMAT: u32 = 1;
 const NAME: &str = "INIT";
 

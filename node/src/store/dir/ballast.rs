@@ -1,8 +1,9 @@
-//! Disk space and inodes that a node holds, so that it can start on a full disk.
+//! Disk space and inodes that a node reserves, so that it can start on a full disk.
 //!
-//! The ballast is a directory of empty files whose blocks are allocated beyond their end (fallocate(2),
-//! `FALLOC_FL_KEEP_SIZE`). Nothing is written to make it, and a copy of the data directory leaves the blocks out.
-//! It holds enough for two starts, because whatever filled the disk may also take what the first start leaves.
+//! The ballast is a directory of empty files with blocks allocated beyond their end (fallocate(2),
+//! `FALLOC_FL_KEEP_SIZE`). Creating the ballast writes no data, and a copy of the data directory omits the blocks. The
+//! ballast is large enough for two starts, because the process that filled the disk may also take the space that the
+//! first start leaves free.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,8 +18,8 @@ use crate::store::sync;
 const NAME: &str = "ballast";
 const FILES: u64 = 16;
 const FILE_BYTES: u64 = 4 << 20;
-/// A start needs the bytes and inodes of this many files: for a file of the log, a segment or two of the state,
-/// the proof of syncs, and the first deletes.
+/// A start needs the bytes and inodes of this many ballast files: for a log file, a segment or two of the state, the
+/// sync check, and the first deletes.
 const START_FILES: u64 = 8;
 
 /// See [`DataDir::keep_ballast`](crate::store::DataDir::keep_ballast).
@@ -26,7 +27,7 @@ pub(super) fn keep(dir: &Path) -> io::Result<bool> {
     allocate(dir, free_files(dir)?.saturating_sub(2 * START_FILES))
 }
 
-/// Frees what a start needs and the disk lacks. The caller holds the directory's lock.
+/// Releases enough ballast for a start, if the disk lacks the space. The caller must hold the directory's lock.
 pub(super) fn make_room(dir: &Path) -> io::Result<()> {
     let freed = release(dir, START_FILES.saturating_sub(free_files(dir)?))?;
     if freed > 0 {
@@ -37,15 +38,15 @@ pub(super) fn make_room(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// How many more files of ballast would fit on the disk.
+/// How many more ballast files would fit on the disk.
 fn free_files(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
-    // Some file systems, such as btrfs, count no inodes.
+    // Some file systems, such as btrfs, report no inodes.
     let inodes = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
     Ok(inodes.min(stat.f_bavail.saturating_mul(stat.f_frsize) / FILE_BYTES))
 }
 
-/// Allocates up to `most` of the missing files; returns whether that was all of them.
+/// Allocates up to `most` of the missing files, and returns whether the ballast is now complete.
 fn allocate(dir: &Path, most: u64) -> io::Result<bool> {
     let missing: Vec<PathBuf> = paths(dir).filter(|path| !is_allocated(path)).collect();
     for (_, path) in (0..most).zip(&missing) {
@@ -61,7 +62,7 @@ fn allocate(dir: &Path, most: u64) -> io::Result<bool> {
     Ok(missing.len() as u64 <= most)
 }
 
-/// Removes up to `most` files; returns how many.
+/// Removes up to `most` files, and returns how many it removed.
 fn release(dir: &Path, most: u64) -> io::Result<u64> {
     let mut removed = 0;
     for (_, path) in (0..most).zip(paths(dir).filter(|path| is_allocated(path))) {

@@ -1,11 +1,12 @@
-//! LIFE and HEARD: what a directory remembers of lives, in two small files.
+//! LIFE and HEARD: two small files that record the boots of this directory and of other nodes.
 //!
-//! Commit ea948bb ignores them, and directories of that time do not have them.
+//! The release of commit ea948bb ignores both files, and does not create them.
 //!
 //! Invariants:
-//! - What a method has changed is durable when it returns.
-//! - Reading waits for no disk.
-//! - Once HEARD exists, LIFE says so. A directory of an earlier release may lack it until its next start.
+//! - A method's changes are durable when it returns.
+//! - Reads never wait for the disk.
+//! - Once HEARD exists, LIFE records its existence. A directory from an earlier release may lack HEARD until its next
+//!   start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,35 +20,35 @@ use super::record::{Record, RecordError};
 use crate::store::boot_count::{BootRecord, Fork, Had, Heard, HeardOf};
 use crate::store::locked;
 
-/// The newest format of both files, dated 2026-12.
+/// The current format of both files, dated 2026-12.
 const FORMAT: u32 = 1;
 pub(super) const LIFE: &str = "LIFE";
 const HEARD: &str = "HEARD";
 
-/// Both files, as they are on disk.
+/// The contents of both files.
 pub(super) struct Boots {
-    // Held while a file is written; the others for moments only.
+    // Held while a file is written. The other locks are only held briefly.
     writing: Mutex<()>,
     own: Mutex<Own>,
-    /// `None` as long as there is no such file.
+    /// `None` until the file exists.
     heard: Mutex<Option<Heard>>,
 }
 
 #[derive(Clone)]
 struct Own {
     boot: BootRecord,
-    /// The place of LIFE; `None` as long as there is no such file.
+    /// The place of LIFE; `None` until the file exists.
     file: Option<Place>,
-    /// Whether HEARD has existed.
+    /// Whether HEARD has ever existed.
     had_heard: bool,
 }
 
 impl DataDir {
-    /// Begins another life of this directory, and says which start this is, counted from 1. Call it
-    /// once, before others are told anything; it blocks for two syncs.
+    /// Counts a new boot of this directory and returns the boot's number, starting at 1. Call this once, before sending
+    /// anything to other nodes. Blocks for two syncs.
     ///
     /// # Errors
-    /// If it cannot be written down.
+    /// If the record cannot be written.
     pub fn begin_life(&self) -> Result<u64, DirError> {
         if locked(&self.boots().heard).is_none() {
             self.forget_others()?;
@@ -55,13 +56,13 @@ impl DataDir {
         self.boots().change(self.path(), BootRecord::begin)
     }
 
-    /// Whether HEARD was deleted. [`DataDir::begin_life`] makes a new one.
+    /// Whether HEARD was deleted. [`DataDir::begin_life`] creates a new one.
     pub fn has_lost_heard(&self) -> bool {
         let had_heard = locked(&self.boots().own).had_heard;
         had_heard && locked(&self.boots().heard).is_none()
     }
 
-    /// Notes that this counts as a copy until [`DataDir::check_place`] accepts it.
+    /// Marks this directory as a copy until [`DataDir::check_place`] accepts it.
     pub(crate) fn set_copy(&self) -> Result<(), DirError> {
         self.boots().change(self.path(), |boot| {
             if !std::mem::replace(&mut boot.is_copy, true) {
@@ -70,10 +71,10 @@ impl DataDir {
         })
     }
 
-    /// The number that tells this directory from every copy of it; never 0 once a life has begun.
+    /// The number that distinguishes this directory from all its copies. Never 0 after the first boot.
     pub(crate) fn ticket(&self) -> Result<u64, DirError> {
         let place = Place::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
-        // In a snapshot of btrfs, LIFE seems to be in its place.
+        // Mix in the volume, because in a btrfs snapshot LIFE appears to be in its original place.
         Ok(locked(&self.boots().own).boot.ticket ^ (place.volume << 1))
     }
 
@@ -86,7 +87,7 @@ impl DataDir {
         self.boots().change(self.path(), |boot| boot.fork = fork)
     }
 
-    /// The term that its state must have reached before this node stands for election.
+    /// The term that this node's state must have reached before the node stands for election.
     pub(crate) fn first_term(&self) -> u64 {
         locked(&self.boots().own).boot.first_term
     }
@@ -102,35 +103,35 @@ impl DataDir {
         written.map_err(unwritable(self.path(), "write HEARD"))
     }
 
-    /// Notes for good that this directory has forgotten what it promised, and why: its node may
-    /// never vote or acknowledge again. The first reason stays. Blocks for two syncs.
+    /// Permanently records that this directory has lost data that it promised to keep, and why. The directory's node
+    /// may never vote or acknowledge again. Only the first reason is kept. Blocks for two syncs.
     ///
     /// # Errors
-    /// If it cannot be written down.
+    /// If the record cannot be written.
     pub fn set_forgot(&self, why: &str) -> Result<(), DirError> {
         self.boots().change(self.path(), |boot| boot.forget(why))
     }
 
-    /// Why this directory's node may never vote or acknowledge again; `None` if it may.
+    /// Why this directory's node may never vote or acknowledge again; `None` if the node is not barred.
     pub fn forgot(&self) -> Option<String> {
         locked(&self.boots().own).boot.forgot.clone()
     }
 
-    /// The latest that was heard of a node; `None` if nothing was.
+    /// The latest information about another node, if any.
     pub fn heard(&self, node: u64) -> Option<HeardOf> {
         locked(&self.boots().heard).as_ref()?.of(node)
     }
 
-    /// Remembers what was heard of a node, unless it is known, or an earlier start than the one
-    /// known. Blocks for two syncs if there is something to remember.
+    /// Records information about another node, unless the information is already known or belongs to an earlier boot.
+    /// Blocks for two syncs if there is something to record.
     ///
     /// # Errors
-    /// If it cannot be written down; that is a [`Fault`](crate::store::Fault) of this directory.
+    /// If the record cannot be written, which is a [`Fault`](crate::store::Fault) of this directory.
     pub fn hear(&self, node: u64, heard: HeardOf) -> io::Result<()> {
         self.hear_all(&[(node, heard)]).map_err(|error| self.fault().fail("write HEARD", &error))
     }
 
-    /// As [`DataDir::hear`] for several nodes, and for news that nothing relies on: a failure is no fault.
+    /// Like [`DataDir::hear`], for several nodes and for information that nothing relies on. A failure is not a fault.
     pub(crate) fn hear_all(&self, heard: &[(u64, HeardOf)]) -> io::Result<()> {
         self.boots().hear(self.path(), heard)
     }
@@ -149,7 +150,7 @@ impl Boots {
         Ok(Boots { writing: Mutex::new(()), own: Mutex::new(own), heard: Mutex::new(heard) })
     }
 
-    /// Whether LIFE was copied here, and nobody has accepted that yet.
+    /// Whether LIFE is a copy that has not been accepted yet.
     pub(super) fn is_copy(&self, dir: &Path) -> io::Result<bool> {
         let own = locked(&self.own).clone();
         Ok(own.boot.is_copy || !is_in_place(own.file, &dir.join(LIFE))?)
@@ -169,7 +170,7 @@ impl Boots {
         let Own { mut boot, file, had_heard } = locked(&self.own).clone();
         let is_here =
             is_in_place(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
-        // The new file will be in its place, which must not hide that the old one was not.
+        // Remember that the old file was a copy, because the new file will record the right place.
         boot.is_copy |= !is_here;
         if !is_here || boot.ticket == 0 {
             boot.ticket = new_ticket();
@@ -193,7 +194,7 @@ impl Boots {
             return Ok(());
         }
         let _one_at_a_time = locked(&self.writing);
-        // Another thread may have written it while this one waited.
+        // Another thread may have written the same information while this thread waited.
         with_news().map_or(Ok(()), |all| self.write_heard(dir, all))
     }
 
@@ -237,7 +238,7 @@ fn record(boot: &BootRecord, had_heard: bool) -> Record {
     Record::new(FORMAT, &fields)
 }
 
-/// A line for each node: its id; incarnation, starts and nonce; and the four numbers of what it had, if known.
+/// One line per node: its id, incarnation, boot count and nonce, and the four numbers of its log end, if known.
 fn heard_record(heard: &Heard) -> Record {
     let line = |(node, of): (&u64, &HeardOf)| {
         let had = of.had.map(|had| [had.term, had.last.0, had.last.1, had.nonce]);

@@ -1,14 +1,15 @@
-//! The data directory: whose it is, who uses it, and which databases in it are valid.
+//! The data directory: its identity, its lock, and which of its databases are valid.
 //!
 //! Invariants:
-//! - One process at a time: LOCK is held by flock(2) as long as a clone of [`DataDir`] lives, so a
-//!   killed process leaves no lock behind.
-//! - A database directory counts only once CURRENT names it; what CURRENT does not name is the
-//!   rest of something unfinished and is removed at the next open.
-//! - A directory that Holdfast did not make is never cleaned up, and neither is one in which a node
-//!   has lived and whose IDENTITY is gone.
-//! - A copy is noticed: IDENTITY records the [`Place`] of the directory, and IDENTITY and LIFE record
-//!   their own. Two nodes with one identity could vote twice, and an older copy has forgotten votes.
+//! - Only one process uses the directory at a time. LOCK is held with flock(2) while any clone of [`DataDir`] exists,
+//!   so a killed process leaves no lock behind.
+//! - A database directory is valid only once CURRENT names it. Any other database directory is left over from
+//!   unfinished work, and is removed at the next open.
+//! - Holdfast never cleans up a directory that it did not create. Nor does it clean up a used directory whose IDENTITY
+//!   is missing.
+//! - Copies are detected: IDENTITY records the [`Place`] of the directory, and IDENTITY and LIFE each record their own
+//!   place. Copies are dangerous, because two nodes with one identity could vote twice, and an older copy has forgotten
+//!   votes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -27,13 +28,13 @@ use crate::store::{Fault, OnFault, locked, sync};
 
 const LOCK: &str = "LOCK";
 
-/// A locked data directory; clones share the lock, which ends with the last of them.
+/// A locked data directory. Clones share the lock, which is released when the last one is dropped.
 #[derive(Clone)]
 pub struct DataDir(Arc<Inner>);
 
 struct Inner {
     path: PathBuf,
-    /// Open as long as the directory is ours.
+    /// Kept open to hold the lock.
     _lock: File,
     fault: Fault,
     written: Mutex<Option<Written>>,
@@ -42,9 +43,9 @@ struct Inner {
 }
 
 impl DataDir {
-    /// Makes the directory if there is none, locks it and reads what it says about itself.
+    /// Creates the directory if needed, locks it and reads its metadata.
     ///
-    /// `on_fault` is called once if a store in it fails later.  Blocks for some syncs.
+    /// `on_fault` is called once if one of its stores fails later. Blocks for a few syncs.
     pub fn open(path: impl AsRef<Path>, on_fault: OnFault) -> Result<Self, DirError> {
         let path = path.as_ref();
         create(path)?;
@@ -70,7 +71,7 @@ impl DataDir {
         })))
     }
 
-    /// Where it is, absolute.
+    /// The absolute path.
     pub fn path(&self) -> &Path {
         &self.0.path
     }
@@ -80,39 +81,40 @@ impl DataDir {
         &self.0.fault
     }
 
-    /// Whose directory it is; `None` if it is new.
+    /// The identity of the directory's node; `None` if the directory is new.
     pub fn identity(&self) -> Option<Identity> {
         locked(&self.0.written).map(|written| written.identity)
     }
 
-    /// Makes the directory that of `identity`, durably; format and place are filled in.
+    /// Durably assigns the directory to `identity`, filling in the format and place.
     ///
     /// # Errors
-    /// If it cannot be written, or the directory is not new and says not whose it was.
+    /// If IDENTITY cannot be written, or the directory has been used but has no identity.
     pub fn write_identity(&self, identity: Identity) -> Result<(), DirError> {
         self.write(identity, false)
     }
 
-    /// As [`DataDir::write_identity`], for the first node of a cluster that has yet to begin.
+    /// Like [`DataDir::write_identity`], for the first node of a cluster that has not begun yet.
     ///
     /// # Errors
-    /// As [`DataDir::write_identity`].
+    /// The same as [`DataDir::write_identity`].
     pub fn write_founder(&self, identity: Identity) -> Result<(), DirError> {
         self.write(identity, true)
     }
 
-    /// As [`DataDir::write_identity`], for a new directory whose stores the caller has just filled. No node
-    /// starts in it before.
+    /// Like [`DataDir::write_identity`], for a new directory whose stores the caller has just filled. No node can start
+    /// in the directory before this call.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// If IDENTITY cannot be written.
     pub fn write_restored(&self, identity: Identity) -> Result<(), DirError> {
-        // The empty state that came first. Its store may be removing it, too; else the first start does.
+        // Remove the initial empty state. Ignore errors: the store may be removing it too, and the first start removes
+        // the rest.
         let _ = self.remove_leftovers();
         self.write_unchecked(identity, false)
     }
 
-    /// Makes a directory new again whose stores never got an identity.
+    /// Resets a directory whose stores never got an identity.
     pub(crate) fn remove_stores(&self) -> io::Result<()> {
         assert!(self.identity().is_none(), "the stores of a node are never removed");
         for name in names(&self.0.path)?.into_iter().filter(|name| is_database(name)) {
@@ -124,15 +126,15 @@ impl DataDir {
         fs::remove_file(self.0.path.join(CURRENT))
     }
 
-    /// Whether this node was made by [`DataDir::write_founder`] and has yet to begin its cluster.
+    /// Whether this node was created by [`DataDir::write_founder`] and has not begun its cluster yet.
     pub fn founds(&self) -> bool {
         locked(&self.0.written).is_some_and(|written| written.founds)
     }
 
-    /// Notes that the cluster has begun: from now on this directory founds nothing.
+    /// Records that the cluster has begun, so that this directory never founds a cluster again.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// If IDENTITY cannot be written.
     pub fn set_founded(&self) -> Result<(), DirError> {
         match self.identity() {
             Some(identity) if self.founds() => self.write(identity, false),
@@ -140,13 +142,13 @@ impl DataDir {
         }
     }
 
-    /// Checks that the directory is the one its identity was written in, and that what is in it was
-    /// written there; without an identity, that no node has lived in it.
+    /// Checks that the directory and its files are the originals, not copies. If the directory has no identity, checks
+    /// that no node has used it.
     ///
-    /// With `moved` a copy is accepted, and its place written anew.
+    /// If `moved` is set, accepts a copy and records its new place.
     ///
     /// # Errors
-    /// If it is a copy, or cannot be looked at.
+    /// If the directory is a copy, or cannot be inspected.
     pub fn check_place(&self, moved: bool) -> Result<(), DirError> {
         let Some(written) = *locked(&self.0.written) else { return self.check_new() };
         let Identity { node_id, place, .. } = written.identity;
@@ -162,11 +164,11 @@ impl DataDir {
         match copied {
             Some(error) if !moved => Err(error),
             Some(_) => {
-                // After a crash between the two it is still a copy.
+                // After a crash between these two writes, the directory still counts as a copy.
                 self.0.boots.accept(&self.0.path)?;
                 self.write(written.identity, written.founds)
             }
-            // The device has another number, or commit ea948bb wrote the file.
+            // The device number has changed, or commit ea948bb wrote the file.
             None if place != found || written.file.is_none() => {
                 self.write(written.identity, written.founds)
             }
@@ -174,19 +176,19 @@ impl DataDir {
         }
     }
 
-    /// Whether opening its stores makes it unusable for the release that wrote it.
+    /// Whether opening the stores makes the directory unusable for the release that wrote it.
     pub(crate) fn needs_migration(&self) -> bool {
         self.layout().is_legacy
     }
 
-    /// How many bytes the file system of this directory has left for an ordinary user.
+    /// The free bytes on this directory's file system that an unprivileged user may use.
     pub fn free_bytes(&self) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(&self.0.path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
-    /// Allocates what the ballast lacks, as long as twice the needs of a start stay free. Returns whether it is
-    /// complete. Blocks for the disk.
+    /// Allocates the missing ballast, as long as the space for two starts stays free. Returns whether the ballast is
+    /// complete. Blocks on the disk.
     ///
     /// # Errors
     /// `Unsupported` if the file system cannot allocate space without writing it.
@@ -194,9 +196,9 @@ impl DataDir {
         ballast::keep(self.path())
     }
 
-    /// Takes all permissions from other users, which older releases and copying tools leave them.
+    /// Removes all permissions for other users. Older releases and copying tools may have left such permissions.
     pub(crate) fn make_private(&self) {
-        // Without an identity, files of these names may be somebody else's.
+        // Without an identity, files with these names may not be ours.
         if self.identity().is_some()
             && let Err(error) = private::tighten_node(self.path())
         {
@@ -208,7 +210,7 @@ impl DataDir {
         }
     }
 
-    /// The directory of the state in use, for messages.
+    /// The directory of the current state, for messages.
     pub(crate) fn state_dir(&self) -> PathBuf {
         self.state_path(self.layout().generation)
     }
@@ -217,7 +219,7 @@ impl DataDir {
         self.0.path.join(LOG)
     }
 
-    /// Where the first release has its log.
+    /// The path of the first release's log.
     pub(crate) fn old_log_path(&self) -> PathBuf {
         self.0.path.join(OLD_LOG)
     }
@@ -230,7 +232,7 @@ impl DataDir {
         *locked(&self.0.layout)
     }
 
-    /// Changes CURRENT durably; this is the moment at which a database begins to count.
+    /// Durably updates CURRENT. This is the moment at which a database becomes valid.
     pub(crate) fn set_layout(&self, change: impl FnOnce(&mut Layout)) -> io::Result<()> {
         let mut layout = locked(&self.0.layout);
         let mut next = *layout;
@@ -240,7 +242,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Removes the databases that CURRENT does not name. No store may be building one.
+    /// Removes the databases that CURRENT does not name. Do not call this while a store is building a database.
     pub(crate) fn remove_leftovers(&self) -> io::Result<()> {
         layout::remove_leftovers(&self.0.path, self.layout())
     }
@@ -269,7 +271,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// A file that was not written where it lies, if there is one.
+    /// Finds a file that was copied here, if there is one.
     fn foreign_file(&self, written: &Written) -> io::Result<Option<&'static str>> {
         let path = &self.0.path;
         if !place::is_in_place(written.file, &path.join(identity::NAME))? {
@@ -278,7 +280,7 @@ impl DataDir {
         Ok(self.0.boots.is_copy(path)?.then_some(boots::LIFE))
     }
 
-    /// Refuses a directory without IDENTITY in which a node has lived.
+    /// Refuses a directory that has no IDENTITY although a node has used it.
     fn check_new(&self) -> Result<(), DirError> {
         let path = &self.0.path;
         let is_used = !self.layout().is_empty();
@@ -299,7 +301,7 @@ impl std::fmt::Debug for DataDir {
     }
 }
 
-/// Makes `path` and what is missing above it, and syncs each directory that got a new name.
+/// Creates `path` and its missing parents, and syncs each directory that got a new entry.
 fn create(path: &Path) -> Result<(), DirError> {
     if path.is_dir() {
         return Ok(());
@@ -320,7 +322,7 @@ fn create(path: &Path) -> Result<(), DirError> {
     Ok(())
 }
 
-/// Takes the lock and writes our pid into it; also the check that the directory can be written.
+/// Takes the lock and writes our pid into it. This also checks that the directory is writable.
 fn lock(path: &Path) -> Result<File, DirError> {
     let mut options = OpenOptions::new();
     options.create(true).truncate(false).read(true).write(true);

@@ -1,4 +1,4 @@
-//! Why a data directory cannot be used, in words for the operator.
+//! Errors of a data directory, with explanations for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,17 +14,17 @@ pub enum DirError {
     InUse {
         /// The data directory.
         path: PathBuf,
-        /// Who holds it, as far as it wrote that down.
+        /// The pid of the holder, if it was recorded.
         pid: Option<u32>,
     },
-    /// The directory cannot be made, read or written.
+    /// The directory cannot be created, read or written.
     #[error("cannot use data directory {}: {action}: {source}", path.display())]
     Unwritable {
         /// The data directory.
         path: PathBuf,
-        /// Verb and object.
+        /// The failed action, as a verb and an object.
         action: &'static str,
-        /// The system's answer.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The directory is not the one that its identity was written in.
@@ -35,14 +35,14 @@ pub enum DirError {
     Copied {
         /// The data directory.
         path: PathBuf,
-        /// The node whose directory it is a copy of.
+        /// The node that owns the original directory.
         node_id: u64,
-        /// The place in IDENTITY.
+        /// The place recorded in IDENTITY.
         written: Place,
-        /// The directory.
+        /// The directory's actual place.
         found: Place,
     },
-    /// The directory is the right one, but what is in it was copied there.
+    /// The directory is the right one, but its contents were copied into it.
     #[error(
         "data directory {} of node {node_id} was restored from a copy: its {name} is not the file \
          that the node wrote",
@@ -51,9 +51,9 @@ pub enum DirError {
     Restored {
         /// The data directory.
         path: PathBuf,
-        /// The node whose directory it is.
+        /// The node that owns the directory.
         node_id: u64,
-        /// The file that gives it away.
+        /// The file that reveals the copy.
         name: &'static str,
     },
     /// IDENTITY, CURRENT or another small file is damaged or missing.
@@ -64,7 +64,7 @@ pub enum DirError {
         /// What is wrong with it.
         cause: String,
     },
-    /// A node has lived here, and nothing says which one.
+    /// A node has used this directory, but its identity is missing.
     #[error("data directory {} has lost its IDENTITY, but contains `{name}` of a node", path.display())]
     NoIdentity {
         /// The data directory.
@@ -82,18 +82,18 @@ pub enum DirError {
         /// The newest format this release knows.
         supported: u32,
     },
-    /// The directory holds something of that name that Holdfast did not put there.
+    /// The directory has an entry that Holdfast did not create, under a name that Holdfast reserves.
     #[error("{} is not a data directory, but contains `{name}`", path.display())]
     Foreign {
         /// The directory.
         path: PathBuf,
-        /// What a data directory would call its own.
+        /// The reserved name.
         name: String,
     },
 }
 
 impl DirError {
-    /// The runbook section about this error; stable.
+    /// The stable name of the runbook section for this error.
     pub fn code(&self) -> &'static str {
         match self {
             Self::InUse { .. } => "data-dir-in-use",
@@ -105,7 +105,7 @@ impl DirError {
         }
     }
 
-    /// Why that is an error, in a sentence for the operator.
+    /// A sentence that explains the error to the operator.
     pub fn cause(&self) -> String {
         match self {
             Self::InUse { .. } => "only one process at a time can use a data directory".to_owned(),

@@ -1,6 +1,6 @@
-//! EVENTS: this node's copy of the last events, so that they outlast a stop of all nodes.
+//! EVENTS: this node's copy of the recent events, so that they survive a stop of all nodes.
 //!
-//! Nothing depends on this file. So it is never synced, and a failure to write it is no fault.
+//! Nothing depends on this file, so it is never synced, and a failed write is not a fault.
 
 use std::io;
 
@@ -12,7 +12,7 @@ const NAME: &str = "events";
 const FORMAT: u32 = 1;
 
 impl DataDir {
-    /// The stored events; none if they are of another cluster, such as the one before a fork.
+    /// The stored events. Empty if they belong to another cluster, such as the one before a fork.
     pub(crate) fn read_events(&self, cluster_id: &str) -> io::Result<Vec<u8>> {
         let record = Record::read(&self.path().join(FILE), NAME).map_err(io::Error::other)?;
         let is_ours = |record: &Record| {
@@ -22,7 +22,7 @@ impl DataDir {
         hex::decode(record.text("list").map_err(io::Error::other)?).map_err(io::Error::other)
     }
 
-    /// Replaces the stored events. Blocks for the disk.
+    /// Replaces the stored events. Blocks on the disk.
     pub(crate) fn write_events(&self, cluster_id: &str, list: &[u8]) -> io::Result<()> {
         let fields = [("cluster", cluster_id.to_owned()), ("list", hex::encode(list))];
         Record::new(FORMAT, &fields).write_unsynced(&self.path().join(FILE), NAME)

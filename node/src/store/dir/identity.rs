@@ -1,15 +1,15 @@
-//! IDENTITY: which node of which cluster a data directory belongs to, and where that was written.
+//! IDENTITY: the node and cluster that a data directory belongs to, and the place where the file was written.
 //!
 //! ```text
 //! cluster 019a…        node 3        incarnation 77        the node; cluster `pending` while it joins
 //! device  inode  born                                      the place of the directory
 //! volume                                                   the same, on btrfs
-//! file_inode  file_born                                    the place of this very file
+//! file_inode  file_born                                    the place of this file
 //! founds yes                                               `holdfast form` wrote it; the cluster has not begun
 //! ```
 //!
-//! Version 1 is that of commit ea948bb, which knows the fields of the first two lines, and refuses
-//! the directory if its place does not fit: it is written anew when it has changed.
+//! Commit ea948bb also uses version 1. That release knows the fields in the first two lines, and refuses a directory
+//! whose place does not match. So the place is rewritten whenever it has changed.
 
 use std::io;
 use std::path::Path;
@@ -18,22 +18,22 @@ use super::error::{DirError, bad};
 use super::place::Place;
 use super::record::{Record, RecordError};
 
-/// The newest format of IDENTITY, dated 2026-11.
+/// The current format of IDENTITY, dated 2026-11.
 pub(crate) const FORMAT: u32 = 1;
 pub(crate) const NAME: &str = "IDENTITY";
 
-/// Which node of which cluster a data directory belongs to.
+/// The node and cluster that a data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The format it was read in; written as the newest one.
+    /// The format of the file that was read. IDENTITY is always written in the current format.
     pub format: u32,
     /// The cluster; `None` while the node has asked to join and has no answer yet.
     pub cluster_id: Option<[u8; 16]>,
     /// The node's id in that cluster.
     pub node_id: u64,
-    /// Tells this directory from an earlier one of the same node id.
+    /// Distinguishes this directory from an earlier one with the same node id.
     pub incarnation: u64,
-    /// The directory itself; filled in by [`DataDir::write_identity`](crate::store::DataDir::write_identity).
+    /// The place of the directory; filled in by [`DataDir::write_identity`](crate::store::DataDir::write_identity).
     pub place: Place,
 }
 
@@ -46,13 +46,13 @@ impl Identity {
     }
 }
 
-/// All that IDENTITY says.
+/// The full contents of IDENTITY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Written {
     pub(crate) identity: Identity,
     /// The place of the file; `None` if commit ea948bb wrote it.
     pub(crate) file: Option<Place>,
-    /// Whether the node has yet to begin the cluster that it was formed with.
+    /// Whether the node has formed a cluster that has not begun yet.
     pub(crate) founds: bool,
 }
 
@@ -63,7 +63,7 @@ impl Written {
         Self::parse(&record).map(Some).map_err(bad(&file))
     }
 
-    /// Makes this the IDENTITY of `dir`, durably, and returns it with the place of the new file.
+    /// Durably writes this as the IDENTITY of `dir`, and returns it with the place of the new file.
     pub(crate) fn write(self, dir: &Path) -> io::Result<Written> {
         let Identity { cluster_id, node_id, incarnation, place, .. } = self.identity;
         let cluster = cluster_id.map_or_else(|| "pending".to_owned(), hex::encode);

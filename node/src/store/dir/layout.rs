@@ -1,6 +1,6 @@
 //! CURRENT: which log and which generation of the state are in use.
 //!
-//! Invariant: a database counts only once CURRENT names it. Any other one is unfinished or retired.
+//! Invariant: a database is valid only once CURRENT names it. Any other database is unfinished or retired.
 
 use std::path::Path;
 use std::{fs, io};
@@ -9,7 +9,7 @@ use super::error::{DirError, bad, unwritable};
 use super::record::{Record, RecordError};
 use crate::store::sync;
 
-/// The newest format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
+/// The current format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
 const FORMAT: u32 = 3;
 /// The format of CURRENT while nothing is stored, so that any release can use the directory.
 const FIRST_FORMAT: u32 = 1;
@@ -17,28 +17,28 @@ pub(super) const CURRENT: &str = "CURRENT";
 pub(super) const LOG: &str = "raft-log";
 pub(super) const OLD_LOG: &str = "log";
 pub(super) const STATE_PREFIX: &str = "state-";
-/// Small files that were being written.
+/// Temporary names of small files that are being written.
 const UNFINISHED: [&str; 5] = ["IDENTITY.new", "TRUST.new", "CURRENT.new", "LIFE.new", "HEARD.new"];
 
-/// What CURRENT says.
+/// The contents of CURRENT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Layout {
-    /// Which log was made; it must be there.
+    /// The kind of log that was created. Once created, the log must exist.
     pub(crate) log: LogFormat,
-    /// The generation of the state in use; zero if none was made yet.
+    /// The current generation of the state; zero if none was created yet.
     pub(crate) generation: u64,
     /// Whether an older release wrote the stores (see `legacy`).
     pub(crate) is_legacy: bool,
 }
 
-/// What the log is.
+/// The storage format of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogFormat {
-    /// None was made yet.
+    /// No log was created yet.
     None,
-    /// A sled database, as the first release makes it.
+    /// A sled database, as created by the first release.
     Sled,
-    /// Files of ours.
+    /// Holdfast's own log files.
     Files,
 }
 
@@ -46,7 +46,7 @@ impl LogFormat {
     const NAMES: [(Self, &str); 3] =
         [(Self::None, "no"), (Self::Sled, "yes"), (Self::Files, "files")];
 
-    /// As CURRENT spells it.
+    /// The name used in CURRENT.
     fn name(self) -> &'static str {
         Self::NAMES.iter().find(|(format, _)| *format == self).expect("all are listed").1
     }
@@ -57,7 +57,7 @@ impl LogFormat {
 }
 
 impl Layout {
-    /// Whether no node has kept anything here.
+    /// Whether no node has stored anything here.
     pub(super) fn is_empty(self) -> bool {
         self.log == LogFormat::None && self.generation == 0
     }
@@ -103,7 +103,7 @@ pub(super) fn create(path: &Path, has_identity: bool) -> Result<Layout, DirError
     Ok(layout)
 }
 
-/// Removes what a crash left behind: databases that CURRENT does not name, files not yet renamed.
+/// Removes the leftovers of a crash: databases that CURRENT does not name, and files that were not renamed yet.
 pub(super) fn remove_leftovers(path: &Path, layout: Layout) -> io::Result<()> {
     for name in names(path)? {
         let is_log = (name == LOG && layout.log != LogFormat::Files)
@@ -124,7 +124,7 @@ pub(super) fn names(path: &Path) -> io::Result<Vec<String>> {
     Ok(entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
 }
 
-/// Whether a node calls its log or a state so.
+/// Whether this is the name of a node's log or state directory.
 pub(super) fn is_database(name: &str) -> bool {
     name == LOG || name == OLD_LOG || generation(name).is_some()
 }

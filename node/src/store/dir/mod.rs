@@ -1,4 +1,4 @@
-//! The data directory: its lock, and the small files that say whose it is and what it contains.
+//! The data directory: its lock, and the small files that record its owner and its contents.
 
 mod accepted;
 mod ballast;

@@ -1,19 +1,19 @@
-//! What tells a file or a directory from every copy of it, across reboots and moves of its disk.
+//! Distinguishes a file or directory from all its copies, even across reboots and disk moves.
 //!
-//! A [`Place`] is compared by three things:
-//! - the *birth time* (statx(2), `btime`), which the kernel sets when the file is made and no tool
-//!   can change. ext4, XFS and btrfs store it, and overlayfs reports that of the upper layer;
-//! - the *inode number*, on file systems that keep it. overlayfs with layers on several file systems
-//!   gives directories new numbers at each mount (kernel documentation, filesystems/overlayfs.rst,
-//!   "Inode properties"), and FUSE may do so too;
-//! - on btrfs, the *volume*, which tells a snapshot from the subvolume that it was taken of.
+//! A [`Place`] is compared by three properties:
+//! - The *birth time* (statx(2), `btime`), which the kernel sets when the file is created and no tool can change. ext4,
+//!   XFS and btrfs store it, and overlayfs reports that of the upper layer.
+//! - The *inode number*, on file systems where it is stable. overlayfs with layers on several file systems gives
+//!   directories new numbers at each mount (kernel documentation, filesystems/overlayfs.rst, "Inode properties"), and
+//!   FUSE may do so too.
+//! - On btrfs, the *volume*, which distinguishes a snapshot from its source subvolume.
 //!
 //! Invariants:
-//! - Device numbers decide nothing: they follow the order in which disks are found, and btrfs and
-//!   overlayfs give them out at each mount.
-//! - Where nothing can be compared, two places count as the same.
+//! - Device numbers are never compared. They depend on the order in which disks are detected, and btrfs and overlayfs
+//!   assign them at each mount.
+//! - If no property can be compared, two places count as the same.
 //!
-//! Left out: snapshots and clones of a whole disk, where all of it is the same.
+//! Not detected: snapshots and clones of a whole disk, in which all of these are identical.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -23,23 +23,21 @@ use std::time::UNIX_EPOCH;
 
 /// `f_type` of btrfs, statfs(2).
 const BTRFS: u32 = 0x9123_683E;
-/// `f_type` of the file systems that never give a file another inode number: btrfs, bcachefs, ext2 to
-/// ext4, F2FS, tmpfs, XFS and ZFS.
+/// `f_type` of the file systems with stable inode numbers: btrfs, bcachefs, ext2 to ext4, F2FS, tmpfs, XFS and ZFS.
 const KEEP_INODES: [u32; 7] =
     [BTRFS, 0xCA45_1A4E, 0x0000_EF53, 0xF2F5_2010, 0x0102_1994, 0x5846_5342, 0x2FC1_2FC1];
 
-/// Where a file or a directory lies.
+/// The identity of a file or directory on disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Place {
-    /// The device that holds it. Written for commit ea948bb, which compares it; read by nobody.
+    /// The device that holds the file. Written only because the release of commit ea948bb compares it.
     pub device: u64,
-    /// Its inode. Once it is removed, the next one may get the same.
+    /// The inode number, which may be reused after the file is removed.
     pub inode: u64,
-    /// When it was made, in nanoseconds since 1970 by the wall clock of that time; 0 where the file
-    /// system does not say.
+    /// When the file was created, in wall-clock nanoseconds since 1970; 0 if the file system reports no birth time.
     pub born_ns: u64,
-    /// The subvolume that holds it, as `f_fsid` names it: it follows from ids on the disk. 0 on other
-    /// file systems than btrfs, some of which make it from the number of the device.
+    /// The btrfs subvolume that holds the file. The value is `f_fsid`, which btrfs derives from ids on disk. It is 0 on
+    /// other file systems, because some of them derive `f_fsid` from the device number.
     pub volume: u64,
 }
 
@@ -50,7 +48,7 @@ impl Place {
         Ok(Place { volume, ..Place::from(&fs::metadata(path)?) })
     }
 
-    /// Whether `found`, the place of what is now at `path`, can be this one.
+    /// Whether `found`, the current place of `path`, matches `self`.
     pub(crate) fn is_same(&self, found: &Place, path: &Path) -> io::Result<bool> {
         Ok(self.matches(found, has_type(path, &KEEP_INODES)?))
     }
@@ -81,8 +79,7 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// Whether the file at `path` is the one that had this place when it was written; true if that was
-/// not noted.
+/// Whether the file at `path` still has the place that was recorded when it was written. True if no place was recorded.
 pub(crate) fn is_in_place(written: Option<Place>, path: &Path) -> io::Result<bool> {
     written.map_or(Ok(true), |written| written.is_same(&Place::of(path)?, path))
 }
@@ -90,7 +87,7 @@ pub(crate) fn is_in_place(written: Option<Place>, path: &Path) -> io::Result<boo
 /// Whether the file system of `path` is one of these.
 fn has_type(path: &Path, types: &[u32]) -> io::Result<bool> {
     let found = rustix::fs::statfs(path)?.f_type;
-    // The kernel's numbers have 32 bits, its type for them has 64 on most machines.
+    // The kernel's file system type numbers have 32 bits, but their integer type has 64 bits on most machines.
     Ok(types.iter().any(|known| i128::from(*known) == i128::from(found)))
 }
 

@@ -1,10 +1,10 @@
-//! Keeps other users out of a data directory: the log and the state contain all data, and the CA's key.
+//! Keeps other users out of a data directory, because the log and the state contain all data and the CA's key.
 //!
-//! The root of a volume often belongs to another user, so each file and directory below it protects itself. The
-//! program also sets its umask, which covers the files that sled creates.
+//! The root of a volume often belongs to another user, so each file and directory below it has its own restrictive
+//! permissions. The program also sets its umask, which covers the files that sled creates.
 //!
-//! Invariant: only what a node has written is changed, and no link is followed. `admin.credential` is left alone,
-//! because it was always private and the operator may have shared it.
+//! Invariant: only files that a node has written are changed, and symlinks are not followed. `admin.credential` is left
+//! alone, because it was always private and the operator may have shared it.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, Permissions};
@@ -14,19 +14,19 @@ use std::path::Path;
 
 use super::layout::is_database;
 
-/// The permissions of the group and of all others.
+/// The permission bits for group and others.
 const OTHERS: u32 = 0o077;
-/// What a node writes beside the log and the state.
+/// The files that a node writes besides the log and the state.
 const FILES: [&str; 9] =
     ["CURRENT", "EVENTS", "HEARD", "IDENTITY", "INIT", "LIFE", "LOCK", "TRUST", "ballast"];
 
-/// Whether a node writes a file or directory of this name. A crash may leave the `.new` of a small file.
+/// Whether a node writes a file or directory with this name. A crash may leave the `.new` version of a small file.
 pub(crate) fn is_of_node(name: &OsStr) -> bool {
     let name = name.to_str().unwrap_or_default();
     FILES.contains(&name.strip_suffix(".new").unwrap_or(name)) || is_database(name)
 }
 
-/// Creates a directory that only this user can enter, also below a default ACL, which overrides the umask.
+/// Creates a directory that only this user can enter, even under a default ACL, which overrides the umask.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
@@ -48,7 +48,7 @@ pub(super) fn tighten_node(root: &Path) -> io::Result<()> {
     tightened
 }
 
-/// Goes on after a failure, and returns the first one.
+/// Continues after failures, and returns the first one.
 fn tighten_tree(path: &Path) -> io::Result<()> {
     let about = path.symlink_metadata()?;
     let mut tightened = tighten(path, &about);

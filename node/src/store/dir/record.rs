@@ -1,4 +1,4 @@
-//! Small checked text files: IDENTITY, CURRENT, LIFE, HEARD, TRUST and EVENTS.
+//! Small checksummed text files: IDENTITY, CURRENT, LIFE, HEARD, TRUST and EVENTS.
 //!
 //! ```text
 //! holdfast identity 1
@@ -7,14 +7,14 @@
 //! crc 8d0a91c4
 //! ```
 //!
-//! The first line is magic, name and version, then `key value` lines, then the CRC-32 of all
-//! before it.  Text, so that an operator can read it.
+//! The first line has the magic, name and version. Then come `key value` lines. The last line has the CRC-32 of all
+//! earlier lines. The format is text so that an operator can read it.
 //!
-//! A file may also name its own place, inode and birth time: it is made first, looked at, and then
-//! written. A copy of such a file gives itself away.
+//! A file may also record its own place (inode and birth time), so that copies of the file can be detected. Such a file
+//! is first created, then inspected for its place, and then written.
 //!
-//! Invariant: a file is replaced as a whole (written aside, synced, renamed, directory synced), so
-//! that a crash leaves the old or the new one. Only EVENTS goes without the syncs.
+//! Invariant: a file is replaced atomically (written under a temporary name, synced, renamed, directory synced), so a
+//! crash leaves either the old or the new file. Only EVENTS skips the syncs.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -28,14 +28,14 @@ use crate::store::sync;
 
 const MAGIC: &str = "holdfast";
 
-/// What such a file says: its version and its lines.
+/// The contents of a record file: its version and its lines.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) version: u32,
     pub(crate) fields: BTreeMap<String, String>,
 }
 
-/// Why a file is not a record.
+/// Why a file is not a valid record.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error("{0}")]
@@ -65,7 +65,7 @@ impl Record {
         }
     }
 
-    /// As [`Record::read`], for whoever knows versions up to `format`.
+    /// Like [`Record::read`], but accepts only versions up to `format`.
     pub(crate) fn read_up_to(
         path: &Path,
         name: &'static str,
@@ -87,14 +87,14 @@ impl Record {
         self.finish(create(&aside)?, &aside, path, name)
     }
 
-    /// Replaces `path` without a sync. After a power cut it may be old, missing or damaged.
+    /// Replaces `path` without a sync. After a power cut, the file may be old, missing or damaged.
     pub(crate) fn write_unsynced(&self, path: &Path, name: &'static str) -> io::Result<()> {
         let aside = path.with_extension("new");
         create(&aside)?.write_all(self.format(name).as_bytes())?;
         fs::rename(aside, path)
     }
 
-    /// Replaces `path` durably, with the place of the new file in it, which is returned.
+    /// Durably replaces `path` with a file that records its own place, and returns that place.
     pub(crate) fn write_with_place(mut self, path: &Path, name: &'static str) -> io::Result<Place> {
         let aside = path.with_extension("new");
         let file = create(&aside)?;
@@ -112,7 +112,7 @@ impl Record {
         sync::parent(path)
     }
 
-    /// The place that [`Record::write_with_place`] noted; `None` if another method wrote the file.
+    /// The place recorded by [`Record::write_with_place`]; `None` if another method wrote the file.
     pub(crate) fn place(&self) -> Result<Option<Place>, RecordError> {
         if !self.fields.contains_key("file_inode") {
             return Ok(None);
@@ -129,12 +129,12 @@ impl Record {
         self.text(field)?.parse().map_err(|_| RecordError::Field(field))
     }
 
-    /// As [`Record::number`], and 0 if the field is not there.
+    /// Like [`Record::number`], but returns 0 for a missing field.
     pub(crate) fn number_or_0(&self, field: &'static str) -> Result<u64, RecordError> {
         if self.fields.contains_key(field) { self.number(field) } else { Ok(0) }
     }
 
-    /// Whether a field says `yes`; one that is not there says `no`.
+    /// Whether a field is `yes`. A missing field counts as `no`.
     pub(crate) fn is_set(&self, field: &'static str) -> Result<bool, RecordError> {
         match self.fields.get(field).map(String::as_str) {
             Some("yes") => Ok(true),

@@ -1,4 +1,5 @@
-//! TRUST: what a node must know before it speaks to another one. Directories of commit ea948bb have no such file.
+//! TRUST: the security settings that a node needs before it contacts another node. Directories from commit ea948bb do
+//! not have this file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -8,18 +9,18 @@ use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};
 use super::record::{Record, RecordError};
 
-/// The newest format, dated 2026-12.
+/// The current format, dated 2026-12.
 const FORMAT: u32 = 1;
 pub(crate) const NAME: &str = "TRUST";
 
 /// How a node protects its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Network {
-    /// By TLS and credentials. This never changes.
+    /// The node uses TLS and credentials. A secured node stays secured.
     Secured,
-    /// By using only loopback addresses.
+    /// The node uses only loopback addresses.
     Loopback,
-    /// Not at all: the operator said so, or an older release formed the cluster.
+    /// The node has no protection, because the operator chose so or an older release formed the cluster.
     Insecure,
 }
 
@@ -45,7 +46,7 @@ pub(crate) struct TrustFile {
     pub(crate) network: Network,
     /// The node's private key, as PKCS #8.
     pub(crate) key: Vec<u8>,
-    /// Whether the node has yet to write a credential for an admin.
+    /// Whether the node still has to write an admin credential.
     pub(crate) owes_admin: bool,
     /// The fingerprints of the members when this node joined, by node id.
     pub(crate) members: BTreeMap<u64, String>,
@@ -65,7 +66,7 @@ impl DataDir {
     /// Replaces TRUST durably. Blocks for two syncs.
     pub(crate) fn write_trust(&self, trust: &TrustFile) -> Result<(), DirError> {
         if trust.network == Network::Secured {
-            // The root of a container's volume often belongs to another user; what is in it is private anyway.
+            // The root of a container's volume often belongs to another user. Its contents are private anyway.
             if let Err(error) = fs::set_permissions(self.path(), Permissions::from_mode(0o700)) {
                 tracing::debug!("cannot make the data directory private: {error}");
             }

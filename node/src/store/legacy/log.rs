@@ -1,4 +1,4 @@
-//! Takes over the log of the first release (commit ea948bb), a sled database in `log/`.
+//! Migrates the log of the first release (commit ea948bb), a sled database in `log/`.
 //!
 //! ```text
 //! 00 name                 vote, committed, purged
@@ -24,12 +24,12 @@ const ENTRIES: u8 = 0x01;
 const VOTE: &[u8] = b"\x00vote";
 const COMMITTED: &[u8] = b"\x00committed";
 const PURGED: &[u8] = b"\x00purged";
-/// How much of it is copied at a time.
+/// How many bytes are copied per batch.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Copies the old log of `dir` to a new one, durably.
+/// Durably copies the old log of `dir` to a new log.
 ///
-/// A log that ends before `applied_index`, that of the state on disk, has lost something.
+/// `applied_index` is the applied index of the state on disk. A log that ends before this index has lost entries.
 pub(super) fn take_over(dir: &DataDir, applied_index: u64) -> Result<(), StoreError> {
     let path = &dir.log_path();
     let old = OldLog::open(dir)?;
@@ -39,7 +39,7 @@ pub(super) fn take_over(dir: &DataDir, applied_index: u64) -> Result<(), StoreEr
     if purged.is_some() && log.start != from {
         return Err(old.incomplete(&format!("log entry {from} is missing")));
     }
-    // A state that came in a snapshot may be ahead of the log, if a crash followed.
+    // After a crash, a state from a snapshot may be ahead of the log.
     let came_in_snapshot = dir.layout().generation > 1;
     if applied_index >= log.end.max(1) && !came_in_snapshot {
         let end = log.end;
@@ -95,7 +95,7 @@ impl OldLog {
         value.map(Some).map_err(|error| error.at(&self.path))
     }
 
-    /// Up to where it was purged, and the position that went with it.
+    /// The index up to which the log was purged, and the position stored with it.
     fn purged(&self) -> Result<Option<(u64, Vec<u8>)>, StoreError> {
         let Some(mark) = self.meta(PURGED)? else { return Ok(None) };
         let (index, position) =
@@ -106,7 +106,8 @@ impl OldLog {
         Ok(Some((u64::from_be_bytes(*index), position.to_vec())))
     }
 
-    /// The indexes of its entries from `from` on. Parts without a head are of an entry that a crash cut off.
+    /// The indexes of the log's entries, starting at `from`. Parts without a head belong to an entry that a crash cut
+    /// off.
     fn range(&self, from: u64) -> Result<Range<u64>, StoreError> {
         let rows = self.db.range(&entry_key(from, 0), &[ENTRIES + 1]);
         let mut heads = rows.filter_map(|row| match row {
@@ -168,7 +169,7 @@ struct InFile {
 }
 
 impl InFile {
-    /// Where other heads have their version.
+    /// Stored in the byte where other heads have their version.
     const VERSION: u8 = 2;
     const BYTES: usize = 1 + 4 + 8 + 8;
 
@@ -214,7 +215,7 @@ mod tests {
         db.insert(&entry_key(index, 0), &cut.head).expect("insert");
     }
 
-    /// Makes a log as the first release has it, which was purged to entry 99 and ends with entry 999.
+    /// Creates a log in the first release's format, purged up to entry 99 and ending with entry 999.
     fn make(path: &Path) {
         let dir = open(path);
         let db = Db::create(&dir.old_log_path(), SIZES, dir.fault().clone()).expect("create");
@@ -226,7 +227,7 @@ mod tests {
             db.insert(key, &rows::cut(value).head).expect("insert");
         }
         (0..100).for_each(|index| db.remove(&entry_key(index, 0)).expect("remove"));
-        // A crash came before its head.
+        // A part whose head was not written before a crash.
         db.insert(&entry_key(1000, 1), b"a part").expect("insert");
         db.sync().expect("sync");
         let layout = Layout { log: LogFormat::Sled, generation: 0, is_legacy: true };
@@ -255,13 +256,13 @@ mod tests {
     fn a_log_of_the_first_release_is_taken_over_whatever_crash_comes_between() {
         let temp = tempfile::tempdir().expect("a directory");
         make(temp.path());
-        // Half of a new log, without a word of it in CURRENT.
+        // Half of a new log that CURRENT does not name.
         drop(
             Tip::create(&temp.path().join("raft-log"), open(temp.path()).fault().clone())
                 .expect("create"),
         );
         assert_whole(temp.path());
-        // The old one is not gone yet.
+        // The old log has not been removed yet.
         fs::create_dir(temp.path().join("log")).expect("create");
         assert_whole(temp.path());
     }
@@ -295,7 +296,7 @@ mod tests {
         assert_whole(temp.path());
     }
 
-    // sled cut such a log, and 786 of 1,000 writes were left.
+    // Regression test: sled truncated such a log, leaving 786 of 1,000 writes.
     #[test]
     fn a_damaged_log_is_taken_over_whole_or_refused() {
         let temp = tempfile::tempdir().expect("a directory");

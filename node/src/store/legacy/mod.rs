@@ -28,20 +28,20 @@ use super::state::building::Building;
 use super::state::damage;
 use super::{DataDir, Row, StoreError};
 
-/// Room for the first files of the new database and log.
+/// Space for the first files of the new database and log.
 const ROOM_BYTES_MIN: u64 = 24 << 20;
 
 /// The rows of an older format.
 #[derive(Default)]
 struct Old {
-    /// None in place of the value of a removed row.
+    /// A removed row has the value `None`.
     rows: BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>,
     applied_index: u64,
-    /// The small bodies of the last checkpoint, which a crash may have kept from their database.
+    /// The small bodies of the last checkpoint, which may be missing from their database after a crash.
     bodies: BTreeMap<Hash, Arc<[u8]>>,
 }
 
-/// Migrates a directory, unless it has today's format. Blocks for reading and writing the whole state.
+/// Migrates a directory, unless it has the current format. Blocks while it reads and writes the whole state.
 pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
     if !dir.needs_migration() {
         return Ok(());
@@ -62,14 +62,15 @@ pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
     dir.remove_leftovers().map_err(StoreError::io("remove the old format from", dir.path()))
 }
 
-/// Copies a generation to the next one, after checking its digest; also returns its applied index.
+/// Checks a generation's digest and copies the state to the next generation. Also returns the applied index.
 fn copy_state(dir: &DataDir, number: u64) -> Result<(Building, u64), StoreError> {
     let (path, to) = (dir.state_path(number), dir.state_path(number + 1));
     let begin = || Building::begin(dir, number + 1, Box::new(|| Ok(())));
     if number == 0 {
         return Ok((begin().map_err(StoreError::io("write", &to))?, 0));
     }
-    // The second release wrote its files before it took the log over, and until then the first one could go on.
+    // The second release wrote its row files before it migrated the log. Until the log was migrated, the first release
+    // could still use the directory.
     let has_files = dir.layout().log == LogFormat::Files && row_files::are_in(&path);
     let old = if sled_rows::are_in(&path) && !has_files {
         sled_rows::read(&path, dir.fault().clone())?
@@ -101,7 +102,7 @@ fn named_bodies(rows: impl Iterator<Item = Row>) -> Result<Vec<Hash>, holdfast_m
 /// Refuses a migration that may not fit on the disk. Opens nothing.
 fn check_room(dir: &DataDir) -> Result<(), StoreError> {
     let (state, log) = (dir.state_path(dir.layout().generation), dir.old_log_path());
-    // In sled, rows take up to three times their size. Large bodies get a second name, not a copy.
+    // In sled, rows take up to three times their size. Large bodies are hard-linked, not copied.
     let copies = [
         (state.join("base"), 3),
         (state.join("changes"), 3),
@@ -121,7 +122,7 @@ fn check_room(dir: &DataDir) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// What a file takes on the disk, or the files in a directory; 0 if there is none.
+/// The disk space of a file, or of the files in a directory; 0 if the path does not exist.
 fn disk_bytes(path: &Path) -> io::Result<u64> {
     match fs::metadata(path) {
         Ok(about) if about.is_dir() => {

@@ -1,18 +1,18 @@
 //! Checks the file of a sled 0.34.7 database, message by message.
 //!
-//! sled itself ends at the first message that it cannot read, and takes that for where a crash has stopped it:
-//! one flipped bit, and all later writes are gone without a word. Here such a place is the end only if nothing
-//! says that it was on disk.
+//! sled stops at the first unreadable message and assumes that a crash happened there. So one flipped bit silently
+//! discards all later writes. This check accepts an unreadable message as the end of the log only if there is no
+//! evidence that the message had reached the disk.
 //!
-//! sled's threads write its buffers in any order, so a crash may also leave a gap with whole messages behind it.
-//! Nothing behind a gap was acknowledged, but the bytes do not tell a gap from damage: both are refused.
+//! sled's threads write its buffers in any order, so a crash may also leave a gap followed by intact messages. Nothing
+//! after a gap was acknowledged. But a gap looks the same as damage, so a file with either is refused.
 //!
 //! ```text
 //! segment   crc:u32 lsn:i64 stable:i64, then messages; the numbers are stored inverted
 //! message   crc:u32 kind:u8 length segment_number page, as sled's varints, then `length` bytes
 //! ```
-//! `lsn` counts all bytes ever written, so that a segment's place in the order is its `lsn`, and not where it is
-//! in the file. `stable` is how far the log was on disk when the segment was begun.
+//! `lsn` counts all bytes ever written, so segments are ordered by `lsn`, not by their position in the file. `stable`
+//! is how much of the log was on disk when the segment was started.
 
 use std::fs::File;
 use std::io;
@@ -23,14 +23,14 @@ use crate::store::StoreError;
 
 /// The bytes before the first message of a segment.
 const SEGMENT_HEADER_BYTES: usize = 20;
-/// No message begins in so many last bytes of a segment.
+/// No message begins within this many bytes of a segment's end.
 const RED_ZONE_BYTES: usize = 32;
-/// The kind of a message after which the rest of its segment is unused.
+/// The message kind that marks the rest of a segment as unused.
 const CAP: u8 = 2;
-/// The last kind there is.
+/// The highest message kind.
 const KIND_MAX: u8 = 11;
 
-/// Refuses a file of which sled would read only a part.
+/// Refuses a file that sled would read only in part.
 pub(super) fn check(path: &Path, segment_bytes: usize) -> Result<(), StoreError> {
     let found = damage(path, segment_bytes).map_err(StoreError::io("read", path))?;
     let Some(Damage { at, what, was_on_disk }) = found else { return Ok(()) };
@@ -42,7 +42,7 @@ pub(super) fn check(path: &Path, segment_bytes: usize) -> Result<(), StoreError>
     })
 }
 
-/// Finds damage in the file; if there is some that no crash explains, then that.
+/// Finds damage in the file, preferring damage that a crash cannot explain.
 fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Damage>> {
     let file = File::open(path)?;
     let size = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
@@ -74,7 +74,7 @@ fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Damage>> {
 struct Damage {
     at: usize,
     what: &'static str,
-    /// A segment's head says that the log was on disk beyond this place.
+    /// Whether a segment header shows that the log was on disk beyond this place.
     was_on_disk: bool,
 }
 
@@ -103,7 +103,7 @@ impl Segment {
                 Some(message) if message.segment == number => at += message.bytes,
                 Some(_) | None => {
                     let mut later = (at..bytes.len()).filter_map(|at| Message::read(bytes, at));
-                    // It was free, and a crash came before its new header.
+                    // The segment was being reused, and a crash happened before its new header was written.
                     if later.any(|message| message.segment > number) {
                         return None;
                     }
@@ -118,7 +118,7 @@ impl Segment {
     }
 }
 
-/// Looks at a segment without a header, which is one that was never used, or was cut off by a crash.
+/// Checks a segment that has no header. Such a segment was either never used or cut off by a crash.
 fn headless(bytes: &[u8], segment_bytes: usize, stable: i64) -> Option<Damage> {
     let segment = i64::try_from(segment_bytes).ok()?;
     let mut messages = (0..bytes.len()).filter_map(|at| Message::read(bytes, at));
@@ -132,7 +132,7 @@ fn headless(bytes: &[u8], segment_bytes: usize, stable: i64) -> Option<Damage> {
 struct Message {
     kind: u8,
     segment: u64,
-    /// With its head.
+    /// The size including the message header.
     bytes: usize,
 }
 
@@ -157,7 +157,7 @@ impl Message {
     }
 }
 
-/// A number as sled writes it: one byte up to 240, else the first byte says how many follow.
+/// Reads a sled varint. A value up to 240 takes one byte. For larger values, the first byte says how many follow.
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let (first, rest) = bytes.split_first()?;
     let (number, length) = match *first {
@@ -187,10 +187,10 @@ mod tests {
     use super::*;
 
     const SEGMENT: usize = 1 << 17;
-    /// The kernel ends the write of a killed process between two pages.
+    /// The kernel cuts off a killed process's write at a page boundary.
     const PAGE: usize = 4096;
 
-    /// A database that keeps its last 500 rows. It has no periodic flush, so its file rests between writes.
+    /// A database that keeps its last 500 rows. It has no periodic flush, so its file does not change between writes.
     struct Log {
         db: sled::Db,
         dir: TempDir,
@@ -206,7 +206,7 @@ mod tests {
             Self::open(tempfile::tempdir().expect("a directory"))
         }
 
-        /// Writes and syncs rows; gives the file.
+        /// Writes and syncs rows, and returns the file's contents.
         fn write(&self, rows: Range<u64>) -> Vec<u8> {
             for row in rows {
                 self.db.insert(row.to_be_bytes(), &[7; 300][..]).expect("insert");
@@ -215,7 +215,7 @@ mod tests {
                 }
             }
             self.db.flush().expect("flush");
-            // Free segments are cut off in the background, also in the middle of a read.
+            // sled truncates free segments in the background, even during a read.
             let mut file = fs::read(self.dir.path().join("db")).expect("read");
             let length = fs::metadata(self.dir.path().join("db")).expect("look").len();
             file.truncate(usize::try_from(length).expect("small"));
@@ -229,7 +229,7 @@ mod tests {
         check(copy.path(), SEGMENT)
     }
 
-    /// A file between two others: each segment has the new bytes up to some page, and the old ones from there on.
+    /// A torn mix of two files: each segment has the new bytes up to some page, and the old bytes after it.
     fn torn(before: &[u8], after: &[u8], random: &mut StdRng) -> Vec<u8> {
         let mut file = before.to_vec();
         file.resize(after.len(), 0);
@@ -261,7 +261,7 @@ mod tests {
         assert!(newest > Some(2 * length), "segments were not used again: {newest:?} in {length}");
     }
 
-    // Promise 2. The first release was killed when a buffer had overtaken the one before it.
+    // Promise 2. The first release was killed after it had written a buffer ahead of the previous one.
     #[test]
     fn a_gap_is_refused_with_a_way_out_that_keeps_what_was_synced() {
         let log = Log::new();
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(again.db.len(), 10);
     }
 
-    // The first release would cut the log there, and acknowledged writes would be gone.
+    // The first release would truncate the log there, and lose acknowledged writes.
     #[test]
     fn damage_that_no_crash_explains_does_not_advise_the_first_release() {
         let log = Log::new();
@@ -291,7 +291,7 @@ mod tests {
         file[synced - 1] ^= 1;
         let mut behind_a_gap = file.clone();
         behind_a_gap[gap].fill(0);
-        // Where segments are used again, the newest may be the first of the file.
+        // When segments are reused, the newest may be the first in the file.
         behind_a_gap.resize(file.len().next_multiple_of(SEGMENT), 0);
         behind_a_gap.rotate_right(SEGMENT);
         for file in [file, behind_a_gap] {

@@ -1,13 +1,13 @@
-//! The rows of a state as commit 1cde42b kept them: `base` has one checkpoint with all rows, and `changes` the
-//! checkpoints since then.
+//! Reads the rows of a state as commit 1cde42b stored them. `base` has one checkpoint with all rows, and `changes` has
+//! the later checkpoints.
 //!
 //! ```text
 //! "hfrows" version:u16, then records: crc:u32 bytes:u32 applied:u64, changes
 //! change: kind:u8 key:u32 value:u32 (ffffffff: removed), key, value
 //! ```
 //!
-//! Only the last record of a checkpoint has its applied index. What follows the last whole checkpoint is torn or
-//! damaged, and does not count; the caller finds out whether the log goes on from there.
+//! Only the last record of a checkpoint has the applied index. Anything after the last complete checkpoint is torn or
+//! damaged, and is ignored. The caller checks whether the log continues from that checkpoint.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -18,28 +18,28 @@ use super::Old;
 use crate::store::StoreError;
 
 const START: [u8; 8] = *b"hfrows\x00\x01";
-/// CRC-32 of the rest, bytes of changes, applied index.
+/// The size of a record's head: the CRC-32 of the rest, the length of the changes, and the applied index.
 const HEAD_BYTES: usize = 4 + 4 + 8;
-/// In place of the applied index where a checkpoint goes on.
+/// Replaces the applied index in all but the last record of a checkpoint.
 const GOES_ON: u64 = u64::MAX;
 const REMOVED: u32 = u32::MAX;
 const ROW: u8 = 0;
 const BODY: u8 = 1;
-/// The kinds between say that a body may go, or is in a file. The rows say the same.
+/// The kinds above `BODY` say that a body may be removed or is in a file. The rows show these facts too.
 const KIND_MAX: u8 = 3;
 
-/// Whether the directory of a state has these files.
+/// Whether the directory of a state has row files.
 pub(super) fn are_in(path: &Path) -> bool {
     path.join("base").exists()
 }
 
-/// Reads the last whole checkpoint.
+/// Reads the last complete checkpoint.
 pub(super) fn read(path: &Path) -> Result<Old, StoreError> {
     let (Some(mut old), true) = read_file(&path.join("base"))? else {
         let cause = "not all of it can be read".to_owned();
         return Err(StoreError::Corrupt { path: path.join("base"), cause });
     };
-    // The changes begin before the base after a crash, and end there if they are damaged as well.
+    // After a crash, `changes` may begin before `base`. If `changes` is also damaged, it may end before `base` too.
     if let (Some(mut newer), _) = read_file(&path.join("changes"))?
         && newer.applied_index >= old.applied_index
     {
@@ -49,7 +49,7 @@ pub(super) fn read(path: &Path) -> Result<Old, StoreError> {
     Ok(old)
 }
 
-/// The sum of the whole checkpoints in a file, if there is one, and whether nothing follows them.
+/// Merges the complete checkpoints in a file, if any. Also returns whether the file ends right after them.
 fn read_file(path: &Path) -> Result<(Option<Old>, bool), StoreError> {
     if !path.exists() {
         return Err(StoreError::Missing { path: path.to_owned() });
@@ -77,7 +77,7 @@ fn read_file(path: &Path) -> Result<(Option<Old>, bool), StoreError> {
     read().map_err(StoreError::read(path))
 }
 
-/// The applied index and the changes of the next record; none if it is not whole.
+/// The applied index and the changes of the next record; `None` if it is incomplete.
 fn read_record(reader: &mut io::Take<impl Read>) -> io::Result<Option<(u64, Vec<u8>)>> {
     if reader.limit() < HEAD_BYTES as u64 {
         return Ok(None);
@@ -99,7 +99,7 @@ fn read_record(reader: &mut io::Take<impl Read>) -> io::Result<Option<(u64, Vec<
 }
 
 impl Old {
-    /// Adds encoded changes, whose checksum was right.
+    /// Adds encoded changes whose checksum has been verified.
     pub(super) fn add(&mut self, mut changes: &[u8]) -> io::Result<()> {
         while !changes.is_empty() {
             changes = self
@@ -109,7 +109,7 @@ impl Old {
         Ok(())
     }
 
-    /// Returns the changes after the first.
+    /// Adds the first change and returns the rest.
     fn add_first<'a>(&mut self, changes: &'a [u8]) -> Option<&'a [u8]> {
         let (&[kind, k0, k1, k2, k3, v0, v1, v2, v3], rest) = changes.split_first_chunk()?;
         let (key, rest) = rest.split_at_checked(u32::from_le_bytes([k0, k1, k2, k3]) as usize)?;
@@ -150,7 +150,7 @@ pub(super) mod tests {
         [&crc32fast::hash(&rest).to_le_bytes()[..], &rest].concat()
     }
 
-    /// The applied index, the values in the order of their keys, and the number of bodies.
+    /// The applied index, the values in key order, and the number of bodies.
     fn found(base: &[u8], changes: &[u8]) -> Result<(u64, Vec<u8>, usize), StoreError> {
         let temp = tempfile::tempdir().expect("a directory");
         std::fs::write(temp.path().join("base"), base).expect("write");
@@ -162,7 +162,7 @@ pub(super) mod tests {
 
     #[test]
     fn damage_is_refused_or_leaves_an_earlier_checkpoint() {
-        // Written by that release: row 1 is "ab", and row 2 is removed, at index 7.
+        // Written by commit 1cde42b: at index 7, row 1 is "ab" and row 2 is removed.
         let base = b"hfrows\x00\x01\xca\x82\x7f\xe7\x16\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\
                      \x00\x01\x00\x00\x00\x02\x00\x00\x00\x01ab\x00\x01\x00\x00\x00\xff\xff\xff\xff\x02";
         let older = [&START[..], &record(5, &[change(ROW, &[1], Some(b"old"))])].concat();

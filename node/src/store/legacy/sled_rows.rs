@@ -1,14 +1,13 @@
-//! The rows of a state as commit ea948bb kept them: in a sled database, with a file beside it that held the last
-//! checkpoint.
+//! Reads the rows of a state as commit ea948bb stored them: in a sled database, plus a file with the last checkpoint.
 //!
 //! ```text
-//! 00 applied                        the index of the last entry whose changes are in
+//! 00 applied                        the index of the last entry whose changes are included
 //! 01 key                            the head of a row's value (see `rows`)
 //! 02 len:u16 key part:u16           the parts of a large value, from part 1 on
 //! ```
 //!
-//! The file, `redo`: `"hfredo" version:u16 crc:u32 applied:u64 bytes:u64`, then changes as in `row_files`. A crash
-//! may have left a checkpoint half written in the database; where the file is whole, it has all of it.
+//! The file is `redo`: `"hfredo" version:u16 crc:u32 applied:u64 bytes:u64`, followed by changes as in `row_files`. A
+//! crash may have left a checkpoint half written in the database. If the file is intact, it has that whole checkpoint.
 
 use std::fs;
 use std::io;
@@ -26,15 +25,15 @@ const HEADS: u8 = 0x01;
 const PARTS: u8 = 0x02;
 const REDO: &str = "redo";
 const REDO_MAGIC: [u8; 8] = *b"hfredo\x00\x02";
-/// Magic, CRC-32 of the rest, applied index, bytes of changes.
+/// The size of the redo head: the magic, the CRC-32 of the rest, the applied index, and the length of the changes.
 const REDO_HEAD_BYTES: usize = 8 + 4 + 8 + 8;
 
-/// Whether the directory of a state has such a database.
+/// Whether the directory of a state has a sled database of rows.
 pub(super) fn are_in(path: &Path) -> bool {
     path.join("db").exists()
 }
 
-/// Reads the last whole checkpoint.
+/// Reads the last complete checkpoint.
 pub(super) fn read(path: &Path, fault: Fault) -> Result<Old, StoreError> {
     let (db, redo) = (Db::open(path, SIZES, fault)?, path.join(REDO));
     let applied_index = applied_index(&db).map_err(StoreError::read(path))?;
@@ -46,7 +45,7 @@ pub(super) fn read(path: &Path, fault: Fault) -> Result<Old, StoreError> {
     }
     for row in db.range(&[HEADS], &[HEADS + 1]) {
         let (key, head) = row.map_err(StoreError::read(path))?;
-        // One that was half replaced cannot be read.
+        // Skip rows that the redo file also has, because they may be half replaced and so unreadable.
         if !old.rows.contains_key(&key[1..]) {
             let value = join(&db, &key[1..], &head).map_err(|error| error.at(path))?;
             old.rows.insert(Arc::from(&key[1..]), Some(value));
@@ -65,7 +64,7 @@ fn part_key(key: &[u8], part: u16) -> Vec<u8> {
     [&[PARTS], &length.to_be_bytes()[..], key, &part.to_be_bytes()].concat()
 }
 
-/// The applied index and the changes of the checkpoint in the file, if it is whole.
+/// The applied index and the changes of the checkpoint in the file, if it is intact.
 fn read_redo(path: &Path) -> io::Result<Option<(u64, Vec<u8>)>> {
     let mut bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -98,7 +97,7 @@ mod tests {
 
     type Rows<'a> = &'a [(u8, Option<Vec<u8>>)];
 
-    /// Writes rows as that release did.
+    /// Writes rows as commit ea948bb did.
     fn put(db: &Db, rows: Rows<'_>) {
         for (key, value) in rows {
             let head = [HEADS, *key];
@@ -117,7 +116,7 @@ mod tests {
         }
     }
 
-    /// The file of that release with a checkpoint.
+    /// A redo file with one checkpoint, in the format of commit ea948bb.
     fn redo(applied_index: u64, rows: Rows<'_>) -> Vec<u8> {
         let rows = rows.iter().flat_map(|(key, value)| change(0, &[*key], value.as_deref()));
         let changes: Vec<u8> = rows.chain(change(1, &[7; 32], Some(b"a body"))).collect();
@@ -146,13 +145,13 @@ mod tests {
             db.insert(b"\x00applied", &7_u64.to_be_bytes()).expect("insert");
             drop(db);
             let file = redo(8, &next);
-            // Torn, it says that nothing of the next checkpoint was written.
+            // A torn redo file means that nothing of the next checkpoint reached the database.
             fs::write(path.join(REDO), &file[..file.len() - 1]).expect("write");
             assert_read(&path, &first, 7, 0);
             fs::write(path.join(REDO), &file).expect("write");
             let db = Db::open(&path, SIZES, fault()).expect("open");
             put(&db, &next[..changed]);
-            // And one row half replaced.
+            // One row is also half replaced.
             db.insert(&part_key(&[2], 1), b"new").expect("insert");
             drop(db);
             assert_read(&path, &next, 8, 1);

@@ -1,4 +1,4 @@
-//! What the log's group commit does, for metrics.
+//! Metrics of the log's group commits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// How long syncs take, and how much each makes durable; clones share the numbers.
+/// The durations and sizes of syncs. Clones share the numbers.
 #[derive(Clone, Debug)]
 pub struct GroupCommits {
-    /// The time of one sync, in seconds.
+    /// The duration of each sync, in seconds.
     pub sync_seconds: Histogram,
-    /// Entries that one sync made durable; 0 where only a vote or a truncation waited for it.
+    /// The number of entries made durable by each sync; 0 if the sync covered only a vote or a truncation.
     pub sync_entries: Histogram,
-    /// A moving mean of the time of one sync, in nanoseconds; 0 before the first.
+    /// A moving average of the sync duration, in nanoseconds; 0 before the first sync.
     recent_ns: Arc<AtomicU64>,
 }
 
 impl Default for GroupCommits {
     fn default() -> Self {
         Self {
-            // 100 µs is a fast NVMe, 3.3 s a disk that is about to fail.
+            // From 100 µs (a fast NVMe) to 3.3 s (a failing disk).
             sync_seconds: Histogram::new(exponential_buckets(0.0001, 2.0, 16)),
             sync_entries: Histogram::new(
                 [0.0].into_iter().chain(exponential_buckets(1.0, 2.0, 11)),
@@ -33,9 +33,9 @@ impl Default for GroupCommits {
 impl GroupCommits {
     pub(crate) fn observe(&self, entries: usize, took: Duration) {
         self.sync_seconds.observe(took.as_secs_f64());
-        // Exact: a group never has 2^53 entries.
+        // The cast is exact, because a group never has 2^53 entries.
         self.sync_entries.observe(entries as f64);
-        // Only the log's writer comes here. Each sync counts for a sixteenth.
+        // Only the log's writer calls this. Each sync has a weight of 1/16.
         let mean = self.recent().map_or(took, |mean| (mean * 15 + took) / 16);
         self.recent_ns.store(u64::try_from(mean.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Seeded tests of what a crash or damage leaves: a log opens with all that was synced, or not at all.
+//! Seeded crash and damage tests: a log opens with all synced data, or not at all.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,14 +15,14 @@ use super::summary::Summary;
 use super::tip::{FILE_BYTES, MARK_BLOCK_BYTES, Tip};
 use crate::store::{Fault, StoreError};
 
-/// What a disk writes as one.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 const MARK: &str = "synced";
 
 /// All files of a log by name.
 type Image = BTreeMap<String, Vec<u8>>;
 
-/// A directory in memory if there is such a place: what a disk would have is worked out here, and syncs take time.
+/// A directory in memory, if available. These tests model the disk themselves, and real syncs are slow.
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory")
 }
@@ -42,7 +42,7 @@ fn open(image: &Image) -> Result<(tempfile::TempDir, Tip), StoreError> {
     Ok((temp, tip))
 }
 
-/// What a log has.
+/// The contents of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Content {
     summary: Summary,
@@ -67,7 +67,7 @@ impl Content {
     }
 }
 
-/// A log that is written, and what it should have.
+/// A log under test, and its expected contents.
 struct Run {
     random: StdRng,
     temp: tempfile::TempDir,
@@ -83,7 +83,7 @@ impl Run {
         Self { random, temp, tip, content: Content::default() }
     }
 
-    /// Some records that may come next.
+    /// A random group of records that may be written next.
     fn group(&mut self) -> Vec<Record> {
         let mut log = self.content.summary.log.clone();
         let random = &mut self.random;
@@ -118,8 +118,8 @@ impl Run {
     }
 }
 
-/// What a power cut leaves of `written` if only `synced` was synced: of one file some sectors, all of those before
-/// it, and nothing of those behind it. Removed files may be back, and the mark may be old.
+/// What a power cut leaves of `written` if only `synced` was synced: some sectors of one file, all earlier files, and
+/// no later files. Removed files may reappear, and the sync marker may be stale.
 fn cut(random: &mut StdRng, synced: &Image, written: &Image, removed: &Image) -> Image {
     let touched: Vec<&String> = written
         .keys()
@@ -132,7 +132,7 @@ fn cut(random: &mut StdRng, synced: &Image, written: &Image, removed: &Image) ->
     if let Some(next) = next
         && random.random()
     {
-        // It was made, and no more; the one before was on disk by then.
+        // The next file was only created. The previous file was on disk by then.
         left.insert((*next).clone(), vec![0; FILE_BYTES as usize]);
         torn = None;
     }
@@ -180,7 +180,7 @@ fn after_a_power_cut_all_that_was_synced_is_there() {
                 expected
                     .add(records.next().unwrap_or_else(|| panic!("{at}: no prefix of the group")));
             }
-            // It goes on from there, and opens again.
+            // The log can be continued from there, and reopened.
             let next =
                 Record { kind: Kind::Entry, index: found.summary.log.end, payload: "next".into() };
             tip.write(std::slice::from_ref(&next)).and_then(|()| tip.sync()).expect(&at);
@@ -198,24 +198,24 @@ fn after_a_power_cut_all_that_was_synced_is_there() {
     }
 }
 
-/// Where the last byte before the block of the mark ends that is not zero.
+/// The offset after the last non-zero byte before the block of the sync marker.
 fn records_end(file: &[u8]) -> usize {
     let records = &file[..file.len().saturating_sub(MARK_BLOCK_BYTES as usize)];
     records.iter().rposition(|byte| *byte != 0).map_or(file.len(), |last| last + 1)
 }
 
-/// Regression: a zeroed last block took the records of ten syncs with it, and the log opened.
+/// Regression test: a zeroed last block lost the records of ten syncs, and the log still opened.
 // N9
 #[test]
 fn after_a_power_cut_a_zeroed_block_hides_no_more_than_the_last_sync() {
     const BLOCK: usize = MARK_BLOCK_BYTES as usize;
     let mut run = Run::new(0);
     let mut refused = 0;
-    // Into a second file.
+    // Write enough to reach a second file.
     for index in 0..u64::from(FILE_BYTES) / 1000 {
         let record = Record { kind: Kind::Entry, index, payload: vec![7; 1000].into() };
         run.tip.write(&[record]).expect("write");
-        // The sync has made this durable. What is written after it, the power cut takes.
+        // The sync has made this durable. The power cut loses all later writes.
         let mut left = image(run.temp.path());
         run.tip.sync().expect("sync");
         left.remove(MARK);
@@ -245,7 +245,7 @@ fn a_file_with_records_in_its_last_block_is_continued_in_the_next() {
     (0..3).for_each(|_| run.step());
     let mut old = image(run.temp.path());
     let (_, last) = old.iter_mut().rfind(|(name, _)| *name != MARK).expect("a file");
-    // As commit 1cde42b leaves a file that is nearly full.
+    // This is how commit 1cde42b leaves a nearly full file.
     last.truncate(records_end(last) + 200);
     let (temp, mut tip) = open(&old).expect("open");
     let next = Record { kind: Kind::Vote, index: 0, payload: "next".into() };
@@ -255,12 +255,12 @@ fn a_file_with_records_in_its_last_block_is_continued_in_the_next() {
     assert!(Content::of(&tip) == run.content);
 }
 
-/// Damages one of the files; says what it did.
+/// Damages one of the files, and returns a description of the damage.
 fn damage(random: &mut StdRng, image: &mut Image) -> String {
     let names: Vec<String> = image.keys().cloned().collect();
     let name = names[random.random_range(0..names.len())].clone();
     let bytes = image.get_mut(&name).expect("it is listed");
-    // Seldom in the zeros between the last record and the mark.
+    // Only rarely hit the zeros between the last record and the sync marker.
     let used = if random.random_ratio(1, 10) { bytes.len() } else { records_end(bytes) };
     let at = random.random_range(0..used);
     let what = match random.random_range(0..8) {
@@ -285,7 +285,7 @@ fn damage(random: &mut StdRng, image: &mut Image) -> String {
     format!("{name} {what} at byte {at}")
 }
 
-// N1: at rest, or after kill -9, when the mark is there.
+// N1: the log is at rest, or its process got kill -9, so the sync marker is there.
 #[test]
 fn a_damaged_log_is_whole_or_refused() {
     let mut refused = 0;

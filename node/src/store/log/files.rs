@@ -1,7 +1,7 @@
-//! The files of the log, and where in them each entry is.
+//! The log's files, and an index of the entries in them.
 //!
-//! They are numbered in the order in which they are written, and only the last one is. The first one goes when
-//! all its entries are purged, since the next one begins with what else it says (see `summary`).
+//! The files are numbered in order, and only the last one is written to. The first file is removed once all its entries
+//! are purged. Its other records are not needed, because the next file begins with a summary of them (see `summary`).
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -23,14 +23,14 @@ use crate::store::{Fault, locked, sync};
 /// The files of one log, open for reading.
 pub(super) struct Files {
     path: PathBuf,
-    /// The directory, to sync the names in it.
+    /// A handle for syncing the directory.
     dir: File,
     fault: Fault,
     index: Mutex<Index>,
     syncs: AtomicU64,
 }
 
-/// Which entries are where.
+/// The location of each entry.
 #[derive(Default)]
 pub(super) struct Index(VecDeque<Indexed>);
 
@@ -39,9 +39,9 @@ struct Indexed {
     file: Arc<File>,
     /// The index of the first entry, if there is one.
     first: u64,
-    /// Where the entries begin.
+    /// The start offset of each entry.
     offsets: Vec<u32>,
-    /// Where the last entry that was written here ends.
+    /// The end offset of the last entry written to this file.
     bytes: u32,
 }
 
@@ -64,7 +64,7 @@ impl Files {
         locked(&self.index)
     }
 
-    /// Reads an entry; none if the log does not have it.
+    /// Reads an entry; `None` if the log does not have it.
     pub(super) fn read(&self, index: u64) -> io::Result<Option<Bytes>> {
         let Some((file, spot)) = self.index().find(index) else { return Ok(None) };
         let action =
@@ -85,7 +85,7 @@ impl Files {
         }
     }
 
-    /// Makes a file of zeros, durably. Blocks for the disk.
+    /// Durably creates a zero-filled file. Blocks on the disk.
     pub(super) fn create(&self, number: u64, bytes: u32) -> io::Result<Arc<File>> {
         let path = file_path(&self.path, number);
         let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
@@ -100,14 +100,14 @@ impl Files {
         Ok(file)
     }
 
-    /// Makes what is written to `file` durable. Blocks for the disk.
+    /// Makes the writes to `file` durable. Blocks on the disk.
     pub(super) fn sync(&self, file: &File) -> io::Result<()> {
         sync::data(file)?;
         self.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Removes the files that have only entries before `first`. After a power cut some may be back.
+    /// Removes the files that have only entries before `first`. A removed file may reappear after a power cut.
     pub(super) fn remove_before(&self, first: u64) -> io::Result<()> {
         let removed = self.index().take_before(first);
         removed.into_iter().try_for_each(|number| fs::remove_file(file_path(&self.path, number)))
@@ -115,12 +115,12 @@ impl Files {
 }
 
 impl Index {
-    /// The next entries are in this file.
+    /// Starts indexing a new file, which holds the next entries.
     pub(super) fn begin(&mut self, number: u64, file: Arc<File>) {
         self.0.push_back(Indexed { number, file, first: 0, offsets: Vec::new(), bytes: 0 });
     }
 
-    /// Takes in a record whose payload has so many bytes.
+    /// Indexes a record with `payload` bytes of payload.
     pub(super) fn add(&mut self, kind: Kind, index: u64, spot: Spot, payload: usize) {
         match kind {
             Kind::Entry => {
@@ -148,7 +148,7 @@ impl Index {
         }
     }
 
-    /// Whether all entries of `log` are here.
+    /// Whether all entries in `log` are indexed.
     pub(super) fn has(&self, log: &Range<u64>) -> bool {
         let mut next = log.end;
         for file in self.0.iter().rev().filter(|file| !file.offsets.is_empty()) {
@@ -160,7 +160,7 @@ impl Index {
         next <= log.start
     }
 
-    /// How many bytes the entries of `range` take, with the other records among them.
+    /// The bytes that the entries in `range` take, including other records between them.
     pub(super) fn bytes_in(&self, range: Range<u64>) -> u64 {
         let bytes =
             |file: &Indexed| file.offset(range.end).saturating_sub(file.offset(range.start));
@@ -174,7 +174,7 @@ impl Index {
         Some((file.file.clone(), Spot { file: file.number, offset: file.offsets[nth] }))
     }
 
-    /// Forgets the first files if they have only entries before `first`; returns their numbers.
+    /// Drops the leading files that have only entries before `first`, and returns their numbers.
     fn take_before(&mut self, first: u64) -> Vec<u64> {
         let mut taken = Vec::new();
         while self.0.len() > 1 && self.0.front().is_some_and(|file| file.end() <= first) {
@@ -185,19 +185,19 @@ impl Index {
 }
 
 impl Indexed {
-    /// Where its first entry from `index` on begins; the end of its entries if there is none.
+    /// The offset of the file's first entry at or after `index`. If there is none, the end offset of its entries.
     fn offset(&self, index: u64) -> u32 {
         let nth = usize::try_from(index.saturating_sub(self.first)).unwrap_or(usize::MAX);
         self.offsets.get(nth).copied().unwrap_or(self.bytes)
     }
 
-    /// One past its last entry; 0 if it has none.
+    /// One past the index of the file's last entry; 0 if the file has no entries.
     fn end(&self) -> u64 {
         if self.offsets.is_empty() { 0 } else { self.first + self.offsets.len() as u64 }
     }
 }
 
-/// Where the file of this number is.
+/// The path of the file with this number.
 pub(super) fn file_path(path: &Path, number: u64) -> PathBuf {
     path.join(format!("{number:016x}.log"))
 }
@@ -214,7 +214,7 @@ pub(super) fn numbers(path: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Makes the directory of a new log, durably; removes what is there.
+/// Durably creates the directory of a new log, removing anything that is there.
 pub(super) fn create_dir(path: &Path) -> io::Result<()> {
     if path.exists() {
         fs::remove_dir_all(path)?;

@@ -1,21 +1,21 @@
-//! One record of the log, as bytes in a file.
+//! The on-disk format of one log record.
 //!
 //! ```text
 //! crc:u32 payload_crc:u32 bytes:u32 before:u32 synced:u32 kind:u8 0:[u8; 3] index:u64 payload
 //! ```
 //!
-//! Numbers are little-endian, and zeros fill a record up to a multiple of 8 bytes.
+//! Numbers are little-endian, and a record is padded with zeros to a multiple of 8 bytes.
 //!
-//! - `crc` covers the rest of the header and where it stands, so that no record counts anywhere else.
-//! - `before` is the `crc` of the record before it: the chain shows that none is missing.
-//! - `synced` is an offset in the same file. All before it was on disk when this record was written, so
-//!   that it is damaged, and not torn, if it cannot be read.
+//! - `crc` covers the rest of the header and the record's position, so a record is not valid anywhere else.
+//! - `before` is the `crc` of the previous record. This chain shows that no record is missing.
+//! - `synced` is an offset in the same file. Everything before that offset was on disk when this record was written. So
+//!   unreadable data before that offset is damaged, not torn.
 
 use bytes::Bytes;
 
 /// The bytes before the payload.
 pub(super) const HEADER_BYTES: usize = 32;
-/// Records begin at multiples of this.
+/// Records begin at multiples of this many bytes.
 pub(super) const ALIGNED_TO: usize = 8;
 
 /// What a record means; see [`Record`].
@@ -37,17 +37,17 @@ impl Kind {
     }
 }
 
-/// Something that is written to the log.
+/// A record to write to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::store) struct Record {
     pub(in crate::store) kind: Kind,
-    /// Of an entry, or up to which or from which on entries go. Of the first record of a file: where the file
-    /// before it ends.
+    /// The index of an entry, a purge or a truncation. In the first record of a file, this field holds the end offset
+    /// of the previous file instead.
     pub(in crate::store) index: u64,
     pub(in crate::store) payload: Bytes,
 }
 
-/// A place in the log.
+/// A position in the log's files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Spot {
     /// The number of the file.
@@ -55,13 +55,13 @@ pub(super) struct Spot {
     pub(super) offset: u32,
 }
 
-/// What stands before a payload.
+/// The header of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     /// The checksum of the header.
     pub(super) crc: u32,
     payload_crc: u32,
-    /// Of the payload.
+    /// The length of the payload.
     bytes: u32,
     pub(super) before: u32,
     pub(super) synced: u32,
@@ -69,7 +69,7 @@ pub(super) struct Header {
     pub(super) index: u64,
 }
 
-/// How much room a record takes whose payload has so many bytes.
+/// The size on disk of a record with `payload` bytes of payload.
 pub(super) fn frame_bytes(payload: usize) -> u32 {
     let bytes = (HEADER_BYTES + payload).next_multiple_of(ALIGNED_TO);
     u32::try_from(bytes).expect("callers bound payloads")
@@ -103,7 +103,7 @@ impl Header {
         bytes
     }
 
-    /// The header that `bytes` begin with, if there is one that was written at `spot`.
+    /// Parses the header at the start of `bytes`, if it is valid for `spot`.
     pub(super) fn parse(bytes: &[u8], spot: Spot) -> Option<Self> {
         let bytes = bytes.first_chunk::<HEADER_BYTES>()?;
         let kind = Kind::of(bytes[20])?;
@@ -123,18 +123,18 @@ impl Header {
         (header.crc == checksum(bytes, spot)).then_some(header)
     }
 
-    /// How long the payload is.
+    /// The length of the payload.
     pub(super) fn payload_bytes(&self) -> usize {
         self.bytes as usize
     }
 
-    /// Whether this is its payload.
+    /// Whether `payload` matches this header.
     pub(super) fn has(&self, payload: &[u8]) -> bool {
         payload.len() == self.payload_bytes() && crc32fast::hash(payload) == self.payload_crc
     }
 }
 
-/// The record at `spot` of a file, if it is whole.
+/// The record at `spot` in a file, if it is intact.
 pub(super) fn read(file: &[u8], spot: Spot) -> Option<(Header, &[u8])> {
     let bytes = file.get(spot.offset as usize..)?;
     let header = Header::parse(bytes, spot)?;
@@ -164,7 +164,7 @@ mod tests {
         bytes
     }
 
-    // N7: frozen, as directories have it.
+    // N7: these bytes are frozen, because existing directories contain them.
     #[test]
     fn a_record_has_these_bytes() {
         let hex: String = frame().iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,16 +1,16 @@
-//! The raft log on disk: the vote and the entries.
+//! The Raft log on disk: the vote and the entries.
 //!
-//! Callers put jobs in a queue and return. One thread takes all that wait, writes them, makes *one* sync and
-//! calls them all back: group commit.
+//! Callers queue jobs and return. One thread takes all queued jobs, writes them, syncs *once* and calls all their
+//! callbacks (group commit).
 //!
 //! Invariants:
 //! - `done` is called with success only after a sync that began after the job was written.
-//! - Jobs are written in the order of the calls, so that a crash leaves a prefix of them.
-//! - What [`LogStore::append`] was given can be read at once, before it is durable.
-//! - A log that lacks anything of what was synced is not opened.
+//! - Jobs are written in call order, so that a crash leaves a prefix of them.
+//! - Entries passed to [`LogStore::append`] are readable immediately, before they are durable.
+//! - A log that lacks any synced data is not opened.
 //!
-//! `tip` writes records (`frame`) to the last of the `files`, `replay` reads them when the log is opened, and
-//! `tail` keeps the newest entries in memory.
+//! `tip` writes records (`frame`) to the last of the `files`, `replay` reads them when the log is opened, and `tail`
+//! keeps the newest entries in memory.
 
 pub(crate) mod counters;
 #[cfg(test)]
@@ -41,31 +41,31 @@ use super::dir::layout::LogFormat;
 use super::queue::{Queue, Thread, finish_all};
 use super::{DataDir, Done, GroupCommits, StoreError, locked};
 
-/// The longest entry: 60 MiB, far beyond any limit of the layers above.
+/// Maximum entry size: 60 MiB, far above any limit of the upper layers.
 const ENTRY_BYTES_MAX: usize = 60 << 20;
-/// How much of the log is read into memory at the start, for followers that lag a little.
+/// How much of the log is loaded into memory at startup, for followers that lag slightly.
 const PRELOAD_BYTES_MAX: usize = 4 << 20;
 
 /// What the log held when it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogStart {
-    /// The vote as last saved.
+    /// The last saved vote.
     pub vote: Option<Vec<u8>>,
-    /// The committed position as last written; may be older than what was last saved.
+    /// The commit position last written to disk, which may be older than the position last saved.
     pub committed: Option<Vec<u8>>,
-    /// What [`LogStore::purge_to`] was given last.
+    /// The position last passed to [`LogStore::purge_to`].
     pub purged: Option<Vec<u8>>,
-    /// The index that purge was made to.
+    /// The index of the last purge.
     pub purged_index: Option<u64>,
-    /// The first index the log has.
+    /// The first index in the log.
     pub first_index: Option<u64>,
-    /// The last index the log has.
+    /// The last index in the log.
     pub last_index: Option<u64>,
     /// The last entry.
     pub last_entry: Option<Bytes>,
 }
 
-/// A handle to the log; clones share it, and dropping the last one is a [`LogStore::shutdown`].
+/// A shared handle to the log. Dropping the last clone calls [`LogStore::shutdown`].
 #[derive(Clone)]
 pub struct LogStore(Arc<Handle>);
 
@@ -77,11 +77,10 @@ struct Handle {
 struct Shared {
     files: Arc<Files>,
     queue: Queue<Job>,
-    /// Locked before the queue, so that jobs are queued in the order in which they change the tail.
-    /// A short section: nothing in it waits.
+    /// Locked before the queue, so that jobs are queued in the order in which they change the tail. No thread waits
+    /// while holding this lock.
     tail: Mutex<Tail>,
-    /// Callbacks of the group that is being written; taken by whoever ends it first, the writer or
-    /// a fault.
+    /// The callbacks of the group being written. The writer takes them, unless a fault ends the group first.
     in_flight: Mutex<Vec<Done>>,
     group_commits: GroupCommits,
     /// Keeps the data directory locked.
@@ -95,10 +94,10 @@ struct Job {
 }
 
 impl LogStore {
-    /// Opens the log of a data directory, or makes it if the directory never had one.
+    /// Opens the log of a data directory, or creates the log if the directory never had one.
     ///
-    /// Migrates a directory of an older release first. The second argument is ignored, and stays for programs
-    /// written against those releases. Blocks for reading and for some syncs.
+    /// A directory from an older release is migrated first. The second argument is ignored, and remains for programs
+    /// written against older releases. Blocks for reading and for a few syncs.
     pub fn open(dir: &DataDir, _applied_index: u64) -> Result<(Self, LogStart), StoreError> {
         Self::open_with(dir, TAIL_BYTES_MAX)
     }
@@ -141,39 +140,38 @@ impl LogStore {
         Ok((Self(Arc::new(handle)), start))
     }
 
-    /// Adds entries, which must follow the log; returns at once.
+    /// Appends entries, which must directly follow the log's last entry. Returns immediately.
     ///
-    /// They can be read when this returns, and are durable when `done` is called with success.
+    /// The entries are readable when this returns, and durable when `done` is called with success.
     pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
         let entry = |(index, payload)| Record { kind: Kind::Entry, index, payload };
         self.submit(entries.into_iter().map(entry).collect(), Some(done));
     }
 
-    /// Replaces the vote; it is durable when `done` is called with success.
+    /// Replaces the vote. It is durable when `done` is called with success.
     pub fn save_vote(&self, vote: Vec<u8>, done: Done) {
         self.submit_one(Kind::Vote, 0, vote, Some(done));
     }
 
-    /// Replaces the committed position; written with the next other job, without a sync of its own.
+    /// Replaces the commit position. The position is written with the next job, without a sync of its own.
     pub fn save_committed(&self, committed: Vec<u8>) {
         self.submit_one(Kind::Committed, 0, committed, None);
     }
 
-    /// Removes the entries from `index` on; durable when `done` is called with success.
+    /// Removes the entries from `index` on. This is durable when `done` is called with success.
     pub fn truncate_from(&self, index: u64, done: Done) {
         self.submit_one(Kind::Truncated, index, Vec::new(), Some(done));
     }
 
-    /// Removes the entries up to `index`, which may be beyond the last, and keeps `purged` as the
-    /// position of the last one removed; durable when `done` is called with success.
+    /// Removes the entries up to `index`, which may be beyond the last entry, and stores `purged` as the position of
+    /// the last removed entry. This is durable when `done` is called with success.
     pub fn purge_to(&self, index: u64, purged: Vec<u8>, done: Done) {
         self.submit_one(Kind::Purged, index, purged, Some(done));
     }
 
-    /// The entries of `range` that the log has, from the first one on, until `bytes_max` is used
-    /// up; at least one if there is any.
+    /// Reads the log's entries in `range`, in order, up to `bytes_max`. Returns at least one entry if there is any.
     ///
-    /// May block for reading if the range is older than what is in memory.
+    /// May block on the disk if the range is older than the entries in memory.
     pub fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<(u64, Bytes)>> {
         let shared = &self.0.shared;
         let mut found = Vec::new();
@@ -221,24 +219,24 @@ impl LogStore {
         locked(&self.0.shared.tail).first()
     }
 
-    /// The first index the log has.
+    /// The first index in the log.
     pub fn first_index(&self) -> Option<u64> {
         let log = locked(&self.0.shared.tail).log();
         (!log.is_empty()).then_some(log.start)
     }
 
-    /// The last index the log has, durable or not.
+    /// The last index in the log, whether or not it is durable.
     pub fn last_index(&self) -> Option<u64> {
         let log = locked(&self.0.shared.tail).log();
         (!log.is_empty()).then(|| log.end - 1)
     }
 
-    /// How many bytes the entries of `range` take in the files, with the other records among them.
+    /// The bytes that the entries in `range` take in the files, including other records between them.
     pub fn bytes_in(&self, range: Range<u64>) -> u64 {
         self.0.shared.files.index().bytes_in(range)
     }
 
-    /// How long the oldest write has been waiting for its sync; zero if none is.
+    /// How long the oldest unsynced write has been waiting; zero if there is none.
     pub fn unsynced_for(&self) -> Duration {
         self.0.shared.queue.unfinished_for()
     }
@@ -248,7 +246,7 @@ impl LogStore {
         self.0.shared.files.syncs()
     }
 
-    /// How long those syncs took, and how much each of them made durable.
+    /// The durations and sizes of the log's syncs.
     pub fn group_commits(&self) -> &GroupCommits {
         &self.0.shared.group_commits
     }
@@ -258,7 +256,7 @@ impl LogStore {
         self.group_commits().recent()
     }
 
-    /// Writes what is queued, syncs, and ends the thread; later calls fail.  Blocks.
+    /// Writes the queued jobs, syncs, and ends the thread. Later calls fail. Blocks.
     pub fn shutdown(&self) {
         self.0.shutdown();
     }
@@ -267,7 +265,7 @@ impl LogStore {
         self.submit(vec![Record { kind, index, payload: payload.into() }], done);
     }
 
-    /// Changes the tail and queues the job, as one step.
+    /// Updates the tail and queues the job atomically.
     fn submit(&self, records: Vec<Record>, done: Option<Done>) {
         let shared = &self.0.shared;
         if let Err(error) = shared.files.fault().check() {
@@ -276,7 +274,7 @@ impl LogStore {
         if let Err((done, error)) = self.queue_job(records, done) {
             finish(done, Err(error));
         } else if shared.files.fault().text().is_some() {
-            // The fault may have come between the check and the push.
+            // A fault may have been raised between the check and the push.
             shared.fail_all();
         }
     }
@@ -292,7 +290,7 @@ impl LogStore {
         let number = tail.next_job();
         if let Err(cause) = records.iter().try_for_each(|record| change(&mut tail, record, number))
         {
-            // A caller's mistake that would corrupt the log: nothing goes on.
+            // This is a caller's bug that would corrupt the log, so stop everything.
             drop(tail);
             return Err((done, shared.files.fault().fail("change the log", &cause)));
         }
@@ -364,19 +362,19 @@ fn change(tail: &mut Tail, record: &Record, job: u64) -> Result<(), String> {
     }
 }
 
-/// Whether somebody waits until it is on disk.
+/// Whether a caller waits for this record to be durable.
 fn needs_sync(record: &Record) -> bool {
     record.kind != Kind::Committed
 }
 
 impl Shared {
-    /// Checks that an entry that was not found has been purged or truncated since: else it is lost.
+    /// Checks that a missing entry has been purged or truncated in the meantime. Otherwise, the entry is lost.
     fn check_gone(&self, index: u64) -> io::Result<()> {
         let should_be_there = {
             let tail = locked(&self.tail);
             tail.log().contains(&index) && index < tail.first()
         };
-        // A second look, since it may have been replaced between the two.
+        // Read again, because the entry may have been replaced between the first read and the check.
         if should_be_there && self.files.read(index)?.is_none() {
             let fault = self.files.fault();
             return Err(fault.fail(&format!("read log entry {index}"), &"it is missing"));
@@ -384,7 +382,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Fails all that waits, without the writer thread, which may wait for a disk that hangs.
+    /// Fails all waiting jobs without the writer thread, which may be blocked on a hung disk.
     fn fail_all(&self) {
         self.queue.close();
         let queued: VecDeque<Job> = self.queue.take(Some(Duration::ZERO)).jobs;
@@ -402,7 +400,7 @@ fn finish(done: Option<Done>, outcome: io::Result<()>) {
     }
 }
 
-/// The thread that writes.
+/// The writer thread.
 struct Writer {
     shared: Arc<Shared>,
     tip: Tip,
@@ -422,7 +420,7 @@ impl Writer {
         }
     }
 
-    /// Writes a group of jobs in order, syncs once, and calls everyone back.
+    /// Writes a group of jobs in order, syncs once, and calls their callbacks.
     fn write_group(&mut self, jobs: VecDeque<Job>) -> io::Result<()> {
         let Some(last) = jobs.back().map(|job| job.number) else { return Ok(()) };
         let mut records = Vec::with_capacity(jobs.len());

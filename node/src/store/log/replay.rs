@@ -1,8 +1,9 @@
-//! How a log is read when it is opened.
+//! Reads the log when it is opened.
 //!
-//! Invariant: a log that is opened has every record that was ever synced. What follows the last whole record is
-//! the rest of a write that was never acknowledged; if it was on disk once, it is damage, and the log is refused.
-//! One case looks the same as such a rest: the last group that was synced before a power cut, if it is damaged.
+//! Invariant: an opened log has every record that was ever synced. Any data after the last intact record must be the
+//! remains of an unacknowledged write. If that data is known to have been synced, it is damaged, and the log is
+//! refused. One kind of damage looks exactly like an unacknowledged write: damage to the last group that was synced
+//! before a power cut.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -36,7 +37,7 @@ pub(super) fn open(path: &Path, fault: Fault) -> Result<Tip, StoreError> {
         let is_last = nth + 1 == numbers.len();
         let (file, bytes) = load(path, *number)?;
         if is_last && replay.is_unfinished(*number, &bytes) {
-            // The last one is `last`, and the next record makes this one anew.
+            // The previous file becomes the last file, and the next record recreates the removed file.
             remove(path, *number)?;
             break;
         }
@@ -60,7 +61,7 @@ pub(super) fn open(path: &Path, fault: Fault) -> Result<Tip, StoreError> {
     open().map_err(StoreError::io("open", path))
 }
 
-/// A file and what is in it, which is on disk now: a killed process may have left it in the page cache.
+/// Opens, reads and syncs a file. A killed process may have left its data only in the page cache.
 fn load(path: &Path, number: u64) -> Result<(Arc<File>, Vec<u8>), StoreError> {
     let path = file_path(path, number);
     let load = || -> io::Result<_> {
@@ -78,25 +79,25 @@ fn remove(path: &Path, number: u64) -> Result<(), StoreError> {
     fs::remove_file(&path).map_err(StoreError::io("remove", &path))
 }
 
-/// What is known of the log while it is read.
+/// The state of the log while it is being read.
 struct Replay<'a> {
     path: &'a Path,
-    /// Up to where the log was synced at least.
+    /// The log was synced at least up to here.
     synced: Spot,
     summary: Summary,
     index: Index,
-    /// The number of the first file. Those before it were removed, and a power cut has brought some back.
+    /// The number of the first valid file. Earlier files were removed, but may have reappeared after a power cut.
     begins: u64,
-    /// Behind the last record.
+    /// The position after the last record.
     at: Spot,
     /// The checksum of the last record.
     before: u32,
-    /// Up to here, the last file was on disk when its last record was written.
+    /// The offset up to which the last file was on disk when its last record was written.
     sure: u32,
 }
 
 impl Replay<'_> {
-    /// Whether the last file has nothing in it that was ever synced. The first file of a log has.
+    /// Whether the last file contains nothing that was ever synced. Never true for the first file of a log.
     fn is_unfinished(&self, number: u64, bytes: &[u8]) -> bool {
         let spot = Spot { file: number, offset: 0 };
         self.at != Spot::default()
@@ -104,7 +105,7 @@ impl Replay<'_> {
             && !self.was_synced_behind(spot, bytes)
     }
 
-    /// Goes on in the next file.
+    /// Continues with the next file.
     fn begin(&mut self, number: u64, file: &Arc<File>, bytes: &[u8]) -> Result<(), StoreError> {
         let spot = Spot { file: number, offset: 0 };
         let first = frame::read(bytes, spot).filter(|(first, _)| first.kind == Kind::Start);
@@ -128,7 +129,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Takes in the records of a file, up to the first that is none.
+    /// Adds the records of a file, up to the first invalid one.
     fn add_all(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         while let Some((header, payload)) = frame::read(bytes, self.at)
             && header.before == self.before
@@ -142,7 +143,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Checks that the log ends where the last file has no more records; returns where that file ends for new ones.
+    /// Checks that the log really ends after the last file's last record. Returns the offset up to which that file can
+    /// take new records.
     fn end_of(&self, bytes: &[u8]) -> Result<u32, StoreError> {
         if self.was_synced_behind(self.at, bytes) {
             return Err(self.damaged("a record cannot be read that was on disk"));
@@ -156,12 +158,12 @@ impl Replay<'_> {
         }
         let mark = bytes.len().saturating_sub(MARK_BLOCK_BYTES as usize);
         let is_clean = bytes.get(end..mark).is_some_and(|rest| rest.iter().all(|byte| *byte == 0));
-        // New records among the rest of old ones could be taken for damage.
+        // Do not write new records over leftovers, which could later be mistaken for damage.
         let file_bytes = if is_clean { mark } else { end };
         Ok(u32::try_from(file_bytes).expect("offsets are of 32 bits"))
     }
 
-    /// Whether something at `spot` or behind it was on disk once.
+    /// Whether anything at or after `spot` was once on disk.
     fn was_synced_behind(&self, spot: Spot, bytes: &[u8]) -> bool {
         let offsets =
             (spot.offset..).step_by(ALIGNED_TO).take_while(|at| (*at as usize) < bytes.len());

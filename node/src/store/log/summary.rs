@@ -1,31 +1,31 @@
-//! What the log says, all its records taken together. Each file begins with it, so that the files before can go
-//! once their entries are purged.
+//! The combined effect of all log records so far. Each file begins with this summary, so that earlier files can be
+//! removed once their entries are purged.
 //!
 //! ```text
 //! log:u64,u64 purged:u64 vote committed purge_mark
 //! ```
-//! The last three are `length:u32 bytes`, or `ffffffff` if there is none.
+//! Each of the last three fields is `length:u32 bytes`, or `ffffffff` if the field is absent.
 
 use std::ops::Range;
 
 use super::frame::{Kind, Record};
 
-/// The length of what is not there.
+/// Length value that marks an absent field.
 const NONE: u32 = u32::MAX;
 
-/// The meaning of all records up to some point.
+/// The combined effect of all records up to some point.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) vote: Option<Vec<u8>>,
     pub(super) committed: Option<Vec<u8>>,
-    /// Up to which index, and what the caller gave with it.
+    /// The purged index, and the position that the caller stored with it.
     pub(super) purged: Option<(u64, Vec<u8>)>,
-    /// The indexes that the log has; `0..0` if it never had any.
+    /// The indexes in the log; `0..0` if it never had any.
     pub(super) log: Range<u64>,
 }
 
 impl Summary {
-    /// Takes in the next record; an error says why it cannot be the next.
+    /// Applies the next record, or returns why the record cannot follow the earlier ones.
     pub(super) fn add(&mut self, kind: Kind, index: u64, payload: &[u8]) -> Result<(), String> {
         let Range { start, end } = self.log;
         match kind {
@@ -44,7 +44,7 @@ impl Summary {
         Ok(())
     }
 
-    /// The first record of a new file; the file before it ends at `end`.
+    /// The first record of a new file. `end` is the end offset of the previous file.
     pub(super) fn record(&self, end: u32) -> Record {
         let (index, purged) =
             self.purged.as_ref().map_or((0, None), |(at, mark)| (*at, Some(mark)));
@@ -57,7 +57,7 @@ impl Summary {
         Record { kind: Kind::Start, index: end.into(), payload: payload.into() }
     }
 
-    /// Reads the payload of a first record.
+    /// Parses the payload of a file's first record.
     pub(super) fn parse(mut payload: &[u8]) -> Option<Self> {
         let mut number = || {
             let (number, rest) = payload.split_first_chunk::<8>()?;

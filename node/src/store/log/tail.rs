@@ -1,26 +1,26 @@
-//! The newest entries of the log, in memory, and which indexes the log has.
+//! The log's newest entries in memory, and its range of indexes.
 //!
-//! Replication and apply read from here; the files are read only for entries that are older.
+//! Replication and apply read from here. The files are read only for older entries.
 //!
 //! Invariants:
-//! - An entry that the writer thread has not yet written is here.
+//! - Every entry that the writer thread has not written yet is here.
 //! - Entries are contiguous, from `first` to the end of the log.
-//! - An entry below `first` that is in the log is in the files, as it should read.
+//! - Every log entry below `first` is in the files, with its current content.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-/// How much of the log stays in memory: with batches of 1 MiB, the last 4 of them, which is what is on
-/// its way to a follower that keeps up. A large upload goes through all of it.
+/// How much of the log stays in memory: the last four 1 MiB batches. An up-to-date follower has this much in flight. A
+/// large upload cycles through all of this memory.
 pub(super) const TAIL_BYTES_MAX: usize = 4 << 20;
 
 /// The indexes and newest entries of a log.
 pub(super) struct Tail {
-    /// What the log has: from the first readable index to one past the last.
+    /// The log's range: from the first readable index to one past the last.
     log: Range<u64>,
-    /// The index of the first entry here.
+    /// The index of the first entry in memory.
     first: u64,
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -32,7 +32,7 @@ pub(super) struct Tail {
 }
 
 struct Entry {
-    /// The job that writes it.
+    /// The job that writes this entry.
     job: u64,
     bytes: Bytes,
 }
@@ -45,7 +45,7 @@ impl Tail {
         Self { log, first, entries, bytes: 0, bytes_max, job: 0, written_job: 0 }
     }
 
-    /// The indexes the log has.
+    /// The indexes in the log.
     pub(super) fn log(&self) -> Range<u64> {
         self.log.clone()
     }
@@ -55,7 +55,7 @@ impl Tail {
         self.first
     }
 
-    /// The last entry; none if the log is empty.
+    /// The last entry; `None` if the log is empty.
     pub(super) fn last(&self) -> Option<Bytes> {
         self.entries.back().map(|entry| entry.bytes.clone())
     }
@@ -66,15 +66,15 @@ impl Tail {
         self.job
     }
 
-    /// Puts an entry of the files before the others, while the log is being opened.
+    /// Prepends an entry from the files, while the log is being opened.
     pub(super) fn prepend(&mut self, bytes: Bytes) {
         self.first -= 1;
         self.bytes += bytes.len();
         self.entries.push_front(Entry { job: 0, bytes });
     }
 
-    /// Adds an entry; refuses one that does not follow the last, or the purge mark.  Only a log that
-    /// never had entries may begin anywhere.
+    /// Appends an entry, which must follow the last entry or the purged index. Only a log that never had entries may
+    /// begin at any index.
     pub(super) fn append(&mut self, index: u64, bytes: Bytes, job: u64) -> Result<(), String> {
         if self.log == (0..0) {
             self.log = index..index;
@@ -92,7 +92,7 @@ impl Tail {
         Ok(())
     }
 
-    /// Forgets the entries from `index` on.
+    /// Drops the entries from `index` on.
     pub(super) fn truncate_from(&mut self, index: u64) -> Result<(), String> {
         if index < self.log.start {
             return Err(format!(
@@ -110,7 +110,7 @@ impl Tail {
         Ok(())
     }
 
-    /// Forgets the entries up to `index`, which may be beyond the last.
+    /// Drops the entries up to `index`, which may be beyond the last entry.
     pub(super) fn purge_to(&mut self, index: u64) {
         let start = index + 1;
         self.log.start = self.log.start.max(start);
@@ -131,8 +131,7 @@ impl Tail {
         }
     }
 
-    /// Adds the entries of `range` that are here to `found`, until `bytes_max` is used up; always
-    /// at least one if `found` is empty.
+    /// Adds the in-memory entries in `range` to `found`, up to `bytes_max`. Adds at least one if `found` is empty.
     pub(super) fn read(
         &self,
         range: Range<u64>,
@@ -186,7 +185,7 @@ mod tests {
         let job = tail.next_job();
         tail.append(2, bytes(2), job).expect("append");
         tail.written(4);
-        // The job that wrote the first entry 2 is done, the one that replaces it is not.
+        // The job for the original entry 2 is done, but the job that replaces it is not.
         assert_eq!((tail.first(), read(&tail, 1..3)), (1, vec![1, 2]));
         tail.append(3, bytes(3), job).expect("append");
         tail.written(6);

@@ -1,11 +1,12 @@
-//! The end of the log, where records are added.
+//! The end of the log, where records are appended.
 //!
-//! A group of records is one write and one sync. Invariants:
-//! - A record is written once, behind all others, and never again.
-//! - A file is on disk as a whole before the next one says where it ended.
-//! - A mark says up to where the log was synced, which tells damage from an unfinished write. It is written after
-//!   each sync, in two places, and has no sync of its own. The file `synced` has it after the process was killed.
-//!   The last block of the log's file has the mark before it even after a power cut, because the next sync covers it.
+//! A group of records takes one write and one sync. Invariants:
+//! - A record is written once, after all earlier ones, and is never rewritten.
+//! - A file is completely on disk before the next file records that file's end offset.
+//! - A sync marker (`mark` in the code) records how far the log was synced, to distinguish damage from an unfinished
+//!   write. The marker is written to two places after each sync, and is not synced itself. If the process is killed,
+//!   the file `synced` has the latest marker. Even after a power cut, the last block of the log file has the previous
+//!   marker, because the next sync covers that block.
 
 use std::fs::File;
 use std::io;
@@ -18,38 +19,39 @@ use super::frame::{Header, Record, Spot, frame_bytes};
 use super::summary::Summary;
 use crate::store::{Fault, StoreError};
 
-/// How large a file is, unless a record needs more: a purge frees so much at a time.
+/// The size of a file, unless a record needs more. A purge frees this much at a time.
 pub(super) const FILE_BYTES: u32 = if cfg!(test) { 64 << 10 } else { 8 << 20 };
-/// A larger payload is written by itself, and not copied.
+/// A larger payload is written directly instead of being copied to the buffer.
 const COPIED_BYTES_MAX: usize = 64 << 10;
-/// What is copied before it is written.
+/// Maximum bytes buffered before a write.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
-/// The file that has the mark.
+/// The file that holds the sync marker.
 const MARK: &str = "synced";
-/// The end of the last file, which has the mark and no records: a block of the disk, which is lost as a whole.
+/// The space at the end of the last file that is reserved for the sync marker. The space is one disk block, because a
+/// block is lost as a whole.
 pub(super) const MARK_BLOCK_BYTES: u32 = 4096;
 
-/// The end of a log, for its one writer.
+/// The end of a log, owned by its single writer.
 pub(in crate::store) struct Tip {
     files: Arc<Files>,
     file: Arc<File>,
-    /// Where the next record goes.
+    /// The position of the next record.
     at: Spot,
-    /// Where the file ends for records, and its mark begins.
+    /// The offset at which the space for records ends and the sync marker begins.
     file_bytes: u32,
     /// The checksum of the last record.
     before: u32,
-    /// All before this offset is on disk.
+    /// Everything before this offset is on disk.
     synced: u32,
-    /// The bytes before `at` that have yet to be written.
+    /// The unwritten bytes before `at`.
     buffer: Vec<u8>,
     summary: Summary,
     mark: File,
-    /// Earlier files and their ends. They keep their marks until the last file is synced.
+    /// Earlier files and their end offsets. These files keep their sync markers until the last file is synced.
     full: Vec<(Arc<File>, u32)>,
 }
 
-/// Where a log goes on that was opened.
+/// The position at which an opened log continues.
 pub(super) struct End {
     pub(super) file: Arc<File>,
     pub(super) at: Spot,
@@ -59,7 +61,7 @@ pub(super) struct End {
 }
 
 impl Tip {
-    /// Makes an empty log in `path`, durably; removes what is there.
+    /// Durably creates an empty log in `path`, removing anything that is there.
     pub(in crate::store) fn create(path: &Path, fault: Fault) -> Result<Self, StoreError> {
         let create = || {
             files::create_dir(path)?;
@@ -93,7 +95,7 @@ impl Tip {
         &self.summary
     }
 
-    /// Adds records, so that they can be read. An error is final.
+    /// Appends records and makes them readable. An error is final.
     pub(in crate::store) fn write(&mut self, records: &[Record]) -> io::Result<()> {
         let mut spots = Vec::with_capacity(records.len());
         for record in records {
@@ -106,7 +108,7 @@ impl Tip {
             added.map_err(io::Error::other)?;
         }
         self.flush()?;
-        // Not before: readers look there, and then into the file.
+        // Update the index only after the write, because readers use it to read from the file.
         let mut index = self.files.index();
         for (record, spot) in records.iter().zip(spots) {
             index.add(record.kind, record.index, spot, record.payload.len());
@@ -114,7 +116,7 @@ impl Tip {
         Ok(())
     }
 
-    /// Makes what was written durable, and removes files that have nothing but purged entries. An error is final.
+    /// Makes all writes durable, and removes the files that hold only purged entries. An error is final.
     pub(in crate::store) fn sync(&mut self) -> io::Result<()> {
         self.files.sync(&self.file)?;
         self.synced = self.at.offset;
@@ -124,7 +126,7 @@ impl Tip {
         self.files.remove_before(self.summary.log.start)
     }
 
-    /// Puts a record behind the last one; it is written with the next flush.
+    /// Buffers a record after the last one. The next flush writes it.
     fn put(&mut self, record: &Record) -> io::Result<Spot> {
         let spot = self.at;
         let header = Header::new(record, spot, self.before, self.synced);
@@ -154,7 +156,7 @@ impl Tip {
         Ok(())
     }
 
-    /// Goes on in a new file that has room for a record of so many bytes.
+    /// Switches to a new file with space for a record of `needed` bytes.
     fn change_file(&mut self, needed: u32) -> io::Result<()> {
         self.flush()?;
         self.files.sync(&self.file)?;
@@ -170,21 +172,21 @@ impl Tip {
     }
 }
 
-/// The place up to which the log was synced last, as far as the directory says.
+/// The position up to which the log was last synced, according to the sync markers on disk.
 pub(super) fn last_synced(path: &Path) -> Option<Spot> {
-    // Marks only make the other checks sharper, so one that cannot be read does no harm.
+    // Sync markers only make the other checks stricter, so an unreadable marker does no harm.
     let apart = std::fs::read(path.join(MARK)).ok().and_then(|bytes| parse_mark(&bytes));
     let numbers = files::numbers(path).unwrap_or_default();
     numbers.into_iter().filter_map(|number| mark_in_file(path, number)).chain(apart).max()
 }
 
-/// The mark in the last block of a file, if it has one.
+/// The sync marker in the last block of a file, if there is one.
 fn mark_in_file(path: &Path, number: u64) -> Option<Spot> {
     let file = File::open(files::file_path(path, number)).ok()?;
     let at = file.metadata().ok()?.len().checked_sub(MARK_BLOCK_BYTES.into())?;
     let mut bytes = [0; 16];
     file.read_exact_at(&mut bytes, at).ok()?;
-    // A full file has records there, and a value in them may look like a mark.
+    // A full file has records in its last block, and their data may look like a sync marker.
     parse_mark(&bytes).filter(|spot| spot.file == number && u64::from(spot.offset) <= at)
 }
 

@@ -1,18 +1,17 @@
-//! The bodies of stored objects: values under their BLAKE3 hashes, in the database of a generation and beside it.
+//! Stores the bodies of objects by their BLAKE3 hashes, in a generation's database and in files next to it.
 //!
 //! ```text
-//! 03 hash part:u16                  a small body, cut as `rows` says: part 0 is its head
-//! 04 hash                           marks a body that no row names any more, and somebody may still read
+//! 03 hash part:u16                  a small body, split as in `rows`: part 0 is its head
+//! 04 hash                           marks a body that no row refers to, but that may still have readers
 //! large/<hash in hex>               a large body (see `files`), or a small one whose place in the database is damaged
 //! ```
 //!
-//! Bodies are never read into memory as a whole: each is read when somebody asks for it. The marks are
-//! local to this database, and what they mark goes at the next open at the latest.
+//! Bodies are read on demand, and never all loaded into memory. The removal marks are local to this database. A body
+//! that is marked for removal is removed at the next open at the latest.
 //!
 //! Invariants:
-//! - Where there is a head or a file, there is all of the body: parts are written before their head and
-//!   removed after it.
-//! - What is read has the hash it is read under; otherwise that read fails (see [`Damaged`]).
+//! - If a body's head or file exists, the body is complete. Parts are written before their head and removed after it.
+//! - A read either returns bytes that match the requested hash, or fails (see [`Damaged`]).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,12 +25,12 @@ use super::rows::{self, Head, LARGE_BYTES, ReadError};
 use crate::store::error::Damaged;
 use crate::store::{Fault, StoreError};
 
-/// What a body is found by.
+/// The hash that identifies a body.
 pub type Hash = [u8; 32];
-/// A body that comes, or without bytes goes.
+/// A body to add (with its bytes) or to remove (`None`).
 pub type BodyChange = (Hash, Option<Arc<[u8]>>);
 
-/// Rows are read from memory, so the cache serves writes, and bodies that are read once in a while.
+/// Rows are read from memory, so the cache only serves writes and occasional body reads.
 pub(crate) const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 2 << 20 };
 const BODIES: u8 = 0x03;
 const MARKS: u8 = 0x04;
@@ -39,13 +38,13 @@ const MARKS: u8 = 0x04;
 /// What a checkpoint does with a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action<'a> {
-    /// It is to be there.
+    /// Write the body.
     Put(&'a [u8]),
-    /// It is to be there, and has been in its file since before the checkpoint.
+    /// Keep the body. Its file was written before the checkpoint.
     Keep,
-    /// It goes, and is no file.
+    /// Remove the body, which is not in a file.
     Remove,
-    /// It is to go once nobody reads it any more, or at the next open.
+    /// Mark the body for removal once it has no readers, or at the next open.
     Mark,
 }
 
@@ -56,19 +55,19 @@ pub(crate) struct Bodies {
 }
 
 impl Bodies {
-    /// Makes an empty one in `path`, durably; removes what is there.
+    /// Durably creates an empty store in `path`, removing anything that is there.
     pub(crate) fn create(path: &Path, fault: Fault) -> Result<Self, StoreError> {
         let db = Db::create(path, SIZES, fault.clone())?;
         Ok(Self { db, files: Files::open(path, fault)? })
     }
 
-    /// Opens the one in `path`.
+    /// Opens the store in `path`.
     pub(crate) fn open(path: &Path, fault: Fault) -> Result<Self, StoreError> {
         let db = Db::open(path, SIZES, fault.clone())?;
         Ok(Self { db, files: Files::open(path, fault)? })
     }
 
-    /// Whether a body goes to a file, which is written before its checkpoint and not with it.
+    /// Whether a body belongs in a file. Such a file is written before the body's checkpoint, not as part of it.
     pub(crate) fn is_for_file(bytes: &[u8]) -> bool {
         bytes.len() > LARGE_BYTES
     }
@@ -77,7 +76,7 @@ impl Bodies {
         &self.db
     }
 
-    /// Whether the body is in a file, which no batch can remove.
+    /// Whether the body is in a file. A database batch cannot remove a file.
     pub(crate) fn is_in_file(&self, hash: &Hash) -> bool {
         self.files.path_of(&name(hash)).exists()
     }
@@ -101,20 +100,20 @@ impl Bodies {
         Ok(())
     }
 
-    /// Writes a body.  Blocks for the disk if it is for a file.
+    /// Writes a body. Blocks on the disk if the body goes into a file.
     pub(crate) fn put(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
         let mut changes = Changes::default();
         self.stage_put(&mut changes, hash, bytes)?;
         self.db.write(changes)
     }
 
-    /// Writes a body of any size to a file, which is read in place of its rows. Blocks for the disk.
+    /// Writes a body of any size to a file. The file takes precedence over the body's rows. Blocks on the disk.
     pub(crate) fn put_file(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
         self.files.write(&name(hash), bytes)
     }
 
     fn stage_put(&self, changes: &mut Changes, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
-        // A write to a damaged page would stop the node, again after each restart.
+        // Writing to a damaged page would stop the node, and do so again after each restart.
         if Self::is_for_file(bytes) || self.keys_of(hash)?.is_none() {
             return self.put_file(hash, bytes);
         }
@@ -130,7 +129,7 @@ impl Bodies {
         Ok(())
     }
 
-    /// The keys of a body's rows; none if their place in the database is damaged.
+    /// The keys of a body's rows; `None` if their place in the database is damaged.
     fn keys_of(&self, hash: &Hash) -> io::Result<Option<Vec<Vec<u8>>>> {
         let rows = self.db.range(&body_key(hash, 0), &body_key(hash, u16::MAX));
         match rows.map(|row| row.map(|(key, _)| key.to_vec())).collect() {
@@ -139,33 +138,33 @@ impl Bodies {
         }
     }
 
-    /// Gives another generation the file of a body without copying it; false if that cannot be done.
+    /// Shares a body's file with another generation without copying it. Returns false if that is not possible.
     pub(crate) fn share_file(&self, hash: &Hash, to: &Self) -> bool {
         self.files.share(&name(hash), &to.files)
     }
 
-    /// Makes what is in files durable before a checkpoint tells of it.
+    /// Makes the files durable before a checkpoint refers to them.
     pub(crate) fn sync_files(&self) -> io::Result<()> {
         self.files.sync()
     }
 
-    /// Makes everything durable that was done before this call.
+    /// Makes all earlier changes durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.files.sync()?;
         self.db.sync()
     }
 
-    /// Removes marked bodies, and then their marks.
+    /// Removes bodies that are marked for removal, and then removes the marks.
     pub(crate) fn remove(&self, hashes: &[Hash]) -> io::Result<()> {
         for hash in hashes {
             self.remove_value(hash)?;
         }
-        // Without its mark, a file that came back would stay for ever.
+        // Sync first. Otherwise, a file could reappear after a crash without its removal mark, and stay forever.
         self.files.sync()?;
         hashes.iter().try_for_each(|hash| self.db.remove(&mark_key(hash)))
     }
 
-    /// Removes all that is marked.
+    /// Removes all bodies that are marked for removal.
     pub(crate) fn remove_marked(&self) -> io::Result<()> {
         let hash_of =
             |key: &[u8]| key[1..].try_into().map_err(|_| io::Error::other("a mark has no hash"));
@@ -174,9 +173,9 @@ impl Bodies {
         self.remove(&marked)
     }
 
-    /// Reads a body and checks its hash; none if it is not there.
+    /// Reads a body and verifies its hash; `None` if it does not exist.
     ///
-    /// An error of the kind `InvalidData` is about this body only; see [`Damaged`].
+    /// An `InvalidData` error concerns only this body; see [`Damaged`].
     pub(crate) fn read(&self, hash: &Hash) -> io::Result<Option<Vec<u8>>> {
         let (mut path, mut found) = self.read_file(&name(hash))?;
         if found.is_none()
@@ -191,7 +190,7 @@ impl Bodies {
         Ok(found)
     }
 
-    /// A small body, from its rows.
+    /// Reassembles a small body from its rows.
     fn join(&self, hash: &Hash, head: &[u8]) -> io::Result<Vec<u8>> {
         let part = |part| -> Result<_, ReadError> { Ok(self.db.get(&body_key(hash, part))?) };
         let joined = Head::parse(head).map_err(ReadError::Row).and_then(|head| head.join(part));
@@ -201,7 +200,7 @@ impl Bodies {
         })
     }
 
-    /// A large body, if there is one of this name, and where it is.
+    /// The path of a large body's file, and its content if it exists.
     fn read_file(&self, name: &str) -> io::Result<(PathBuf, Option<Vec<u8>>)> {
         let path = self.files.path_of(name);
         match self.files.try_read(name) {
@@ -211,7 +210,7 @@ impl Bodies {
         }
     }
 
-    /// Removes a body, but not its mark.
+    /// Removes a body, but keeps its removal mark.
     pub(crate) fn remove_value(&self, hash: &Hash) -> io::Result<()> {
         let mut changes = Changes::default();
         self.stage_removal(&mut changes, hash)?;
@@ -220,7 +219,7 @@ impl Bodies {
     }
 }
 
-/// Whether an error is about this process at this moment, and not about what is on disk.
+/// Whether an error is a transient problem of this process, and not damage on disk.
 fn is_passing(error: &io::Error) -> bool {
     let passing = [Errno::MFILE, Errno::NFILE, Errno::NOMEM];
     passing.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
@@ -259,7 +258,7 @@ pub(super) mod tests {
         bodies.db.commit(changes).expect("commit");
     }
 
-    /// How many rows and files there are.
+    /// The number of rows and files.
     fn count(bodies: &Bodies) -> (usize, usize) {
         let rows = bodies.db.range(&[BODIES], &[MARKS + 1]).count();
         (rows, bodies.files.names().expect("names").len())
@@ -325,7 +324,7 @@ pub(super) mod tests {
         let hash = *blake3::hash(&small).as_bytes();
         let bodies = made(&temp);
         bodies.put(&hash, &small).expect("put");
-        // The engine takes damage in its last segments for the end of its log.
+        // The engine mistakes damage in its last segments for the end of its log.
         for number in 1..800 {
             let (hash, more) = body(ROW_BYTES_MAX / 2 + number);
             bodies.put(&hash, &more).expect("put");
@@ -333,11 +332,11 @@ pub(super) mod tests {
         bodies.sync().expect("sync");
         drop(bodies);
         let open = || Bodies::open(&path, Fault::new(Arc::new(|_| {}))).expect("open");
-        // From then on the engine knows where it is without reading it.
+        // After one reopen, the engine knows the body's location without reading it.
         drop(open());
         let file = path.join("db");
         let mut database = std::fs::read(&file).expect("read");
-        // The engine may have written it more than once.
+        // The engine may have written the body more than once.
         for chunk in database.chunks_mut(1024).filter(|chunk| chunk.iter().all(|b| *b == 0xA5)) {
             chunk[0] ^= 1;
         }

@@ -1,11 +1,11 @@
-//! Builds a new generation of the state: from a snapshot, from the state in use, or from an older format.
+//! Builds a new generation of the state from a snapshot, from the current state, or from an older format.
 //!
-//! It goes into a directory of its own, `state-<n>`, which does not count until CURRENT names it. A crash at any
-//! point leaves the old state, or the new one complete.
+//! The generation gets its own directory, `state-<n>`, which is ignored until CURRENT names it. A crash at any point
+//! leaves either the old state or the complete new one.
 //!
 //! Invariants:
-//! - What is handed back was synced, and its rows and bodies were read back and compared with what came in.
-//! - If anything fails, or the building is dropped, the directory is removed, here or at the next open.
+//! - A finished generation is synced, and its rows and bodies were read back and compared with the input.
+//! - If anything fails or the build is dropped, the directory is removed, immediately or at the next open.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,15 +16,15 @@ use super::generation::{Generation, check_row, discard};
 use super::table::Table;
 use crate::store::{DataDir, StoreError};
 
-/// How many bytes are written between two syncs. A long sync would delay those of the log.
+/// How many bytes are written between two syncs. A long sync would delay the log's syncs.
 const STEP_BYTES: usize = 512 << 10;
 
-/// Called after each step; an error ends the building.
+/// Called after each step. An error aborts the build.
 pub(crate) type Pause = Box<dyn FnMut() -> io::Result<()> + Send>;
 
-/// A generation of the state in the making.
+/// A generation of the state under construction.
 pub struct Building {
-    /// None once it is finished.
+    /// `None` once the build is finished.
     generation: Option<Generation>,
     rows: Tally,
     bodies: BTreeSet<Hash>,
@@ -37,14 +37,14 @@ struct Steps {
 }
 
 impl Building {
-    /// Blocks for some syncs.
+    /// Blocks for a few syncs.
     pub(crate) fn begin(dir: &DataDir, number: u64, pause: Pause) -> io::Result<Building> {
         let generation = Some(Generation::create(dir, number).map_err(StoreError::into_io)?);
         let steps = Steps { bytes: 0, pause };
         Ok(Building { generation, rows: Tally::default(), bodies: BTreeSet::new(), steps })
     }
 
-    /// Takes a body in, and gives its hash.  Blocks for the disk.
+    /// Adds a body and returns its hash. Blocks on the disk.
     pub fn put_body(&mut self, bytes: &[u8]) -> io::Result<Hash> {
         let hash = *blake3::hash(bytes).as_bytes();
         if self.bodies.insert(hash) {
@@ -55,12 +55,12 @@ impl Building {
         Ok(hash)
     }
 
-    /// The hashes of the bodies that were taken in.
+    /// The hashes of the added bodies.
     pub fn bodies(&self) -> &BTreeSet<Hash> {
         &self.bodies
     }
 
-    /// Takes a body from another generation. One that is damaged or missing there will be missing here.
+    /// Copies a body from another generation. A body that is damaged or missing there is left out.
     pub(crate) fn copy_body(&mut self, from: &Bodies, hash: &Hash) -> io::Result<()> {
         if from.share_file(hash, &self.generation().bodies) {
             return self.wrote(size_of::<Hash>());
@@ -77,7 +77,7 @@ impl Building {
         self.generation().bodies.remove_value(hash)
     }
 
-    /// Takes a row in, once for each key.
+    /// Adds a row. Each key may be added only once.
     pub(crate) fn put_row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         check_row(key, value.len()).map_err(io::Error::other)?;
         self.rows.add(key, value);
@@ -92,7 +92,7 @@ impl Building {
         self.wrote(key.len() + value.map_or(0, <[u8]>::len))
     }
 
-    /// Reads back what was taken in.
+    /// Reads back and verifies everything that was added.
     pub(crate) fn verify(&mut self) -> io::Result<()> {
         let store = self.generation().bodies.clone();
         store.sync()?;
@@ -115,12 +115,12 @@ impl Building {
         Ok(())
     }
 
-    /// Takes no more pauses.
+    /// Stops pausing between steps.
     pub(crate) fn hurry(&mut self) {
         self.steps.pause = Box::new(|| Ok(()));
     }
 
-    /// Makes it durable as the state at `applied_index`.
+    /// Makes the generation durable as the state at `applied_index`.
     pub(crate) fn finish(mut self, applied_index: u64) -> io::Result<Generation> {
         self.generation().commit(Changes::default(), applied_index)?;
         Ok(self.generation.take().expect("only this function takes it"))
@@ -147,7 +147,7 @@ impl Drop for Building {
 }
 
 impl Steps {
-    /// Counts bytes; calls `end` and pauses if they complete a step.
+    /// Counts written bytes. When the bytes complete a step, calls `end` and pauses.
     fn count(&mut self, bytes: usize, end: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.bytes += bytes;
         if self.bytes < STEP_BYTES {
@@ -158,7 +158,7 @@ impl Steps {
     }
 }
 
-/// Counts rows, and sums their checksums in a way that does not depend on their order.
+/// Counts rows, and sums their checksums independently of their order.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Tally {
     rows: u64,

@@ -1,10 +1,10 @@
-//! Bodies that the disk does not return as they were written.
+//! Tracks bodies that the disk does not return as they were written.
 //!
-//! The model: such damage concerns this node's copy of one body. Reading that body is refused, and
-//! everything else goes on; a [`Fault`](crate::store::Fault) would stop the node at each read, also after a
-//! restart. Whoever listens is told, so that the node can raise an alarm.
+//! Such damage affects only this node's copy of one body. Reads of that body are refused, and everything else
+//! continues. The damage is not a [`Fault`](crate::store::Fault), because a fault would stop the node at each read,
+//! even after a restart. Listeners are notified, so that the node can raise an alarm.
 //!
-//! Left out: finding damage before a body is read. What is known is forgotten at a restart.
+//! Damage is found only when a body is read, and is forgotten at a restart.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -16,19 +16,19 @@ use std::sync::{Mutex, OnceLock};
 use super::bodies::Hash;
 use crate::store::{StoreError, locked};
 
-/// How many damaged bodies are remembered: with more of them the whole disk is in doubt.
+/// Maximum number of damaged bodies to remember. If more are damaged, the whole disk is suspect.
 const KNOWN_MAX: usize = 4096;
 
 thread_local! {
     static IS_LOADING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether a panic of this thread will be reported as damage, so that a panic hook must let it pass.
+/// Whether a panic on this thread will be caught and reported as damage. A panic hook must ignore such a panic.
 pub fn is_panic_expected() -> bool {
     IS_LOADING.get()
 }
 
-/// Opens and reads the databases in `path`. sled panics on some damage, which is an error here.
+/// Opens and reads the databases in `path`. sled panics on some damage, and this turns the panic into an error.
 pub(crate) fn loading<T>(
     path: &Path,
     load: impl FnOnce() -> Result<T, StoreError>,
@@ -46,7 +46,7 @@ pub(crate) fn loading<T>(
 
 type Listener = Box<dyn Fn(&str) + Send + Sync>;
 
-/// The damaged bodies that were met since the start.
+/// The damaged bodies found since startup.
 #[derive(Default)]
 pub(crate) struct Damage {
     known: Mutex<BTreeSet<Hash>>,
@@ -54,13 +54,13 @@ pub(crate) struct Damage {
 }
 
 impl Damage {
-    /// Calls `listener` with the text of each damage from now on; the first listener stays.
+    /// Calls `listener` with a description of each damage found from now on. Only the first listener is kept.
     pub(crate) fn listen(&self, listener: Listener) {
-        // An error hands back the second listener.
+        // Ignore the error, which only hands back a second listener.
         let _ = self.listener.set(listener);
     }
 
-    /// Takes note of what a read has come to.
+    /// Records the result of a read.
     pub(crate) fn note<T>(&self, hash: &Hash, read: &io::Result<T>) {
         let mut known = locked(&self.known);
         match read {

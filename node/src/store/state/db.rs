@@ -1,22 +1,22 @@
-//! One sled database with the guards it needs to keep its promises.
+//! One sled database, with the safeguards that it needs to be durable.
 //!
-//! What is guarded, and why:
-//! - *Opening.*  A crash while sled writes its snapshot leaves `snap.*.generating`, after which it
-//!   reports corruption for ever: such files are deleted first.  If it still does, all of `snap.*`
-//!   go (they are a cache).  If it still does, the database is refused.
-//! - *Syncing.*  [`Db::sync`] flushes, which syncs by way of [`sync`], and then syncs
-//!   once more through our own handle, which also sees write-back errors that sled only logs.
-//! - *Creating.*  sled syncs neither its `conf` nor any directory; [`Db::create`] does.
-//! - *Reading back.*  After `kill -9` the rows that are read may be in the page cache only, so
-//!   opening ends with a sync. After a failed sync they may stay there, so opening begins without it.
-//! - *Hanging.*  When a write on one of sled's own threads fails, a flush may wait for ever: a
-//!   watch thread looks for such errors.
+//! The safeguards:
+//! - *Opening.* A crash while sled writes its snapshot leaves `snap.*.generating`, after which sled reports corruption
+//!   forever. So these files are deleted first. If sled still reports corruption, all `snap.*` files are deleted, since
+//!   they are only a cache. If that does not help, the database is refused.
+//! - *Syncing.* [`Db::sync`] flushes sled, and the flush syncs through [`sync`]. A second sync then goes through our
+//!   own file handle, which also sees the write-back errors that sled only logs.
+//! - *Creating.* sled syncs neither its `conf` nor any directory, so [`Db::create`] syncs them.
+//! - *Reading back.* After `kill -9`, rows may exist only in the page cache, so opening ends with a sync. After a
+//!   failed sync, cached rows may never reach the disk, so opening first drops the page cache.
+//! - *Hanging.* If a write fails on one of sled's own threads, a flush may wait forever. A watch thread checks for such
+//!   errors.
 //!
-//! sled's periodic flusher is off, because it syncs even when nothing was written. sled also reuses space
-//! without it, as a part of its writes.
+//! sled's periodic flusher is disabled, because it syncs even when nothing was written. Without the flusher, sled still
+//! reuses space as part of its writes.
 //!
-//! Invariant: rows and batches written by one thread are recovered as a prefix, in the order of the calls.
-//! (sled's recovery stops at the first hole of its log; both guards of syncing keep that true.)
+//! Invariant: the rows and batches that one thread writes are recovered as a prefix, in call order. (sled's recovery
+//! stops at the first hole in its log, and both sync safeguards preserve that behaviour.)
 
 use std::fs::{self, File};
 use std::io;
@@ -31,26 +31,26 @@ use crate::store::dir::private;
 use crate::store::error::Damaged;
 use crate::store::{Fault, StoreError, sync};
 
-/// How long a database closed by this very process may still hold its file lock.
+/// How long a database that this process has closed may still hold its file lock.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
-/// A row that every database has from its creation on.
+/// A row that is written when a database is created.
 const MARK: &[u8] = b"\x00holdfast";
 /// The format of the database's rows, dated 2026-11.
 const MARKED: u8 = 1;
-/// Bounds how long a flush that sled leaves hanging after a failed write goes unnoticed.
+/// Limits how long a flush can hang unnoticed after a failed write in sled.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
 
-/// How large a database's parts are, in bytes.
+/// A database's segment and cache sizes, in bytes.
 ///
-/// Memory follows from both. sled writes segments in the background, however many there are: some
-/// wait for the disk at a time, each with a buffer of this size.
+/// Both sizes determine the database's memory use. sled writes any number of segments in the background, so several
+/// segments may wait for the disk at once. Each waiting segment holds a buffer of the segment size.
 #[derive(Clone, Copy)]
 pub(crate) struct Sizes {
-    /// A power of two, and for good: the database remembers it. A quarter of it bounds a tree node, of
-    /// 17 rows or of 257 keys (see [`rows`]).
+    /// The segment size: a power of two, fixed when the database is created. A tree node of 17 rows or 257 keys must
+    /// fit in a quarter of a segment (see [`rows`]).
     pub(crate) segment: usize,
-    /// Of pages in memory; it is exceeded, see [`rows`].
+    /// The size of sled's page cache. sled exceeds this size; see [`rows`].
     pub(crate) cache: u64,
 }
 
@@ -72,17 +72,17 @@ impl Changes {
 /// An open database: its default tree and a way to make it durable.
 pub(crate) struct Db {
     tree: sled::Db,
-    /// Our own handle to the data file; kept open, since the kernel tells each open file once about
-    /// a failed write-back.
+    /// Our own handle to the data file. The handle stays open, because the kernel reports a failed write-back once to
+    /// each open handle.
     file: File,
     path: PathBuf,
     fault: Fault,
-    /// Ends the watch thread when it is dropped.
+    /// Dropping this value ends the watch thread.
     _alive: Arc<()>,
 }
 
 impl Db {
-    /// Makes a new database in `path`, durably; removes what is there.
+    /// Durably creates a new database in `path`, removing anything that is there.
     pub(crate) fn create(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
         if path.exists() {
             fs::remove_dir_all(path).map_err(StoreError::io("remove", path))?;
@@ -101,9 +101,9 @@ impl Db {
         Ok(db)
     }
 
-    /// Opens the database in `path`, which must have been made by [`Db::create`].
+    /// Opens the database in `path`, which must have been created by [`Db::create`].
     ///
-    /// If its first row is gone, the engine has found nothing it could read and begun anew.
+    /// If the database's first row is missing, the engine has found nothing readable and has started from scratch.
     pub(crate) fn open(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
         reload(&path.join("db")).map_err(StoreError::io("read", path))?;
         let db = Self::open_unmarked(path, sizes, fault)?;
@@ -141,7 +141,7 @@ impl Db {
         &self.path
     }
 
-    /// Reads a row. Damage is no fault, but an error of the kind `InvalidData`: other rows may be whole.
+    /// Reads a row. Damage is an `InvalidData` error instead of a fault, because other rows may be intact.
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>> {
         self.tree.get(key).map_err(|error| self.read_error(&error))
     }
@@ -154,13 +154,13 @@ impl Db {
         if is_damage(error) { self.damaged(error) } else { self.fail("read", error) }
     }
 
-    /// What the file system has given to the database, in bytes.
+    /// The disk space allocated to the database, in bytes.
     pub(crate) fn disk_bytes(&self) -> io::Result<u64> {
         let about = self.file.metadata().map_err(|error| self.fail("look at", &error))?;
         Ok(about.blocks() * 512)
     }
 
-    /// Rows in the order of their keys. Damage is no fault, as in [`Db::get`].
+    /// Iterates over rows in key order. As in [`Db::get`], damage is not a fault.
     pub(crate) fn range(
         &self,
         from: &[u8],
@@ -169,7 +169,7 @@ impl Db {
         self.tree.range(from..to).map(|row| row.map_err(|error| self.read_error(&error)))
     }
 
-    /// Writes a row; what one thread writes is recovered in order, as a prefix.
+    /// Writes a row. The writes of one thread are recovered as a prefix, in order.
     pub(crate) fn insert(&self, key: &[u8], row: &[u8]) -> io::Result<()> {
         debug_assert!(row.len() <= rows::ROW_BYTES_MAX, "a row of {} bytes", row.len());
         self.tree.insert(key, row).map(drop).map_err(|error| self.fail("write", &error))
@@ -189,8 +189,8 @@ impl Db {
         })
     }
 
-    /// Writes changes durably: all or nothing. Reads of all databases in the process wait while sled applies
-    /// them, but not for the sync.
+    /// Writes changes atomically and durably. Reads of all databases in the process wait while sled applies the
+    /// changes, but not during the sync.
     pub(crate) fn commit(&self, changes: Changes) -> io::Result<()> {
         let (mut batch, count) = (sled::Batch::default(), changes.0.len());
         for (key, row) in changes.0 {
@@ -205,21 +205,22 @@ impl Db {
         self.free_memory(count)
     }
 
-    /// Lets sled free the pages that a batch of so many changes has replaced.
+    /// Lets sled free the pages that a batch has replaced. `changes` is the size of the batch.
     ///
-    /// It uses crossbeam-epoch, which frees 512 objects at every 128th call, two such rounds late. A batch is one
-    /// call, so without these reads each row that was ever written would keep about 3 KiB.
+    /// sled uses crossbeam-epoch, which frees 512 objects on every 128th call, with a delay of two such rounds. A batch
+    /// counts as only one call, so this method adds calls by reading. Without these reads, every row ever written would
+    /// retain about 3 KiB.
     fn free_memory(&self, changes: usize) -> io::Result<()> {
         (0..changes + 4 * 128).try_for_each(|_| self.get(MARK).map(drop))
     }
 
-    /// Makes everything written before this call durable; blocks for the disk.
+    /// Makes all earlier writes durable. Blocks on the disk.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.fault.check()?;
         self.tree.flush().map_err(|error| self.fail("flush", &error))?;
-        // Not the times, which would cost a journal commit.
+        // Do not sync the timestamps, which would cost a journal commit.
         sync::data(&self.file).map_err(|error| self.fail("sync", &error))?;
-        // A sync that failed on one of the engine's own threads was seen by that thread only.
+        // A sync that failed on one of the engine's own threads was only reported to that thread.
         self.fault.check()
     }
 
@@ -231,16 +232,16 @@ impl Db {
 impl Drop for Db {
     fn drop(&mut self) {
         if self.fault.text().is_some() {
-            // Closing would write again, after which nobody could tell what is on disk.
+            // Closing would write again, and leave the disk contents unknown.
             std::mem::forget(self.tree.clone());
         }
     }
 }
 
-/// Replaces the page cache of a file by what the disk has.
+/// Reloads a file's page cache from the disk.
 ///
-/// After a failed sync, the kernel may keep pages that it never wrote and take them for written (see
-/// [`sync::rewrite`]). Reading the file once, in order, is faster than sled's scattered reads from the disk.
+/// After a failed sync, the kernel may keep unwritten pages and treat them as written (see [`sync::rewrite`]). Reading
+/// the file once, sequentially, is faster than sled's scattered reads.
 fn reload(path: &Path) -> io::Result<()> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -250,7 +251,7 @@ fn reload(path: &Path) -> io::Result<()> {
     io::copy(&mut io::BufReader::with_capacity(1 << 20, file), &mut io::sink()).map(drop)
 }
 
-/// Opens `path`, dropping caches that a crash may have spoilt.
+/// Opens `path`, dropping caches that a crash may have corrupted.
 fn open_recovering(path: &Path, config: &sled::Config) -> Result<sled::Db, StoreError> {
     remove_snapshots(path, true).map_err(StoreError::io("remove stale snapshots in", path))?;
     let error = match open_unlocked(config) {
@@ -262,9 +263,9 @@ fn open_recovering(path: &Path, config: &sled::Config) -> Result<sled::Db, Store
     open_unlocked(config).map_err(|error| refused(path, error))
 }
 
-/// Opens, waiting for this process's own earlier database there to let go of its file.
+/// Opens the database, waiting for an earlier instance in this process to release its file.
 ///
-/// Other processes are kept out by the lock of the data directory.
+/// The data directory's lock keeps other processes out.
 fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
     let give_up = Instant::now() + LOCK_WAIT;
     loop {
@@ -299,7 +300,7 @@ fn refused(path: &Path, error: sled::Error) -> StoreError {
     }
 }
 
-/// Deletes sled's snapshots of its page table: all, or only those it was still writing.
+/// Deletes sled's page table snapshots: all of them, or only the unfinished ones.
 fn remove_snapshots(path: &Path, only_unfinished: bool) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
@@ -321,7 +322,7 @@ fn watch(config: sled::Config, fault: Fault, alive: Weak<()>) {
             if let Err(error) = config.global_error() {
                 fault.fail("write in the background", &error);
             }
-            // Also raises what only a failed sync itself has recorded.
+            // This also raises a fault that only a failed sync has recorded so far.
             if fault.text().is_some() {
                 return;
             }
@@ -348,7 +349,7 @@ pub(crate) mod tests {
         Fault::new(Arc::new(|_| {}))
     }
 
-    /// A new database, in `db` below the directory.
+    /// A new database in the subdirectory `db`.
     pub(in crate::store) fn made() -> (tempfile::TempDir, Db) {
         let dir = tempfile::tempdir().expect("a directory");
         let db = Db::create(&dir.path().join("db"), SIZES, fault()).expect("create");
@@ -409,7 +410,7 @@ pub(crate) mod tests {
         assert!(sync::count() > real);
     }
 
-    /// sled writes the buffers of a batch in any order, so a crash may leave any of its blocks.
+    /// sled writes the buffers of a batch in any order, so any of the batch's blocks may survive a crash.
     #[test]
     fn a_torn_batch_is_recovered_whole_or_not_at_all() {
         const ROWS: u32 = 3_000;
@@ -422,7 +423,7 @@ pub(crate) mod tests {
             db.commit(changes).expect("commit");
             fs::read(db.path.join("db")).expect("read")
         };
-        // Until segments are used a second time.
+        // Write until segments are reused.
         let mut before = (0..8).map(commit).reduce(|_, last| last).expect("eight");
         let after = commit(8);
         before.resize(before.len().max(after.len()), 0);

@@ -1,12 +1,13 @@
-//! Large values, each in a file of its own, beside the database that knows of them.
+//! Stores each large value in its own file, next to the database that refers to it.
 //!
-//! The engine keeps in memory what is written to it: the last page of each of 256 parts of its cache and
-//! some segments that wait for the disk. 64 MiB of large values made two databases take 40 MiB more. Of a
-//! file nothing stays behind, and it is written once.
+//! The engine keeps written data in memory: the last page in each of its 256 cache shards, and some segments that wait
+//! for the disk. With 64 MiB of large values, two databases used 40 MiB more memory. A file leaves nothing in memory,
+//! and is written only once.
 //!
 //! Invariants:
-//! - Where there is a file under its name, all of it is on disk: it is written aside and synced first.
-//! - After [`Files::sync`] a power cut brings back no name that was removed, and loses none that was given.
+//! - A file that exists under its final name is complete on disk, because it is first written under a temporary name
+//!   and synced.
+//! - After [`Files::sync`], a power cut neither restores a removed name nor loses a new one.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -15,23 +16,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::store::{Fault, StoreError, sync};
 
-/// Where they are, in the directory of the database.
+/// The subdirectory of the database that holds the files.
 const NAME: &str = "large";
-/// What is being written has a name that ends so.
+/// The suffix of a file that is still being written.
 const UNFINISHED: &str = ".new";
 
-/// The files beside one database.
+/// The files next to one database.
 pub(crate) struct Files {
     path: PathBuf,
-    /// The directory, to sync the names in it.
+    /// A handle for syncing the directory.
     dir: File,
     fault: Fault,
-    /// Whether a name has come or gone since the last sync.
+    /// Whether a name was added or removed since the last sync.
     is_changed: AtomicBool,
 }
 
 impl Files {
-    /// Opens the files beside the database in `path`, and removes what a crash left unfinished.
+    /// Opens the files of the database in `path`, and removes any that a crash left unfinished.
     pub(crate) fn open(path: &Path, fault: Fault) -> Result<Self, StoreError> {
         let path = path.join(NAME);
         if !path.is_dir() {
@@ -45,16 +46,16 @@ impl Files {
             let path = files.path.join(name);
             fs::remove_file(&path).map_err(StoreError::io("remove", &path))?;
         }
-        // What `kill -9` has left may be in the page cache only.
+        // After `kill -9`, some changes may exist only in the page cache.
         files.sync().map_err(StoreError::io("sync", &files.path))?;
         Ok(files)
     }
 
-    /// Writes a file, unless it is there with these bytes; its name is durable after [`Files::sync`].
-    /// Blocks for the disk.
+    /// Writes a file, unless the file already has these bytes. The file's name is durable after [`Files::sync`]. Blocks
+    /// on the disk.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.path_of(name);
-        // What is damaged is written anew.
+        // A damaged file is rewritten.
         if fs::read(&path).is_ok_and(|found| found == bytes) {
             return Ok(());
         }
@@ -71,12 +72,12 @@ impl Files {
         Ok(())
     }
 
-    /// Reads a file; none if it is not there.
+    /// Reads a file; `None` if it does not exist.
     pub(crate) fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         self.try_read(name).map_err(|error| self.fail("read", name, &error))
     }
 
-    /// As [`Files::read`], but an error is no fault: it is about this file only.
+    /// Like [`Files::read`], but an error concerns only this file and is not a fault.
     pub(crate) fn try_read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match fs::read(self.path_of(name)) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -85,19 +86,19 @@ impl Files {
         }
     }
 
-    /// Gives a file a second name in another directory; false if it is not there, or the file system refuses.
+    /// Hard-links a file into another directory. Returns false if the file is missing or the file system refuses.
     pub(crate) fn share(&self, name: &str, to: &Self) -> bool {
         let is_shared = fs::hard_link(self.path_of(name), to.path_of(name)).is_ok();
         to.is_changed.fetch_or(is_shared, Ordering::Release);
         is_shared
     }
 
-    /// Where a file is.
+    /// The path of a file.
     pub(crate) fn path_of(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    /// Removes a file, if it is there.
+    /// Removes a file if it exists.
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.path_of(name)) {
             Ok(()) => {
@@ -109,7 +110,7 @@ impl Files {
         }
     }
 
-    /// Makes the names durable that have come and gone before this call. Blocks for the disk.
+    /// Makes all earlier additions and removals of names durable. Blocks on the disk.
     pub(crate) fn sync(&self) -> io::Result<()> {
         if self.is_changed.swap(false, Ordering::AcqRel) {
             sync::all(&self.dir).map_err(|error| self.fail("sync", "", &error))?;

@@ -14,29 +14,29 @@ use super::rows;
 use super::table::{Row, Table};
 use crate::store::{DataDir, StoreError};
 
-/// The key of the applied index, which has 8 bytes, big-endian.
+/// The key of the applied index, whose value is 8 bytes, big-endian.
 const APPLIED: &[u8] = b"\x00applied";
-/// The longest key: far above any name.
+/// Maximum key length, far above any name.
 const KEY_BYTES_MAX: usize = 8 << 10;
 
 /// An open generation.
 pub(crate) struct Generation {
     pub(super) table: Table,
-    /// Has the database, and is shared with readers.
+    /// Owns the database, and is shared with readers.
     pub(crate) bodies: Arc<Bodies>,
     pub(crate) number: u64,
-    /// That of the last checkpoint.
+    /// The applied index of the last checkpoint.
     pub(crate) applied_index: u64,
 }
 
 impl Generation {
-    /// Makes an empty one, durably.
+    /// Durably creates an empty generation.
     pub(crate) fn create(dir: &DataDir, number: u64) -> Result<Self, StoreError> {
         let bodies = Arc::new(Bodies::create(&dir.state_path(number), dir.fault().clone())?);
         Ok(Self { table: Table::default(), bodies, number, applied_index: 0 })
     }
 
-    /// Opens one and reads its rows; removes the bodies that nobody can read any more.
+    /// Opens a generation and reads its rows. Removes the bodies that can no longer have readers.
     pub(crate) fn open(dir: &DataDir, number: u64) -> Result<(Self, Vec<Row>), StoreError> {
         let path = dir.state_path(number);
         let bodies = Arc::new(Bodies::open(&path, dir.fault().clone())?);
@@ -52,7 +52,7 @@ impl Generation {
         Ok((Self { table, bodies, number, applied_index }, rows))
     }
 
-    /// Writes changes and the applied index that they lead to, durably: all or nothing.
+    /// Writes changes and their applied index, atomically and durably.
     pub(crate) fn commit(&mut self, mut changes: Changes, applied_index: u64) -> io::Result<()> {
         changes.put(APPLIED.to_vec(), &applied_index.to_be_bytes());
         self.bodies.sync_files()?;

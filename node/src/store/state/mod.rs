@@ -1,19 +1,19 @@
-//! The replicated state on disk: its rows, and the bodies that they name.
+//! The replicated state on disk: its rows, and the bodies that they refer to.
 //!
-//! The state in memory is the truth while a node runs, and the log makes it durable: this database
-//! only saves replaying the whole log.  So writes are collected, newest value per key, and go out
-//! as *checkpoints*: everything up to one applied entry, all or nothing.
+//! While a node runs, the state in memory is authoritative and the log makes it durable. This database only avoids
+//! replaying the whole log. So writes are collected, and only the newest value per key is kept. The collected writes go
+//! to disk as atomic *checkpoints*, each of which covers everything up to one applied entry.
 //!
-//! Bodies are not in memory: they are read from here, by hash.  A reader pins the state whose bodies
-//! it reads (see [`Pins`]); what it names stays readable until the pin goes, also over an install.
+//! Bodies are not kept in memory, but read from this store by hash. A reader pins the state whose bodies it reads (see
+//! [`Pins`]). Those bodies stay readable until the pin is dropped, even across a snapshot install.
 //!
 //! Invariants:
-//! - Once opened, the database holds the rows of exactly one applied index, never part of an entry,
-//!   and every body that they name.
-//! - [`StateStore::synced_index`] never runs ahead of what a power cut leaves.
-//! - Memory is bounded: [`StateStore::write`] waits while too much is queued.
-//! - A body that is handed out has the hash that was asked for. Reading one that is damaged or missing
-//!   fails, and nothing else does.
+//! - An opened database holds the rows of exactly one applied index, never part of an entry. It also holds every body
+//!   that those rows refer to.
+//! - [`StateStore::synced_index`] is never ahead of what would survive a power cut.
+//! - Memory is bounded: [`StateStore::write`] blocks while too much is queued.
+//! - A returned body matches the requested hash. Reading a damaged or missing body fails without affecting anything
+//!   else.
 
 pub(crate) mod bodies;
 pub(crate) mod building;
@@ -50,14 +50,13 @@ use rows::LARGE_BYTES;
 use table::Row;
 use writer::Writer;
 
-/// How much may wait for the thread, in bytes of rows and weight of bodies.
+/// Maximum size of the writer's queue, in bytes of rows plus weighted bytes of bodies.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// A byte of a body counts as much as so many of rows. Rows are in memory anyway, and waiting costs
-/// them little; bodies are to take little of it, so few of them fill the queue.
+/// One body byte counts as this many row bytes. Rows are in memory anyway, so queueing them is cheap. Bodies should use
+/// little memory, so a few of them fill the queue.
 const BODY_WEIGHT: usize = 8;
 
-/// A handle to the state; clones share it, and dropping the last one is a
-/// [`StateStore::shutdown`].
+/// A shared handle to the state. Dropping the last clone calls [`StateStore::shutdown`].
 #[derive(Clone)]
 pub struct StateStore(Arc<Handle>);
 
@@ -71,9 +70,9 @@ struct Shared {
     queue: Queue<Job>,
     synced_index: AtomicU64,
     checkpoints: AtomicU64,
-    /// Of the writes that the thread has yet to take in.
+    /// The bytes of the writes that the thread has not processed yet.
     queued_bytes: AtomicU64,
-    /// What the database takes on the disk.
+    /// The size of the database on disk.
     disk_bytes: AtomicU64,
     /// Callbacks that wait for the checkpoint that is being written.
     in_flight: Mutex<Vec<Done>>,
@@ -103,13 +102,13 @@ enum Job {
 }
 
 impl StateStore {
-    /// A body that is larger takes a file, and with that an inode.
+    /// A larger body needs its own file, and therefore an inode.
     pub const FILE_BYTES_MIN: u64 = LARGE_BYTES as u64;
 
-    /// Opens the state of a data directory and reads all rows, or makes an empty state if the
-    /// directory never had one. Migrates a directory of an older release first.
+    /// Opens the state of a data directory and reads all rows, or creates an empty state if the directory never had
+    /// one. First migrates a directory from an older release.
     ///
-    /// The rows come in key order, the header row among them.  Blocks for reading and some syncs.
+    /// Returns the rows in key order, including the header row. Blocks for reading and a few syncs.
     pub fn open(dir: &DataDir) -> Result<(Self, Vec<Row>), StoreError> {
         legacy::migrate(dir)?;
         let number = dir.layout().generation;
@@ -150,11 +149,11 @@ impl StateStore {
         Ok((Self(Arc::new(handle)), rows))
     }
 
-    /// Writes the changes of the entries up to `applied_index`, the bodies that came and went with
-    /// them, and the header row that goes with them, as one.
+    /// Atomically writes the changes of the entries up to `applied_index`, the bodies that they added and removed, and
+    /// the matching header row.
     ///
-    /// Returns before anything is on disk, but blocks while too much is queued.  Fails if the store
-    /// has failed, or if a key is longer than 8 KiB.
+    /// Returns before anything is on disk, but blocks while too much is queued. Fails if the store has failed, or if a
+    /// key is longer than 8 KiB.
     pub fn write(
         &self,
         rows: Vec<RowChange>,
@@ -182,31 +181,30 @@ impl StateStore {
         pushed.map_err(|_| shared.closed())
     }
 
-    /// Whether so much waits for the disk that [`StateStore::write`] would block.
+    /// Whether so much is queued that [`StateStore::write`] would block.
     pub fn is_full(&self) -> bool {
         self.0.shared.queue.is_full(QUEUE_BYTES_MAX)
     }
 
-    /// How many bytes of rows and bodies wait for the disk, apart from the few that the next checkpoint has
-    /// collected.
+    /// The bytes of rows and bodies waiting for the disk, except for the few already collected for the next checkpoint.
     pub fn unsynced_bytes(&self) -> u64 {
         self.0.shared.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// How long [`StateStore::write`] has been waiting for the disk; zero if it is not.
+    /// How long [`StateStore::write`] has been waiting for the disk; zero if it is not waiting.
     pub fn full_for(&self) -> Duration {
         self.0.shared.queue.full_for()
     }
 
-    /// Who reads which state: whoever publishes one says so there, and whoever reads bodies pins it.
+    /// The pinned states. Each published state must be recorded in the pins, and a reader of bodies must pin its state.
     pub fn pins(&self) -> &Pins {
         &self.0.shared.pins
     }
 
-    /// A body that a pinned state names.  Blocks for the disk.
+    /// Reads a body that a pinned state refers to, and verifies its hash. Blocks on the disk.
     ///
-    /// Its hash has been checked.  An error of the kind `InvalidData` says that this node's copy of
-    /// the body is damaged or missing; all else can still be read.
+    /// An `InvalidData` error means that this node's copy of the body is damaged or missing. Everything else stays
+    /// readable.
     pub fn body(&self, hash: &Hash) -> io::Result<Arc<[u8]>> {
         let shared = &self.0.shared;
         shared.dir.fault().check()?;
@@ -226,7 +224,7 @@ impl StateStore {
         self.0.shared.damage.known()
     }
 
-    /// Stores a body again if this node's copy is known to be damaged; it is durable when `done` is called with
+    /// Rewrites a body if this node's copy is known to be damaged. The body is durable when `done` is called with
     /// success.
     pub fn mend_body(&self, bytes: Arc<[u8]>, done: Done) {
         let hash = *blake3::hash(&bytes).as_bytes();
@@ -237,18 +235,17 @@ impl StateStore {
         }
     }
 
-    /// Calls `listener` with the text of each damaged body that is met; it must not block.
+    /// Calls `listener` with a description of each damaged body that is found. The listener must not block.
     pub fn on_damage(&self, listener: Box<dyn Fn(&str) + Send + Sync>) {
         self.0.shared.damage.listen(listener);
     }
 
-    /// The last applied index that is durable in this database; the log may be purged to it.
+    /// The last applied index that is durable in this database. The log may be purged up to it.
     pub fn synced_index(&self) -> u64 {
         self.0.shared.synced_index.load(Ordering::Acquire)
     }
 
-    /// Makes a checkpoint of everything written before this call; it is durable when `done` is
-    /// called with success.
+    /// Checkpoints all earlier writes. They are durable when `done` is called with success.
     pub fn sync(&self, done: Done) {
         self.0.shared.submit(Job::Sync(done));
     }
@@ -258,20 +255,20 @@ impl StateStore {
         self.0.shared.checkpoints.load(Ordering::Relaxed)
     }
 
-    /// What the database takes on the disk, in bytes, as of the last checkpoint. Large bodies are not in it.
+    /// The size of the database on disk in bytes, as of the last checkpoint. Excludes large bodies.
     pub fn disk_bytes(&self) -> u64 {
         self.0.shared.disk_bytes.load(Ordering::Relaxed)
     }
 
-    /// Writes a clone of the state to a new generation, which takes less space, while writes go on. Gives up
-    /// before less than `spare_bytes` are free on the disk.
+    /// Writes a clone of the state to a new, smaller generation while writes continue. Gives up before the free disk
+    /// space falls below `spare_bytes`.
     ///
-    /// Does nothing if that is under way, or if `state` is not that of the last write.
+    /// Does nothing if a rewrite is in progress, or if `state` is not the state of the last write.
     pub fn rewrite(&self, state: Box<dyn Contents>, spare_bytes: u64) {
         self.0.shared.submit(Job::Rewrite { state, spare_bytes });
     }
 
-    /// Fails as `StorageFull` if writing so many bytes would leave less than `spare_bytes` free on the disk.
+    /// Fails with `StorageFull` if writing `bytes` would leave less than `spare_bytes` free on the disk.
     pub(crate) fn check_room(&self, bytes: u64, spare_bytes: u64) -> io::Result<()> {
         let (free, needed) = (self.0.shared.dir.free_bytes()?, bytes.saturating_add(spare_bytes));
         if free >= needed {
@@ -283,7 +280,7 @@ impl StateStore {
         Err(io::Error::new(io::ErrorKind::StorageFull, what))
     }
 
-    /// Begins another state, to be filled and then installed.  Blocks for some syncs.
+    /// Starts building a new state, to be filled and then installed. Blocks for a few syncs.
     pub fn build(&self) -> io::Result<Building> {
         let shared = &self.0.shared;
         shared.dir.fault().check()?;
@@ -291,12 +288,12 @@ impl StateStore {
         Building::begin(&shared.dir, number, Box::new(|| Ok(())))
     }
 
-    /// Replaces everything by a state that was taken at `applied_index`: these rows, and the bodies
-    /// that are in `building` already.
+    /// Replaces everything with a state taken at `applied_index`. The new state consists of `rows` and the bodies
+    /// already in `building`.
     ///
-    /// All is read back and compared, synced, and put in place by one rename: after a crash, or an
-    /// error, the old state is there or the new one.  An error of `rows` itself leaves the old state
-    /// in use.  Blocks for all of this; nothing may be written from before this call until it returns.
+    /// The new state is read back, compared, synced, and activated by one rename. So a crash or an error leaves either
+    /// the old state or the new one. An error from `rows` leaves the old state in use. Blocks until done. The caller
+    /// must not write during this call.
     pub fn install(
         &self,
         mut building: Building,
@@ -314,7 +311,7 @@ impl StateStore {
         let generation = building.finish(applied_index)?;
         let (send, receive) = std::sync::mpsc::channel();
         let done: Done = Box::new(move |outcome| {
-            // The receiver is below; it gives up only after a fault.
+            // The receiver below gives up only after a fault.
             let _ = send.send(outcome);
         });
         shared.submit(Job::Swap(Box::new(generation), done));
@@ -327,7 +324,7 @@ impl StateStore {
         }
     }
 
-    /// Makes a last checkpoint and ends the thread; later calls fail.  Blocks.
+    /// Writes a final checkpoint and ends the thread. Later calls fail. Blocks.
     ///
     /// The database is closed when the last clone is dropped.
     pub fn shutdown(&self) {
@@ -364,12 +361,12 @@ impl Shared {
         io::Error::other(text.unwrap_or_else(|| "the state store is closed".to_owned()))
     }
 
-    /// Ends what waits for a checkpoint.
+    /// Calls the callbacks that wait for a checkpoint.
     fn finish(&self, outcome: &io::Result<()>) {
         finish_all(&self.in_flight, outcome, self.dir.fault());
     }
 
-    /// Fails all that waits, without the writer thread, which may hang in the engine.
+    /// Fails all waiting jobs without the writer thread, which may be hung in the engine.
     fn fail_all(&self) {
         self.queue.close();
         let queued = self.queue.take(Some(Duration::ZERO)).jobs;
@@ -389,7 +386,7 @@ impl Job {
     }
 }
 
-/// What a write costs if a byte of a body counts `body_weight` times.
+/// The cost of a write, with each body byte counted `body_weight` times.
 fn weight(rows: &[RowChange], bodies: &[BodyChange], body_weight: usize) -> usize {
     let of_body = |(hash, bytes): &BodyChange| {
         row_weight(hash, None) + bytes.as_ref().map_or(0, |bytes| bytes.len() * body_weight)

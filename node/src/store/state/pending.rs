@@ -7,32 +7,32 @@ use std::sync::Arc;
 use super::bodies::{Action, Hash};
 use super::table::Row;
 
-/// A checkpoint is due after this many row changes, repeated changes of one row included. A killed node replays the
-/// log from the last checkpoint, and this limit keeps that to a fraction of a second.
+/// A checkpoint is due after this many row changes, including repeated changes of one row. A killed node replays the
+/// log from the last checkpoint, and this limit keeps the replay to a fraction of a second.
 const CHECKPOINT_CHANGES: usize = 1 << 16;
 /// A checkpoint is also due at this many distinct rows and bodies, or this many bytes of them. While sled applies a
 /// batch, small bodies cannot be read and sled frees no memory.
 const CHECKPOINT_ROWS: usize = 4096;
 const CHECKPOINT_BYTES: usize = 2 << 20;
-/// What the removal of a stored body counts for; its size is not known here.
+/// The assumed cost of removing a stored body, whose size is not known here.
 const REMOVED_BODY_BYTES: usize = 4 << 10;
 const CONTAINER_BYTES: usize = 64;
 
 /// A change of a row.
 #[derive(Debug, Clone)]
 pub struct RowChange {
-    /// Its key.
+    /// The row's key.
     pub key: Arc<[u8]>,
-    /// Its new value, unless it was removed.
+    /// The row's new value; `None` if the row was removed.
     pub value: Option<Arc<[u8]>>,
-    /// Whether there was no such row before.
+    /// Whether the row did not exist before.
     pub is_new: bool,
 }
 
 /// What the next checkpoint will write.
 #[derive(Default)]
 pub(super) struct Pending {
-    /// The newest value of each.
+    /// The newest value of each row.
     pub(super) rows: BTreeMap<Arc<[u8]>, NewRow>,
     pub(super) bodies: BTreeMap<Hash, Body>,
     pub(super) bytes: usize,
@@ -40,25 +40,25 @@ pub(super) struct Pending {
     pub(super) applied_index: Option<u64>,
 }
 
-/// What becomes of a row.
+/// The pending change of a row.
 pub(super) struct NewRow {
-    /// None if it is removed.
+    /// `None` if the row is removed.
     pub(super) value: Option<Arc<[u8]>>,
-    /// Whether the database does not have it.
+    /// Whether the row is absent from the database.
     is_new: bool,
 }
 
-/// What becomes of a body.
+/// The pending change of a body.
 pub(super) enum Body {
     Comes(Came),
-    /// No row names it from `at` on. How it came, if it did so with this very checkpoint.
+    /// No row refers to the body from index `at` on. `came` is set if the body was added in the same checkpoint.
     Goes {
         at: u64,
         came: Option<Came>,
     },
 }
 
-/// How a body comes.
+/// How a body is added.
 pub(super) enum Came {
     /// To be written with the checkpoint.
     Here(Arc<[u8]>),
@@ -105,7 +105,7 @@ impl Pending {
         self.applied_index = Some(applied_index);
     }
 
-    /// Replaces what was to be written of the row. One that comes and goes between two checkpoints is in none.
+    /// Replaces the pending change of a row. A row that is added and removed between two checkpoints is never written.
     fn add_row(&mut self, RowChange { key, value, is_new }: RowChange) {
         self.bytes += row_weight(&key, value.as_deref());
         match self.rows.entry(key) {
@@ -133,7 +133,7 @@ impl Came {
         }
     }
 
-    /// How many it holds in memory.
+    /// The bytes that this change holds in memory.
     fn bytes(&self) -> usize {
         match self {
             Self::Here(bytes) => bytes.len(),
@@ -142,7 +142,7 @@ impl Came {
     }
 }
 
-/// What a row costs that waits for the disk, with something for its containers.
+/// The memory cost of a queued row, including overhead for its containers.
 pub(super) fn row_weight(key: &[u8], value: Option<&[u8]>) -> usize {
     key.len() + value.map_or(0, <[u8]>::len) + CONTAINER_BYTES
 }

@@ -8,12 +8,12 @@ use super::bodies::{Bodies, BodyChange, Hash, name};
 use crate::store::error::Damaged;
 use crate::store::locked;
 
-/// Where bodies can be read: those that wait for a checkpoint, and the databases.
+/// The sources of bodies: the databases, and memory for the bodies that wait for a checkpoint.
 pub(super) struct Readable(Mutex<Inner>);
 struct Inner {
-    /// Each with the applied index that brought it last.
+    /// Bodies waiting for a checkpoint, each with the applied index that last added it.
     waiting: HashMap<Hash, (Arc<[u8]>, u64)>,
-    /// The one in use first, then those before it that somebody may still read.
+    /// The current generation first, followed by older ones that may still have readers.
     stores: Vec<Arc<Bodies>>,
 }
 
@@ -22,7 +22,7 @@ impl Readable {
         Readable(Mutex::new(Inner { waiting: HashMap::new(), stores: vec![bodies] }))
     }
 
-    /// Makes bodies readable that wait for a checkpoint.
+    /// Makes bodies readable while they wait for a checkpoint.
     pub(super) fn add(&self, bodies: &[BodyChange], applied_index: u64) {
         let mut inner = locked(&self.0);
         for (hash, bytes) in bodies {
@@ -32,12 +32,12 @@ impl Readable {
         }
     }
 
-    /// Forgets what a checkpoint has brought into the database.
+    /// Drops the waiting bodies that a checkpoint has written to the database.
     pub(super) fn written(&self, applied_index: u64) {
         locked(&self.0).waiting.retain(|_, (_, index)| *index > applied_index);
     }
 
-    /// Forgets a body that is in its file, unless it has come once more since.
+    /// Drops a waiting body that is now in its file, unless it has been added again since.
     pub(super) fn is_in_file(&self, hash: &Hash, applied_index: u64) {
         let mut inner = locked(&self.0);
         if inner.waiting.get(hash).is_some_and(|(_, index)| *index <= applied_index) {
@@ -45,17 +45,17 @@ impl Readable {
         }
     }
 
-    /// Reads from another generation's first.
+    /// Makes another generation the first one to read from.
     pub(super) fn prefer(&self, bodies: Arc<Bodies>) {
         locked(&self.0).stores.insert(0, bodies);
     }
 
-    /// Reads no more from those that nobody needs.
+    /// Stops reading from a generation that is no longer needed.
     pub(super) fn forget(&self, bodies: &Arc<Bodies>) {
         locked(&self.0).stores.retain(|readable| !Arc::ptr_eq(readable, bodies));
     }
 
-    /// Reads a body and checks its hash; none if it is nowhere.
+    /// Reads a body and verifies its hash; `None` if no source has it.
     pub(super) fn read(&self, hash: &Hash) -> io::Result<Option<Arc<[u8]>>> {
         let stores = {
             let inner = locked(&self.0);
@@ -64,7 +64,7 @@ impl Readable {
             }
             inner.stores.clone()
         };
-        // Damaged in one of them, it may be whole in another.
+        // A body that is damaged in one generation may be intact in another.
         let mut damaged = None;
         for bodies in stores {
             match bodies.read(hash) {
@@ -77,7 +77,7 @@ impl Readable {
         damaged.map_or(Ok(None), Err)
     }
 
-    /// What to say of a body that is nowhere although a state names it.
+    /// The error for a body that a state refers to but that no source has.
     pub(super) fn missing(&self, hash: &Hash) -> Damaged {
         let stores = &locked(&self.0).stores;
         let path = stores.first().map(|bodies| bodies.db().path().to_owned());

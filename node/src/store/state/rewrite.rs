@@ -1,12 +1,13 @@
-//! Gives back the space that sled has taken and no longer needs.
+//! Reclaims the disk space that sled has allocated but no longer needs.
 //!
-//! sled fills free parts of its file again, but hardly ever shortens it. So a thread builds a new generation from
-//! a clone of the state, while checkpoints go on in the old one, and then adds what those have changed.
+//! sled reuses free parts of its file, but hardly ever shrinks the file. So a thread builds a new generation from a
+//! clone of the state, while checkpoints continue in the old generation. The thread then adds the changes from those
+//! checkpoints.
 //!
 //! Invariants:
-//! - The clone is the state of a checkpoint, and the changes of every later checkpoint are noted.
-//! - The new generation has only bodies that its rows name. Readers of an earlier state read the old one.
-//! - The copy ends before the disk has less free space than it was told to leave.
+//! - The clone is the state at a checkpoint, and the changes of every later checkpoint are recorded.
+//! - The new generation has only the bodies that its rows refer to. Readers of an earlier state use the old generation.
+//! - The copy is aborted before the free disk space falls below the given minimum.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,25 +21,25 @@ use super::building::{Building, Pause};
 use super::generation::Generation;
 use crate::store::{DataDir, locked};
 
-/// The longest pause. Giving up waits for it.
+/// The longest pause between steps. Cancelling a rewrite may wait this long.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// More than one step of a building takes on the disk.
+/// An upper bound on the disk space that one build step takes.
 const STEP_ROOM_BYTES: u64 = 8 << 20;
-/// How often the thread adds the changes since its last round. The rest is left to the writer.
+/// Maximum number of catch-up rounds on the rewrite thread. The writer thread adds the remaining changes.
 const ROUNDS_MAX: usize = 8;
-/// So few changes take the writer no longer than a checkpoint.
+/// The writer can add this many changes in the time of one checkpoint.
 const FEW_CHANGES: usize = 4096;
 
-/// Takes the key and the value of a row.
+/// A callback for the key and value of a row.
 pub type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 
-/// All that a state consists of.
+/// The full contents of a state.
 pub trait Contents: Send {
-    /// The index of its last entry.
+    /// The index of the state's last applied entry.
     fn applied_index(&self) -> u64;
-    /// Calls `each` with every row, the header row among them.
+    /// Calls `each` with every row, including the header row.
     fn rows(&self, each: &mut EachRow<'_>) -> io::Result<()>;
-    /// Calls `each` with the hash of every body that the rows name.
+    /// Calls `each` with the hash of every body that the rows refer to.
     fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()>;
 }
 
@@ -49,16 +50,16 @@ pub(crate) struct Rewrite {
     is_given_up: Arc<AtomicBool>,
 }
 
-/// What checkpoints have changed, and the new generation does not have yet.
+/// Changes from checkpoints that the new generation does not have yet.
 #[derive(Default)]
 pub(crate) struct Since {
     pub(crate) rows: BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>,
-    /// Whether a row names the body now.
+    /// For each changed body, whether a row now refers to it.
     pub(crate) bodies: BTreeMap<Hash, bool>,
 }
 
 impl Rewrite {
-    /// Begins to copy a state whose bodies are in `old`, and leaves `spare_bytes` free on the disk.
+    /// Starts copying a state whose bodies are in `old`. The copy leaves `spare_bytes` free on the disk.
     pub(crate) fn begin(
         dir: DataDir,
         number: u64,
@@ -88,12 +89,12 @@ impl Rewrite {
         Ok(Self { thread, since, is_given_up })
     }
 
-    /// Notes the changes of a checkpoint that is durable.
+    /// Records the changes of a durable checkpoint.
     pub(crate) fn note(&self, change: impl FnOnce(&mut Since)) {
         change(&mut locked(&self.since));
     }
 
-    /// Whether [`Rewrite::finish`] would not wait for the thread.
+    /// Whether [`Rewrite::finish`] would return without waiting for the thread.
     pub(crate) fn is_ready(&self) -> bool {
         self.thread.is_finished()
     }
@@ -107,10 +108,10 @@ impl Rewrite {
         building.finish(old.applied_index)
     }
 
-    /// Removes what was copied.
+    /// Cancels the rewrite and removes the copy.
     pub(crate) fn give_up(self) {
         self.is_given_up.store(true, Ordering::Relaxed);
-        // Either outcome has dropped the building.
+        // The new generation is dropped whatever the outcome.
         drop(self.thread.join());
     }
 }
@@ -128,7 +129,7 @@ impl Since {
     }
 }
 
-/// Leaves half of the time to others, and looks whether the copy may go on.
+/// Pauses for half of the time, so that other work can run, and checks whether the copy may continue.
 fn pause(dir: DataDir, spare_bytes: u64, is_given_up: Arc<AtomicBool>) -> Pause {
     let mut began = Instant::now();
     Box::new(move || {
@@ -167,7 +168,7 @@ mod tests {
         (Arc::from([0_u8]), Arc::from(index.to_be_bytes()))
     }
 
-    /// One for the database, or every hundredth one for a file.
+    /// A body that is small enough for the database. Every hundredth body is large enough for a file instead.
     fn body(number: u32) -> (Hash, Arc<[u8]>) {
         let mut bytes = vec![7; if number.is_multiple_of(100) { 200_000 } else { BODY_BYTES }];
         bytes[..4].copy_from_slice(&number.to_le_bytes());
@@ -234,7 +235,7 @@ mod tests {
         assert!(before > u64::from(BODIES) * BODY_BYTES as u64, "{before}");
 
         state.rewrite(left(), 0);
-        // What comes and goes meanwhile does so in both.
+        // Bodies added and removed in the meantime must be changed in both generations.
         for number in BODIES..BODIES + 20 {
             let (hash, bytes) = body(number);
             let gone = (number.is_multiple_of(2)).then(|| (body(number - 1).0, None));

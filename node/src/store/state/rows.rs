@@ -1,47 +1,45 @@
-//! How a value of any size becomes rows of at most 16 KiB, and how it is read back.
+//! Splits a value of any size into rows of at most 16 KiB, and reassembles it.
 //!
-//! A large value becomes rows of 1 KiB. The engine's cache does not count well: it keeps the last page
-//! of each of 256 parts of it whatever its size, and looks at the sizes only after 64 accesses to a
-//! part. Pages of large rows made a database take as much memory as was written to it.
+//! A large value is split into rows of 1 KiB, because the engine's cache accounts poorly for size. The cache keeps the
+//! last page in each of its 256 shards regardless of size, and checks sizes only after 64 accesses to a shard. With
+//! large rows, a database used as much memory as was written to it.
 //!
-//! A larger row would make a tree node of the engine (17 rows with their keys, before it is split)
-//! larger than a quarter of the smallest segment, and such nodes go to files of their own that the engine
-//! never syncs.
+//! With rows above 16 KiB, a tree node (17 rows and their keys, before it splits) could exceed a quarter of the
+//! smallest segment. The engine stores such nodes in separate files that it never syncs.
 //!
-//! The first row of a value, its *head*, is a version, the CRC-32 of the whole value, the number of
-//! rows and the value's length, then the first bytes.  The rows after it, its *parts*, are bytes
-//! only.
+//! The first row of a value, its *head*, holds a version, the CRC-32 of the whole value, the number of rows, the
+//! value's length, and the first bytes. The remaining rows, its *parts*, hold only bytes.
 //!
-//! Invariant: the head of a value says how many parts it has, and is written after them or in one
-//! batch with them; so where there is a head, there is all of the value.
+//! Invariant: a head records the number of parts, and is written after them or in the same batch. So if a head exists,
+//! the value is complete.
 
 use std::io;
 use std::path::Path;
 
 use crate::store::StoreError;
 
-/// The largest row that is written: with the engine's count in front of it, a size that allocators
-/// have. One byte more would take a fifth more.
+/// Maximum row size. A row of this size, plus the counter that the engine puts in front, exactly fills an allocator
+/// size class. One more byte would take a fifth more memory.
 pub(crate) const ROW_BYTES_MAX: usize = (16 << 10) - 8;
-/// The largest value: 60 MiB, far beyond any limit of the layers above.
+/// Maximum value size: 60 MiB, far above any limit of the upper layers.
 pub(crate) const VALUE_BYTES_MAX: usize = 60 << 20;
-/// A value that is larger is cut into small rows, or goes to a file, which costs two syncs.
+/// Larger values are split into small rows, or stored in a file, which costs two syncs.
 pub(crate) const LARGE_BYTES: usize = 128 << 10;
-/// How large the rows of a large value are; as above.
+/// The row size for large values, also chosen to fill an allocator size class.
 const SMALL_ROW_BYTES: usize = (1 << 10) - 8;
-/// The only version there is, dated 2026-11.
+/// The only version so far, dated 2026-11.
 const VERSION: u8 = 1;
-/// Version, CRC-32, number of rows, length.
+/// The size of a head's fixed fields: version, CRC-32, number of rows and length.
 const HEAD_BYTES: usize = 1 + 4 + 2 + 4;
 
-/// A value cut into rows.
+/// A value split into rows.
 pub(crate) struct Cut<'a> {
     pub(crate) head: Vec<u8>,
-    /// Numbered from one.
+    /// The parts, numbered from one.
     pub(crate) parts: std::slice::Chunks<'a, u8>,
 }
 
-/// What a head says.
+/// The contents of a head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head<'a> {
     crc: u32,
@@ -51,7 +49,7 @@ pub(crate) struct Head<'a> {
     data: &'a [u8],
 }
 
-/// Why rows are not a value.
+/// Why rows do not form a valid value.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum RowError {
     #[error("a row of {0} bytes is too short")]
@@ -69,7 +67,7 @@ pub(crate) enum RowError {
 }
 
 impl RowError {
-    /// The same, for the database in `path`.
+    /// Converts this error to a store error for the database in `path`.
     pub(crate) fn at(&self, path: &Path) -> StoreError {
         let path = path.to_owned();
         match self {
@@ -92,7 +90,7 @@ pub(crate) enum ReadError {
 }
 
 impl ReadError {
-    /// The same, for the database in `path`.
+    /// Converts this error to a store error for the database in `path`.
     pub(crate) fn at(self, path: &Path) -> StoreError {
         match self {
             Self::Io(error) => StoreError::read(path)(error),
@@ -113,7 +111,7 @@ impl From<RowError> for ReadError {
     }
 }
 
-/// Cuts `value` into rows.
+/// Splits `value` into rows.
 ///
 /// # Panics
 /// If `value` is larger than [`VALUE_BYTES_MAX`], which callers check.
@@ -146,7 +144,7 @@ impl<'a> Head<'a> {
         Ok(Self { crc, parts, bytes, data })
     }
 
-    /// Puts the value together; `part` fetches rows by number.
+    /// Reassembles the value. `part` fetches rows by number.
     pub(crate) fn join<E: From<RowError>>(
         self,
         mut part: impl FnMut(u16) -> Result<Option<sled::IVec>, E>,
@@ -161,7 +159,7 @@ impl<'a> Head<'a> {
     }
 }
 
-/// Checks that a value is what was written.
+/// Verifies a value's length and checksum.
 pub(crate) fn check(value: &[u8], bytes: usize, crc: u32) -> Result<(), RowError> {
     if value.len() != bytes {
         return Err(RowError::Length { expected: bytes, found: value.len() });

@@ -1,14 +1,14 @@
-//! The rows of the state in their database.
+//! Stores the state's rows in their database.
 //!
 //! ```text
 //! 01 key              the value of a row
 //! 02 hash part:u16    a large row in parts: length of the key (u32), key, value; the hash is BLAKE3 of the key
 //! ```
 //!
-//! sled writes a tree node above a quarter of a segment to a file that it never syncs. A node has up to 20 rows
-//! or 320 keys, so a row with a long key or a large value is cut into parts.
+//! sled writes a tree node larger than a quarter of a segment to a file that it never syncs. A node has up to 20 rows
+//! or 320 keys, so a row with a long key or a large value is split into parts.
 //!
-//! All rows are in memory as well. They are read from here only at a start, and the digest is checked then.
+//! All rows are also in memory. They are read from here only at startup, when the digest is checked.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,11 +23,11 @@ const WHOLE: u8 = 0x01;
 const PARTS: u8 = 0x02;
 /// The longest key of a row that is stored whole.
 const KEY_BYTES_MAX: usize = 1 << 10;
-/// The largest value that is stored whole, and the size of a part. sled's cache keeps at least 256 nodes, so
-/// larger parts cost memory; smaller ones cost processor time.
+/// The largest value that is stored whole, and also the size of a part. Larger parts cost memory, because sled's cache
+/// keeps at least 256 nodes. Smaller parts cost CPU time.
 const PART_BYTES: usize = (4 << 10) - 8;
 
-/// Knows which rows are in parts, so that a write needs no read.
+/// Tracks which rows are split into parts, so that a write needs no read.
 #[derive(Default)]
 pub(super) struct Table {
     /// The number of parts, by the key of the row.
@@ -35,7 +35,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Calls `each` with every row, those in parts last.
+    /// Calls `each` with every row, with the split rows last.
     pub(super) fn read(db: &Db, mut each: impl FnMut(Row) -> io::Result<()>) -> io::Result<Self> {
         for row in db.range(&[WHOLE], &[PARTS]) {
             let (key, value) = row?;
@@ -64,12 +64,12 @@ impl Table {
         Ok(table)
     }
 
-    /// The size of a row's parts. Removing them costs as much, because sled writes their nodes again.
+    /// The size of a row's parts. Removing parts costs as much as writing them, because sled rewrites their nodes.
     pub(super) fn parts_bytes(&self, key: &[u8]) -> usize {
         self.parts.get(key).map_or(0, |parts| usize::from(*parts) * PART_BYTES)
     }
 
-    /// Adds what gives a row its new value, or removes it, to `changes`. The caller must write them.
+    /// Adds the changes that update or remove a row to `changes`. The caller must write them.
     pub(super) fn stage(&mut self, changes: &mut Changes, key: &[u8], value: Option<&[u8]>) {
         let had = if self.parts.is_empty() { 0 } else { self.parts.remove(key).unwrap_or(0) };
         let whole_key = || [&[WHOLE], key].concat();

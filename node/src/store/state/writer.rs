@@ -1,11 +1,11 @@
-//! The thread that writes the state: checkpoints, and what nobody reads any more.
+//! The state's writer thread, which writes checkpoints and removes bodies that have no readers left.
 //!
 //! Invariants:
-//! - A checkpoint is everything up to one applied entry, rows and bodies: all of it, or nothing.
-//! - A body goes only once nobody sees a state that names it; until then it is marked, in the same
-//!   checkpoint that removes its last name, so that it goes after a crash.
-//! - A large body is in its file before the checkpoint that names it begins. After a crash in between it
-//!   is there without a name, until the log, which has it too, names it.
+//! - A checkpoint atomically covers all rows and bodies up to one applied entry.
+//! - A body is removed only when no reader has a state that refers to it. Until then, the body is marked for removal.
+//!   The mark is written in the checkpoint that removes the last reference, so the body is also removed after a crash.
+//! - A large body is written to its file before the start of the checkpoint that refers to the body. A crash in between
+//!   leaves the file unreferenced until the log, which also has the body, is replayed.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -21,41 +21,41 @@ use super::rewrite::{Contents, Rewrite};
 use super::{Job, Shared};
 use crate::store::{Done, locked};
 
-/// How often the queue is emptied, and bodies are looked for that nobody reads any more.
+/// How often the writer drains the queue and checks for bodies that have no readers left.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A checkpoint is made this long after the one before, if there is something to write. A row that changes
-/// often is written once in this time.
+/// The interval between checkpoints, if there is something to write. A frequently changed row is written once per
+/// interval.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
-/// How long after a failed attempt the state is written anew again.
+/// The delay before a failed rewrite of the state is retried.
 const REWRITE_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// How many bodies are removed between two looks at the queue.
+/// How many bodies are removed between two checks of the queue.
 const REMOVALS_MAX: usize = 256;
 
-/// The thread's own.
+/// The state of the writer thread.
 pub(super) struct Writer {
     shared: Arc<Shared>,
     generation: Generation,
     pending: Pending,
     last_checkpoint: Instant,
     marked: Marked,
-    /// In order.
+    /// Oldest first.
     retired: VecDeque<Retired>,
     rewrite: Option<Rewrite>,
     rewrite_failed: Option<Instant>,
 }
 
-/// Bodies of an earlier generation that somebody may still read.
+/// The bodies of an earlier generation that may still have readers.
 struct Retired {
     bodies: Arc<Bodies>,
-    /// The index from which on nobody does.
+    /// States from this index on do not need these bodies.
     unread_from: u64,
 }
 
-/// The marked bodies, and from which index on nobody needs them.
+/// The bodies marked for removal, each with the first index whose state no longer needs the body.
 #[derive(Default)]
 struct Marked {
     at: HashMap<Hash, u64>,
-    /// In order of the indexes; some have been marked anew since, or are in use again.
+    /// Sorted by index. Some items are stale, because the body was marked again or is back in use.
     order: VecDeque<(u64, Hash)>,
 }
 
@@ -96,7 +96,7 @@ impl Writer {
         }
     }
 
-    /// When there is something to do, even if nothing comes.
+    /// The time until there is work to do, even if no job arrives.
     fn due(&self) -> Option<Duration> {
         if self.marked.order.front().is_some_and(|(at, _)| self.shared.pins.are_behind(*at)) {
             return Some(Duration::ZERO);
@@ -108,14 +108,14 @@ impl Writer {
         is_waiting.then_some(LOOK_EVERY)
     }
 
-    /// Takes the jobs out one by one; what is left after an error was not looked at.
+    /// Processes the jobs in order. After an error, the unprocessed ones remain in `jobs`.
     fn work(&mut self, jobs: &mut VecDeque<Job>) -> io::Result<()> {
         while let Some(job) = jobs.pop_front() {
             match job {
                 Job::Write { rows, bodies, header, applied_index, bytes, weight } => {
                     self.check_order(applied_index)?;
                     let bodies = self.put_files(bodies, applied_index)?;
-                    // A small value removes the parts of a large one, too.
+                    // Writing a small value may also remove the parts of the large value that it replaces.
                     let parts = |row: &RowChange| {
                         self.generation
                             .table
@@ -139,7 +139,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Brings large bodies into their files, so that they take memory no longer.
+    /// Writes large bodies to their files, to free their memory.
     fn put_files(
         &mut self,
         bodies: Vec<BodyChange>,
@@ -160,7 +160,7 @@ impl Writer {
         bodies.into_iter().map(put).collect()
     }
 
-    /// Refuses to go back: the rows of two applied indexes would mix.
+    /// Refuses a lower index, which would mix the rows of two applied indexes.
     fn check_order(&self, applied_index: u64) -> io::Result<()> {
         let last = self.last_index();
         if applied_index >= last {
@@ -181,7 +181,7 @@ impl Writer {
         if is_awaited || closing || is_due { self.checkpoint() } else { Ok(()) }
     }
 
-    /// Writes what is pending and syncs; then whoever waits is called back.
+    /// Writes and syncs the pending changes, and then calls the waiting callbacks.
     fn checkpoint(&mut self) -> io::Result<()> {
         let outcome = self.write_pending();
         self.shared.finish(&outcome);
@@ -224,7 +224,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes marked bodies and retired generations that nobody reads any more.
+    /// Removes marked bodies and retired generations that have no readers left.
     fn remove_unread(&mut self) -> io::Result<()> {
         let pins = &self.shared.pins;
         let marked = std::iter::from_fn(|| self.marked.next(|at| pins.are_behind(at)));
@@ -236,7 +236,7 @@ impl Writer {
             && pins.are_behind(*unread_from)
         {
             self.shared.readable.forget(bodies);
-            // Somebody who reads at this moment holds it for as long.
+            // A read in progress still holds a reference.
             if Arc::strong_count(bodies) > 1 {
                 break;
             }
@@ -310,13 +310,13 @@ impl Writer {
         }
     }
 
-    /// Puts a finished generation in the place of the present one, which is read from for as long as
-    /// somebody sees a state of it.
+    /// Replaces the current generation with a finished one. The old generation stays readable while a reader uses one
+    /// of its states.
     fn swap(&mut self, generation: Generation) -> io::Result<()> {
         self.end_rewrite();
         if !self.pending.bodies.is_empty() {
-            // What was written to the old state is part of the new one, or has been undone by it; but
-            // those who see the old one read its bodies.
+            // The new state includes or supersedes the pending writes, but readers of the old state still need their
+            // bodies.
             self.checkpoint()?;
         }
         let index = generation.applied_index;
@@ -330,10 +330,10 @@ impl Writer {
         self.note_disk_bytes()
     }
 
-    /// From here on, a start uses this generation.
+    /// Records this generation in CURRENT, so that the next start uses it.
     fn name_generation(&self, number: u64) -> io::Result<()> {
         let dir = &self.shared.dir;
-        // After an error nobody can tell which generation CURRENT names.
+        // After an error it is unknown which generation CURRENT names.
         dir.set_layout(|layout| layout.generation = number)
             .map_err(|error| dir.fault().fail("write CURRENT", &error))
     }
@@ -355,12 +355,12 @@ impl Marked {
         }
     }
 
-    /// It is not to go, or has gone.
+    /// Unmarks a body that is back in use or already removed.
     fn forget(&mut self, hash: &Hash) {
         self.at.remove(hash);
     }
 
-    /// Takes out a body that nobody needs.
+    /// Takes the next body that has no readers left.
     fn next(&mut self, is_unread: impl Fn(u64) -> bool) -> Option<Hash> {
         while let Some((at, hash)) = self.order.front().copied()
             && is_unread(at)

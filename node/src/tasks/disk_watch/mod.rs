@@ -1,5 +1,4 @@
-//! Looks at the disk and the quota from time to time, raises alarms, and moves the lead to where
-//! there is room.
+//! Checks the disk and the quota periodically, raises alarms, and transfers leadership to a node with free space.
 
 mod stall;
 mod waste;
@@ -19,19 +18,19 @@ use crate::request::quota::{NoRoom, QuotaLevel, Space};
 use crate::runtime;
 use crate::store::DataDir;
 
-/// How often. What a disk of 100 MB/s takes in meanwhile is well below the default floor.
+/// Check interval. In this time, a disk at 100 MB/s writes much less than the default minimum of free space.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long a near peer may take to tell about its disk.
+/// Timeout for a nearby peer to report on its disk.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
-/// How long a look at this node's own disk may take. The kernel has the numbers in memory, except for
-/// file systems on a network; the rest is for a machine that is busy.
+/// Timeout for checking the local disk. The timeout mostly allows for a busy machine, because the kernel has the
+/// numbers in memory, except for network file systems.
 const LOOK_MAX: Duration = Duration::from_secs(2);
-/// How long handing over the lead may take between near nodes.
+/// Timeout for a leadership transfer between nearby nodes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
-/// What a byte of the state that waits for the disk will take there.
+/// Disk bytes that each unwritten byte of the state will take.
 const STATE_COPIES: u64 = 2;
 
-/// Looks for ever; also at once when the lead changes, or much was admitted since the last look.
+/// Checks periodically, and immediately when the leader changes or many bytes were admitted since the last check.
 pub(crate) async fn watch(node: Arc<Node>) {
     node.tasks.spawn(stall::watch(Arc::clone(&node)));
     node.tasks.spawn(keep_ballast(node.dir.clone()));
@@ -51,14 +50,14 @@ pub(crate) async fn watch(node: Arc<Node>) {
     }
 }
 
-/// Allocates the ballast as soon as there is room for it.
+/// Allocates the ballast as soon as there is space for it.
 async fn keep_ballast(dir: DataDir) {
     loop {
         let dir = dir.clone();
         match runtime::blocking(move || dir.keep_ballast()).await {
             Ok(true) => return,
             Ok(false) => {}
-            // Another process was faster.
+            // Another process took the space first.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
             Err(error) => {
                 tracing::warn!("cannot allocate the ballast for a start on a full disk: {error}");
@@ -69,9 +68,9 @@ async fn keep_ballast(dir: DataDir) {
     }
 }
 
-/// Warns if the disk cannot hold a state of the quota twice, as it must while the state is written anew.
+/// Warns if the disk cannot hold twice the quota. A rewrite of the state needs that much space.
 async fn warn_of_small_disk(node: &Node) {
-    // The next look raises an alarm if the disk does not answer.
+    // The next check raises an alarm if the disk does not respond.
     let Ok(own) = node.look_at_disk().await else { return };
     let quota = node.quota.quota_bytes();
     let growth = quota.saturating_mul(2).saturating_sub(node.applied.state().bytes());
@@ -86,15 +85,15 @@ async fn warn_of_small_disk(node: &Node) {
 }
 
 impl Node {
-    /// Looks at the disk of this node's data. Fails if the disk does not answer in time.
+    /// Measures the space on the data directory's disk. Fails if the disk does not respond in time.
     pub(crate) async fn look_at_disk(&self) -> io::Result<Space> {
         let deadline = runtime::now() + LOOK_MAX;
         let silent = || io::Error::new(io::ErrorKind::TimedOut, "the disk does not answer");
-        // At most one thread hangs with the disk.
+        // A hung disk blocks at most one thread.
         let looking = Arc::clone(self.quota.looking()).acquire_owned();
         let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
         let looking = looking.map_err(io::Error::other)?;
-        // In this order: what is written between the two is counted twice, not never.
+        // Order matters: bytes written between the two steps are counted twice instead of being missed.
         let unwritten = self.store.unsynced_bytes() * STATE_COPIES;
         let path = self.dir.path().to_owned();
         let look = runtime::blocking(move || {
@@ -104,7 +103,7 @@ impl Node {
         });
         let found = runtime::until(deadline, look).await.ok_or_else(silent)??;
         let free_bytes = found.f_bavail.saturating_mul(found.f_frsize).saturating_sub(unwritten);
-        // Some file systems, such as btrfs, have no table of inodes and count none.
+        // Some file systems, such as btrfs, have no inode table and report zero inodes.
         let free_inodes = if found.f_files == 0 { u64::MAX } else { found.f_favail };
         Ok(self.quota.note_free(self.peers.own().node_id, free_bytes, free_inodes))
     }
@@ -163,7 +162,7 @@ async fn look_at_disks(node: &Arc<Node>) {
     node.quota.note_voters(Some((&spaces, node.raft.voter_ids().count())), finished);
 }
 
-/// What the other voters say of their disks; those that do not answer are left out.
+/// Asks the other voters about their disks. Voters that do not answer are omitted.
 async fn ask_voters(node: &Node) -> Vec<(u64, peer::SpaceResponse)> {
     let deadline =
         |voter| runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(voter, 2);
@@ -186,7 +185,7 @@ fn space(node: u64, answer: &peer::SpaceResponse) -> Space {
     }
 }
 
-/// Hands the lead to a voter that has room, if there is one; false if this node goes on leading.
+/// Transfers leadership to a voter with free space, if any. Returns false if this node remains leader.
 async fn hand_over(node: &Node, answers: &[(u64, peer::SpaceResponse)]) -> bool {
     let has_room = |id| answers.iter().any(|(node, answer)| *node == id && has_room(answer));
     let Some(heir) = members::best_heir(&node.raft, has_room) else { return false };
@@ -203,12 +202,13 @@ async fn hand_over(node: &Node, answers: &[(u64, peer::SpaceResponse)]) -> bool 
     }
 }
 
-/// Whether a voter could take the lead from one whose disk is low; a slow one would give it back.
+/// Whether a voter can take over from a leader that is low on space. A voter with a slow disk would hand leadership
+/// back.
 fn has_room(answer: &peer::SpaceResponse) -> bool {
     !answer.low && stall::keeps_up(answer)
 }
 
-/// The leader speaks of the quota: the state is everybody's.
+/// Only the leader raises quota alarms, because all nodes have the same state.
 fn look_at_quota(node: &Node, before: QuotaLevel, refused: u64) -> (QuotaLevel, u64) {
     let (refused_now, _) = node.quota.refused();
     let level = match node.lead.borrow().leader {

@@ -1,14 +1,14 @@
-//! Disks that do not finish their writes: who says so, and who leads then.
+//! Detects a stalled disk and moves leadership away from it.
 //!
-//! The model: each node looks how long a write has been waiting while the disk finished no sync. From one
-//! second on the disk *hangs*; it is *slow* until it has not hung for ten seconds. A leader whose disk is slow
-//! resigns in favour of a voter whose disk keeps up. Its own consensus may wait for the disk by then, so it
-//! does not rely on that: it holds its calls, and follows whoever is heard to lead (see [`Pace`]).
+//! Each node measures how long a write has waited while the disk completed no sync. After one second the disk *hangs*.
+//! The disk then counts as *slow* until ten seconds pass without a hang. A leader with a slow disk resigns in favour of
+//! a voter whose disk keeps up. The leader does not rely on its own Raft instance, which may already be blocked on the
+//! disk. Instead, the leader holds its calls and follows the next leader that it hears from (see [`Pace`]).
 //!
 //! Invariants:
-//! - The lead moves only if more than half of all voters keep up, this node not counted: only they can
-//!   elect another leader, and commit what it proposes. So slow disks never pass the lead round.
-//! - No look waits for a disk.
+//! - Leadership moves only if a majority of all voters keeps up without this node, because only such a majority can
+//!   elect a leader and commit its entries. So leadership never circulates among slow disks.
+//! - A check never waits for a disk.
 //! - A node does not stand for election while its disk hangs.
 //!
 //! [`Pace`]: crate::runtime::Pace
@@ -27,32 +27,32 @@ use crate::runtime::{self, Instant};
 use crate::store::sync;
 use crate::tasks::members;
 
-/// A disk hangs that has finished nothing for so long, though something waits. One sync takes milliseconds
-/// on a disk in order, and up to some hundred on a busy one.
+/// A disk hangs if it completes nothing for this long while a write waits. A sync takes milliseconds on a healthy disk,
+/// and up to a few hundred on a busy one.
 const HANGS_AFTER: Duration = Duration::from_secs(1);
-/// How long a disk stays slow after it has hung: longer than most pauses between two writes, so that
-/// it is not taken for a good one in such a pause.
+/// How long a disk counts as slow after a hang. This is longer than most pauses between writes, so a pause does not
+/// make the disk look healthy.
 const SLOW_FOR: Duration = Duration::from_secs(10);
-/// A voter keeps up if its disk has finished something within this time, or nothing waits. What hangs at the
-/// leader came to the others at the same time, so their disks would hang within moments as well.
+/// A voter keeps up if its disk is idle or has completed something within this time. The other voters received the
+/// leader's stalled write at the same time as the leader. So if their disks are bad too, they will hang moments later.
 const KEEPS_UP_WITHIN: Duration = Duration::from_millis(500);
-/// How long a write may take on a busy disk, which makes several syncs for it and for those before it. Above
-/// that the disk hangs though it finishes something now and then.
+/// How long a write may take on a busy disk, which needs several syncs for this write and for earlier ones. If a write
+/// takes longer, the disk counts as hanging, even if it occasionally completes something.
 const WRITE_MAX: Duration = Duration::from_secs(3);
-/// How long applying may wait for a checkpoint on a disk in order: 64 MiB of rows at 16 MB/s.
+/// How long apply may wait for a checkpoint on a healthy disk: 64 MiB of rows at 16 MB/s.
 const CHECKPOINT_MAX: Duration = Duration::from_secs(4);
-/// How often a node looks at its disk, and how often while that hangs.
+/// How often a node checks its disk. The next constant applies while the disk hangs.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(250);
-/// Timers are no finer: a look that is to come after a time comes this much later.
+/// Timer resolution. A check that must run after a given time is scheduled this much later.
 const FINEST: Duration = Duration::from_millis(1);
-/// A look that comes so much too late finds a process that stood still, and its writes with it.
+/// If a check is this late, the process was paused, and so were its writes.
 const LATE_MAX: Duration = Duration::from_millis(500);
-/// How long a near heir may take to be heard. An election takes some milliseconds, or two time-outs if the
-/// heir lacked an entry.
+/// How long to wait to hear from a nearby successor. An election takes a few milliseconds, or two timeouts if the
+/// successor was missing an entry.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(600);
 
-/// Whether a voter's disk keeps up, as it says itself.
+/// Whether a voter reports that its disk keeps up.
 pub(super) fn keeps_up(answer: &peer::SpaceResponse) -> bool {
     !answer.slow && Duration::from_millis(answer.disk_waits_ms) < KEEPS_UP_WITHIN
 }
@@ -60,14 +60,15 @@ pub(super) fn keeps_up(answer: &peer::SpaceResponse) -> bool {
 /// How long a node has been waiting for its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Waits {
-    /// Since the oldest write came that is not finished.
+    /// The age of the oldest unfinished write.
     pub(crate) write: Duration,
-    /// The part of that which no busy disk explains.
+    /// The part of the `write` wait that a busy disk does not explain.
     pub(crate) hangs: Duration,
 }
 
 impl Waits {
-    /// `log` and `applying`: how long each has been waiting; `last_sync`: how long ago a sync was finished.
+    /// `log` and `applying` are how long the log and the apply step have been waiting. `last_sync` is the time since
+    /// the last completed sync.
     fn new(log: Duration, applying: Duration, last_sync: Duration) -> Waits {
         let hangs = log.min(last_sync).max(log.saturating_sub(WRITE_MAX));
         Waits {
@@ -84,7 +85,7 @@ impl Node {
     }
 }
 
-/// Looks for ever; also at once when the lead changes.
+/// Checks periodically, and immediately when the leader changes.
 pub(super) async fn watch(node: Arc<Node>) {
     let mut lead = node.lead.clone();
     let mut disk = Disk::new(runtime::now());
@@ -99,7 +100,7 @@ pub(super) async fn watch(node: Arc<Node>) {
     }
 }
 
-/// Looks once, and returns when to look again.
+/// Checks once and returns the delay until the next check.
 async fn look(node: &Node, disk: &mut Disk) -> Duration {
     let hung = disk.stall.is_some_and(|stall| stall.hangs);
     let next = disk.look(runtime::now(), runtime::wall_ms(), node.waits_for_disk());
@@ -123,7 +124,7 @@ async fn look(node: &Node, disk: &mut Disk) -> Duration {
     next
 }
 
-/// Resigns in favour of a voter whose disk keeps up; false if this node goes on leading.
+/// Resigns in favour of a voter whose disk keeps up. Returns false if this node remains leader.
 async fn hand_over(node: &Node, term: u64) -> bool {
     let heirs = heirs(&ask_voters(node).await, node.raft.voter_ids().count());
     let Some(heir) = members::best_heir(&node.raft, |voter| heirs.contains(&voter)) else {
@@ -146,7 +147,7 @@ async fn hand_over(node: &Node, term: u64) -> bool {
     true
 }
 
-/// The voters that the lead can go to, of those that answered; none if too few disks keep up.
+/// The answering voters that can take over leadership. Empty if too few disks keep up.
 fn heirs(answers: &[(u64, peer::SpaceResponse)], voters: usize) -> Vec<u64> {
     let keeping_up = || answers.iter().filter(|(_, answer)| keeps_up(answer));
     if keeping_up().count() <= voters / 2 {
@@ -157,26 +158,26 @@ fn heirs(answers: &[(u64, peer::SpaceResponse)], voters: usize) -> Vec<u64> {
     heirs.map(|(voter, _)| *voter).collect()
 }
 
-/// How this node's disk keeps up.
+/// Tracks whether this node's disk keeps up.
 #[derive(Debug)]
 struct Disk {
-    /// When the next look is planned.
+    /// When the next check is due.
     due: Instant,
-    /// From then on this process has not stood still.
+    /// The process has not been paused since this time.
     awake_since: Instant,
     stall: Option<Stall>,
 }
 
-/// A disk that is slow.
+/// A period in which the disk is slow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stall {
-    /// When the first write came that it did not finish, in milliseconds since 1970; display only.
+    /// When the first stalled write arrived, in milliseconds since 1970. For display only.
     since_unix_ms: u64,
-    /// When it last hung.
+    /// When the disk last hung.
     last: Instant,
-    /// How long the oldest write had been waiting by then.
+    /// How long the oldest write had been waiting when the disk last hung.
     waited: Duration,
-    /// Whether it still hangs.
+    /// Whether the disk still hangs.
     hangs: bool,
 }
 
@@ -185,7 +186,7 @@ impl Disk {
         Disk { due: now, awake_since: now, stall: None }
     }
 
-    /// Takes in what the node waits for; returns when to look again.
+    /// Records the current waits and returns the delay until the next check.
     fn look(&mut self, now: Instant, wall_ms: u64, waits: Waits) -> Duration {
         if now > self.due + LATE_MAX {
             self.awake_since = now;
@@ -202,13 +203,13 @@ impl Disk {
             .stall
             .filter(|stall| now.saturating_duration_since(stall.last) < SLOW_FOR)
             .map(|stall| Stall { hangs: false, ..stall });
-        // Just when it would begin to hang.
+        // Check again exactly when the wait would become a hang.
         LOOK_EVERY.min(HANGS_AFTER - hangs + FINEST)
     }
 }
 
 impl Stall {
-    /// What it says to people, of this node.
+    /// A human-readable description of the stall on this node.
     fn text(&self, node: u64) -> String {
         let waited = self.waited.as_secs_f64();
         let since = time_of_day(self.since_unix_ms);
@@ -224,7 +225,7 @@ impl Stall {
     }
 }
 
-/// "17:04:07 UTC"
+/// Formats a time as "17:04:07 UTC".
 fn time_of_day(unix_ms: u64) -> String {
     let seconds = unix_ms / 1000;
     let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
@@ -241,8 +242,8 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// A disk that is looked at as often as it asks for, with one write after the other that takes so long
-    /// each. Returns since when it is slow, and whether a write hangs at the end.
+    /// Simulates consecutive writes that each take `took`, and runs each disk check when it is due. Returns the time at
+    /// which the disk became slow, and whether a write hangs at the end.
     fn watched(took: Duration, watched_for: Duration) -> Option<(Duration, bool)> {
         let begin = runtime::now();
         let mut disk = Disk::new(begin);

@@ -1,4 +1,4 @@
-//! When the state is written anew, so that what was deleted or replaced takes no space on the disk.
+//! Decides when to rewrite the state to reclaim the disk space of deleted and replaced rows.
 
 use std::io;
 
@@ -10,13 +10,13 @@ use crate::request::node::Node;
 use crate::request::quota::Space;
 use crate::store::{Contents, EachRow, Hash};
 
-/// Waste that is not worth the work.
+/// Less waste than this is not worth a rewrite.
 const WASTE_MIN: u64 = 32 << 20;
 
-/// Has the state written anew if it takes much more than it needs, and there is room to do so.
+/// Starts a rewrite if the state uses much more space than it needs and the disk has space for the rewrite.
 pub(super) fn look(node: &Node, own: &Space) {
     let state = node.applied.state();
-    // Large bodies count here, although they are files, which are not copied.
+    // The estimate includes large bodies, although they are separate files and are not copied.
     let fresh = fresh_bytes(state.bytes(), state.len());
     let spare_bytes = own.spare_bytes();
     if node.store.disk_bytes() > fresh + fresh / 3 + WASTE_MIN

@@ -1,4 +1,4 @@
-//! One log line for each change that an operator would be woken for.
+//! Logs one line for each health change that an operator should be alerted to.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,13 +7,13 @@ use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, Verdict};
 
 use crate::runtime::{self, Instant};
 
-/// How long a change must last. An election, and the reports that tell of it, take less.
+/// How long a change must last before it is logged. An election and its reports take less.
 pub(super) const LASTING: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Trouble {
     Lost(u64),
-    /// Only for this node.
+    /// A member that only this node cannot reach.
     Unreachable(u64),
     NoQuorum,
 }
@@ -25,7 +25,7 @@ pub(super) struct Changes(BTreeMap<Trouble, Seen>);
 #[derive(Default)]
 struct Seen {
     is_logged: bool,
-    /// Since when the verdict has differed from the log.
+    /// The time since which the verdict has differed from what was logged.
     differs: Option<Instant>,
 }
 
@@ -45,7 +45,7 @@ impl Changes {
         }
     }
 
-    /// The troubles that begin now, with their causes, and those that end.
+    /// Returns the troubles that begin now, with their causes, and those that end.
     fn look(
         &mut self,
         now: Instant,
@@ -60,7 +60,7 @@ impl Changes {
         self.0.retain(|trouble, seen| {
             let cause = present.remove(trouble);
             if cause.is_none() && !has_ended(*trouble, own, health) {
-                // Another trouble hides it, or the node was removed.
+                // Another trouble hides this trouble, or the node was removed.
                 seen.differs = None;
                 return seen.is_logged && is_about_a_member(*trouble, health);
             }
@@ -94,7 +94,7 @@ fn troubles(own: u64, health: &ClusterHealth) -> BTreeMap<Trouble, String> {
     lost.chain(broken).chain(quorum).collect()
 }
 
-/// Whether a trouble that is not present is known to be over.
+/// Whether a trouble that is no longer seen is known to be over.
 fn has_ended(trouble: Trouble, own: u64, health: &ClusterHealth) -> bool {
     let member = |id| health.members.iter().find(|member| member.node_id == id);
     match trouble {

@@ -1,8 +1,8 @@
-//! One verdict on the cluster, which every node can give.
+//! Computes a health verdict for the cluster, on any node.
 //!
-//! The model: each node writes a [`report`] of what it knows at first hand. In a [`survey`], it collects the reports
-//! of all others once a second, with those that they have collected. So a node also learns what the leader knows if
-//! only a third node reaches the leader. The [`verdict`] is a pure function of the reports.
+//! Each node writes a [`report`] of what it knows first-hand. Once a second, its [`survey`] collects the reports of all
+//! other nodes, including the reports that they have collected. So a node learns what the leader knows even if it
+//! reaches the leader only through a third node. The [`verdict`] is a pure function of the reports.
 //!
 //! Invariant: no step waits for a quorum or a disk.
 
@@ -23,16 +23,16 @@ use crate::monitoring::words::millis;
 use crate::request::node::Node;
 pub(crate) use survey::run;
 
-/// How long a near node may take to answer when a caller waits for the verdict.
+/// Timeout for a nearby node's report while a caller waits for the verdict.
 const FRESH_MAX: Duration = Duration::from_millis(400);
 
 impl Node {
-    /// The verdict by the last reports.
+    /// The verdict based on the latest stored reports.
     pub(crate) fn health(&self) -> v1::ClusterHealth {
         self.judge(self.report())
     }
 
-    /// The verdict by new reports, or the last ones of nodes that are late.
+    /// The verdict based on fresh reports. Falls back to the stored report of a node that is late.
     pub(crate) async fn fresh_health(&self) -> v1::ClusterHealth {
         let distances = &self.peers.roster().distances;
         let ask = async |id| {
@@ -51,7 +51,7 @@ impl Node {
                 (link.failing, link.since_ms) = (true, millis(waited));
                 link.last_error.clone_from(&error);
             }
-            // A follower that has answered no append either hangs, and the caller should not hear that it is sound.
+            // If a follower has not answered appends either, it is hung, so do not report it as sound.
             for follower in own.followers.iter_mut().filter(|follower| follower.node_id == id) {
                 let is_unheard = follower.matched_index.is_none();
                 if follower.error.is_empty() && (is_unheard || follower.silent_ms >= millis(waited))

@@ -1,4 +1,4 @@
-//! What a node tells others of itself.
+//! The report that a node gives other nodes about itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

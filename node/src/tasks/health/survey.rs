@@ -1,4 +1,4 @@
-//! Asks each other member for its report, and measures the round trip with that call.
+//! Asks every other member for its report, and uses that call to measure the round-trip time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime;
 
-/// The pause between two calls to a member, and that after a failed one.
+/// The pause between two calls to a member. The next constant applies after a failed call.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_AGAIN_EVERY: Duration = Duration::from_millis(250);
-/// How long a near member may take. This is long enough for a link that has just become a far one.
+/// Timeout for a nearby member. It is long enough for a link whose latency has just increased.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Runs for the node's life. A member that hangs does not delay the calls to the others.
+/// Runs until the node stops. A hung member does not delay the calls to the others.
 pub(crate) async fn run(node: Arc<Node>) {
     let (mut visits, mut visited) = (FuturesUnordered::new(), BTreeSet::new());
     let mut changes = Changes::default();
@@ -48,7 +48,7 @@ async fn visit(node: &Node, id: u64) -> u64 {
 /// Calls a member once, and returns whether it has answered.
 pub(super) async fn ask(node: &Node, id: u64) -> bool {
     let (distances, began) = (&node.peers.roster().distances, runtime::now());
-    // The member may first call back, to see that this node is no copy.
+    // The member may first call back to verify that this node is not a copy.
     let deadline = distances.deadline(id, ANSWER_MAX, 2 * DIAL_TRIPS + 1);
     let answer = runtime::until(deadline, node.peers.report(id)).await;
     match answer.unwrap_or_else(|| Err("no answer".to_owned())) {

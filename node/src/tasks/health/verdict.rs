@@ -6,8 +6,8 @@ use holdfast_proto::v1::{
     BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Verdict,
 };
 
-/// A link is broken if it has failed for so long, in milliseconds, while the leader has reached both of its ends for
-/// the second time. Otherwise its node may only be slow to notice that the other end is back.
+/// A link is broken if it has failed for this many milliseconds while the leader has reached both ends for
+/// `REACHED_MS_MIN`. After a shorter time, the calling node may just not have noticed that the other end is back.
 const FAILING_MS_MIN: u64 = 2000;
 const REACHED_MS_MIN: u64 = 5000;
 
@@ -15,9 +15,9 @@ const REACHED_MS_MIN: u64 = 5000;
 pub(super) struct Facts<'a> {
     pub(super) own: u64,
     pub(super) members: &'a [u64],
-    /// Two sets while the voters change; each needs a majority.
+    /// The sets of voters. There are two during a membership change, and each set needs a majority.
     pub(super) voters: &'a [BTreeSet<u64>],
-    /// The own report, and the recent ones of others.
+    /// This node's report and the recent reports of other nodes.
     pub(super) reports: &'a BTreeMap<u64, NodeReport>,
 }
 
@@ -39,8 +39,8 @@ impl Facts<'_> {
         }
     }
 
-    /// False if this node does not know the members yet, or if a leader is followed whose report it cannot have:
-    /// one of an older release, or one that was elected after its last report.
+    /// False if this node does not know the members yet, or cannot have the current leader's report. That report is
+    /// unavailable if the leader runs an older release, or was elected after it last reported.
     fn can_judge(&self) -> bool {
         let Some(own) = self.reports.get(&self.own) else { return false };
         let is_reached = self.link(self.own, own.leader_id).is_none_or(|link| !link.failing);
@@ -55,7 +55,7 @@ impl Facts<'_> {
             && (own.leader_id == 0 || has_told || !is_reached)
     }
 
-    /// Whether enough voters acknowledge a leader's entries, as far as it and they have told.
+    /// Whether enough voters acknowledge a leader's entries, according to the leader's and the voters' reports.
     fn has_quorum(&self, leader: &NodeReport) -> bool {
         let acknowledges = |id: u64| {
             let has_left = self.reports.get(&id).is_some_and(|report| {
@@ -91,9 +91,9 @@ impl Facts<'_> {
         }
     }
 
-    /// A member as its leader and the member itself see it.
+    /// A member's health according to the leader and the member itself.
     fn led(&self, leader: &NodeReport, id: u64) -> MemberHealth {
-        // What a node said before the election is no longer true.
+        // A report from before the election is out of date.
         let report = self.reports.get(&id).filter(|report| report.term >= leader.term);
         let not_ready = report.map_or("", |report| &report.not_ready);
         match follower(leader, id) {
@@ -110,7 +110,7 @@ impl Facts<'_> {
         }
     }
 
-    /// A member as this node sees it.
+    /// A member's health according to this node.
     fn unled(&self, id: u64) -> MemberHealth {
         let report = self.reports.get(&id);
         let is_silent =
@@ -156,7 +156,8 @@ impl Facts<'_> {
         pairs.filter_map(broken).collect()
     }
 
-    /// `n` voters may fail if `n + 1` sound ones could each lead with `n` votes to spare: one of them survives.
+    /// How many voters may fail. `n` voters may fail if `n + 1` sound voters could each lead with `n` votes to spare,
+    /// because at least one of those `n + 1` voters survives.
     fn can_lose(&self, sound: &BTreeSet<u64>, broken: &[BrokenLink]) -> u32 {
         let is_broken =
             |from, to| broken.iter().any(|it| (it.from_node_id, it.to_node_id) == (from, to));
@@ -167,7 +168,7 @@ impl Facts<'_> {
         u32::try_from((1..).take_while(may_fail).count()).unwrap_or(u32::MAX)
     }
 
-    /// How many more voters count than a quorum needs; `None` if they are no quorum.
+    /// How many more voters satisfy `counts` than a quorum needs; `None` if too few do for a quorum.
     fn spare(&self, counts: impl Fn(u64) -> bool) -> Option<usize> {
         let spare = |voters: &BTreeSet<u64>| {
             voters.iter().filter(|id| counts(**id)).count().checked_sub(voters.len() / 2 + 1)
@@ -188,7 +189,7 @@ fn follower(leader: &NodeReport, id: u64) -> Option<&Follower> {
 mod tests {
     use super::*;
 
-    /// Voters 1 to `size` that all follow n1, as n2 knows them.
+    /// Voters 1 to `size` that all follow n1, as seen by n2.
     struct Cluster(BTreeMap<u64, NodeReport>, u64);
 
     impl Cluster {

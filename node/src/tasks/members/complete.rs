@@ -14,28 +14,28 @@ use crate::request::leadership::{Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime::{self, watch};
 
-/// How often the leader looks whether a learner has caught up, or a change can be completed.
+/// How often the leader checks whether a learner has caught up or a change can be completed.
 const COMPLETE_EVERY: Duration = Duration::from_millis(50);
 
-/// Completes what is left to do with the membership: makes voters of learners that want to be and have caught up,
-/// and finishes a change or a removal in the middle of which its leader has ended. Until then, the voters of before
-/// the change count as well, and the loss of one more could leave them without a majority.
+/// Completes pending membership work. Promotes learners that want to vote and have caught up, and finishes a change or
+/// removal that an earlier leader left incomplete. Until such a change is finished, the old voters count too, and one
+/// more failure could leave them without a majority.
 ///
-/// Runs for the node's life; idle unless this node leads.
+/// Runs until the node stops. Idle unless this node is the leader.
 pub(crate) async fn complete(node: Arc<Node>, mut lead: watch::Receiver<Lead>) {
-    // Tells of membership changes, also of one that happens while a look is taken.
+    // Signals membership changes, including one that happens during a check.
     let mut metrics = node.raft.server_metrics();
     loop {
         let leads = matches!(lead.borrow_and_update().leader, Leader::Me(_));
         if leads && !matches!(look(&node.raft), Left::Nothing | Left::Wait) {
             let _change = node.changing.lock().await;
             let deadline = runtime::now() + Duration::from_secs(5);
-            // Without a new voter, openraft goes on to the voters that the last change was for.
+            // Adding an empty set of voters makes openraft complete the last membership change.
             let add = |voters: &[u64]| {
                 let voters = voters.iter().copied().collect();
                 node.change(ChangeMembers::AddVoterIds(voters), deadline)
             };
-            // Looked up again: what was waited for may have been its removal, or the rest of the change.
+            // Check again: during the wait, the node may have been removed or the change completed.
             let (changed, what) = match look(&node.raft) {
                 Left::Nothing | Left::Wait => continue,
                 Left::Change => (add(&[]).await, "the last change of the members".to_owned()),
@@ -60,23 +60,23 @@ pub(crate) async fn complete(node: Arc<Node>, mut lead: watch::Receiver<Lead>) {
     }
 }
 
-/// What is left to do with the membership.
+/// Pending membership work.
 #[derive(Debug, PartialEq, Eq)]
 enum Left {
-    /// Nothing, before it changes.
+    /// There is nothing to do until the membership changes.
     Nothing,
-    /// All learners that want to be voters are behind, or nothing was heard of them yet.
+    /// All learners that want to vote are lagging, or have not answered yet.
     Wait,
-    /// The voters of before a change count as well.
+    /// A change is incomplete, so the old voters still count.
     Change,
-    /// This one has caught up.
+    /// This learner has caught up.
     Learner(u64),
-    /// This one has no vote any more, and is to go.
+    /// This node has lost its vote and must be removed.
     Removal(u64),
 }
 
-/// Of the membership that the changes are told of, which is there first: the directory of peers and
-/// the progress of replication follow it, and may be a moment behind.
+/// Uses the membership from the server metrics, because that copy is updated first. The peer list and the replication
+/// progress are updated later, and may lag briefly.
 fn look(raft: &Raft) -> Left {
     let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
     let metrics = raft.metrics();
@@ -84,8 +84,8 @@ fn look(raft: &Raft) -> Left {
     left(membership.membership(), metrics.last_log_index, metrics.replication.as_ref())
 }
 
-/// `replication` says up to where each node's log is known to match the leader's, which ends with
-/// the entry `last`.
+/// `replication` holds the index up to which each node's log is known to match the leader's. `last` is the leader's
+/// last index.
 fn left(
     membership: &Membership,
     last: Option<u64>,
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
     use crate::raft::types::Member;
 
-    /// n1 is the voter; the others are learners, each of which wants to be one or not.
+    /// A membership with voter n1 and these learners, each with a flag for whether it wants to vote.
     fn membership(learners: &[(u64, bool)]) -> Membership {
         let member = |promote| Member { promote, ..Member::default() };
         let learners = learners.iter().map(|(id, promote)| (*id, member(*promote)));
@@ -133,8 +133,8 @@ mod tests {
         matched.iter().map(|(id, index)| (*id, index.map(log_id))).collect()
     }
 
-    // A learner that had joined stayed one for good if the leader looked before all it knows of the
-    // nodes had followed the membership: it saw none, and did not look again.
+    // Regression test: a new learner was never promoted if the leader checked too early, when only the membership
+    // listed the learner. The leader's other views of the nodes showed no learner, so the leader did not check again.
     #[test]
     fn learner_of_which_only_the_membership_tells_yet_is_looked_at_again() {
         let joined = membership(&[(2, true)]);
@@ -160,8 +160,8 @@ mod tests {
         assert_eq!(left(&membership(&[(2, false)]), Some(5), Some(&level)), Left::Nothing);
     }
 
-    // A leader ended in the middle of taking in n4. The voters of before, n2 and n3, went on counting as well,
-    // and when n3 was lost, n2 and n4 could elect nobody.
+    // Regression test: a leader died while adding n4. The old voters, n2 and n3, still counted, so n2 and n4 could not
+    // elect a leader after n3 was lost.
     #[test]
     fn change_of_an_earlier_leader_is_left_to_do() {
         let members = (2..5).map(|id| (id, Member { promote: true, ..Member::default() }));

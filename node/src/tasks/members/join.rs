@@ -12,32 +12,30 @@ use crate::raft::types::Member;
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
-/// How long a node may take to answer at the address that it gives.
+/// Timeout for a node to answer at its advertised address.
 const DIAL_BACK_MAX: Duration = Duration::from_secs(2);
 /// The longest host name (RFC 1035, section 2.3.4).
 const HOST_BYTES_MAX: usize = 255;
 
-/// A node that asks to be taken in.
+/// A node that asks to join.
 #[derive(Clone, Debug)]
 pub(crate) struct Joiner {
-    /// None: the cluster chooses.
+    /// If `None`, the cluster chooses the id.
     pub(crate) node_id: Option<u64>,
-    /// The nonce of the joining process.
+    /// The joining node's row for the membership.
     pub(crate) member: Member,
-    /// The hash of the secret that it has shown, which may be the seed's.
+    /// The hash of the secret that the node presented. The secret may be that of the seed.
     pub(crate) secret: Option<SecretHash>,
 }
 
 impl Node {
-    /// Takes a node in and returns its id. Asking again with the same incarnation changes nothing
-    /// but its endpoints.
+    /// Adds a node and returns its id. Joining again with the same incarnation only updates the node's endpoints.
     pub(crate) async fn join(&self, joiner: Joiner, deadline: Instant) -> Result<u64, Refused> {
         for endpoint in [&joiner.member.peer_endpoint, &joiner.member.client_endpoint] {
             check_endpoint(endpoint)?;
         }
         if let Err(elsewhere) = self.must_lead() {
-            // What is told is of use here as well: there may be no leader before the members find
-            // each other.
+            // A non-leader needs the new address too: there may be no leader until the members find each other.
             self.note_moved(&joiner.member, deadline).await;
             return Err(elsewhere);
         }
@@ -93,7 +91,7 @@ impl Node {
         Ok(node_id)
     }
 
-    /// Remembers where a member says that it is now, while another node leads or none.
+    /// Records a member's new address while this node is not the leader.
     async fn note_moved(&self, moved: &Member, deadline: Instant) {
         let members = self.peers.roster().members();
         let known = members.iter().find(|(_, member)| member.incarnation == moved.incarnation);
@@ -106,8 +104,7 @@ impl Node {
         }
     }
 
-    /// Dials a node back: what it says of its address is true only if it answers there. Returns the
-    /// nonce of its process.
+    /// Verifies a node's advertised address by dialling it. Returns the nonce of its process.
     async fn must_be_there(&self, member: &Member, deadline: Instant) -> Result<u64, Refused> {
         let endpoint = member.peer_endpoint.clone();
         let deadline = deadline.min(runtime::now() + DIAL_BACK_MAX);
@@ -128,8 +125,8 @@ impl Node {
         Ok(hello.nonce)
     }
 
-    /// A known directory at a new place: fine unless another process with it is alive at the old
-    /// place. Both may lead to the same one, such as an address and a name for it.
+    /// Accepts a known directory at a new address, unless another process still runs on that directory at the old
+    /// address. Both addresses may lead to the same process, for example as an IP address and its host name.
     async fn must_be_gone(
         &self,
         id: u64,
@@ -162,7 +159,7 @@ fn same_place(old: &Member, new: &Member) -> bool {
     old.peer_endpoint == new.peer_endpoint && old.client_endpoint == new.client_endpoint
 }
 
-/// No newcomer gets a member's address, also if that member is down: it would be taken for both.
+/// Refuses a new node at a member's address, even if that member is down. One process would count as both nodes.
 fn must_be_free(members: &BTreeMap<u64, Member>, endpoint: &str) -> Result<(), Refused> {
     match members.iter().find(|(_, member)| member.peer_endpoint == endpoint) {
         Some((node, _)) => {

@@ -15,11 +15,12 @@ use crate::request::node::Node;
 use crate::runtime::Instant;
 use crate::tasks::rejoin;
 
-/// How often a member is asked for its key. A busy one misses a greeting now and then.
+/// How many times a member is asked for its key. A busy member occasionally misses a greeting.
 const GREETINGS_MAX: usize = 10;
 
 impl Node {
-    /// Records the key of every member, so that they can use TLS. No node joins while the guard lives.
+    /// Records the key of every member, so that the members can use TLS. No node can join while the returned guard is
+    /// held.
     pub(crate) async fn record_keys(
         &self,
         own_key: &str,
@@ -98,7 +99,7 @@ impl Node {
             .await
     }
 
-    /// Takes the name of a member's row out of the seed, if it is there.
+    /// Removes a member's name from the seed, if the seed lists the name.
     pub(super) async fn revoke_name(&self, of: &Member, deadline: Instant) -> Result<(), Refused> {
         let name = &of.client_endpoint;
         if !trust::seed(&self.applied.state()).map_err(failed)?.names.contains(name) {

@@ -1,4 +1,4 @@
-//! The other members as the leader sees them, and handing the lead to one of them.
+//! The leader's view of the other members, and leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,15 +15,17 @@ use crate::request::leadership::{Epoch, Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
-/// A near member that has not answered for so long, beyond a heartbeat interval, is silent. A busy disk answers sooner.
+/// A nearby member is silent if it has not answered for this long plus a heartbeat interval. Even a member with a busy
+/// disk answers sooner.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
-/// How long a near heir may take to show that it is fit: it may just have started.
+/// How long a nearby successor may take to show that it is fit to lead. The successor may have just started.
 const FIT_WITHIN: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// The request to take over, the heir's election and its first heartbeat take two round trips.
+/// The transfer request, the successor's election and its first heartbeat take two round trips; one is spare.
 const HAND_OVER_TRIPS: u32 = 3;
 
-/// How long ago each other member last answered, or was first addressed; empty unless this node leads.
+/// The time since each other member last answered. For a member that has never answered, the time since it was first
+/// contacted. Empty unless this node is the leader.
 pub(crate) fn silent(node: &Node) -> BTreeMap<u64, Duration> {
     let Leader::Me(epoch) = node.lead.borrow().leader.clone() else { return BTreeMap::new() };
     let silent = |id| match id == node.peers.own().node_id {
@@ -33,7 +35,7 @@ pub(crate) fn silent(node: &Node) -> BTreeMap<u64, Duration> {
     node.peers.roster().members().into_keys().map(|id| (id, silent(id))).collect()
 }
 
-/// The voter other than this node that has most of the log, among those that are fit for the lead.
+/// The other voter with the longest log, among those that are fit to lead.
 pub(crate) fn best_heir(raft: &Raft, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
     let voters: BTreeSet<u64> = raft.voter_ids().collect();
     let silent = answered(raft);
@@ -49,7 +51,7 @@ pub(crate) fn best_heir(raft: &Raft, is_fit: impl Fn(u64) -> bool) -> Option<u64
 }
 
 impl Node {
-    /// What this node, as the leader in an epoch, knows of another member.
+    /// What this node, as the leader of `epoch`, knows about another member.
     pub(crate) fn follower(&self, epoch: &Epoch, id: u64) -> v1::Follower {
         let roster = self.peers.roster();
         let contact = roster.followed.contact(id, epoch.term);
@@ -77,12 +79,12 @@ impl Node {
         }
     }
 
-    /// Until when to wait for a hand-over that takes at most `near` between near nodes.
+    /// The deadline for a leadership transfer. `near` is the time limit between nearby nodes.
     pub(crate) fn hand_over_deadline(&self, near: Duration) -> Instant {
         runtime::now() + self.peers.roster().distances.patience_for_any(near, HAND_OVER_TRIPS)
     }
 
-    /// Moves the lead, to the most up-to-date voter if none is named.
+    /// Transfers leadership, by default to the most up-to-date voter.
     pub(crate) async fn move_lead(
         &self,
         to: Option<u64>,
@@ -110,16 +112,16 @@ impl Node {
         }
     }
 
-    /// Tells an heir to take over from this node, the leader of a term. Proposals are refused from now on.
+    /// Tells a successor to take over from this node, the leader of `term`. Proposals are refused from now on.
     pub(crate) async fn transfer_lead(&self, term: u64, heir: u64) {
         let patience = Duration::from_millis(2 * self.config.election_max_ms);
         let (deadline, raft) = (self.hand_over_deadline(patience), self.raft.clone());
-        // It outlives a caller that hangs up, and ends by itself.
+        // This task continues if the caller disconnects, and ends by itself.
         runtime::spawn(async move {
             runtime::sleep(deadline.saturating_duration_since(runtime::now())).await;
             step_down(&raft, term, heir).await;
         });
-        // An error means that consensus has stopped, and the node with it.
+        // An error means that Raft has stopped, and the node stops too.
         let _ = self.raft.trigger().transfer_leader(heir).await;
     }
 
@@ -148,10 +150,10 @@ impl Node {
     }
 }
 
-/// Ends a term whose hand-over has failed, so that there is an election.
+/// Ends a term after a failed leadership transfer, to force an election.
 ///
-/// openraft 0.10.0-alpha.37 would refuse proposals and send heartbeats for good, and has no call to step down. So
-/// this node votes for the heir in the next term, as it would have done if the heir had asked.
+/// openraft 0.10.0-alpha.37 would refuse proposals and send heartbeats forever, and has no API to step down. So this
+/// node votes for the successor in the next term, as if the successor had requested it.
 async fn step_down(raft: &Raft, term: u64, heir: u64) {
     let still_leads = {
         let metrics = raft.server_metrics();
@@ -160,11 +162,12 @@ async fn step_down(raft: &Raft, term: u64, heir: u64) {
     };
     if still_leads {
         tracing::warn!(term, "n{heir} did not take over; stepping down for an election");
-        // A vote that nobody receives elects nobody. The heir's real request is checked against the log again.
+        // This vote is never delivered, so it elects no leader. The successor's real request is checked against the log
+        // again.
         let longest = Some(LogId::new_term_index(term + 1, 0));
         let mut request = VoteRequest::new(Vote::new(term + 1, heir), longest);
         request.leadership_transfer = true;
-        // An error means that consensus has stopped.
+        // An error means that Raft has stopped.
         let _ = raft.vote(request).await;
     }
 }

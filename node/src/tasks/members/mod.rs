@@ -1,8 +1,7 @@
-//! Changing who belongs to the cluster, on the leader: one change at a time.
+//! Membership changes, which the leader makes one at a time.
 //!
-//! A node joins as learner and is made a voter once it has caught up; both steps are repeated
-//! safely, by whoever leads. A change that would leave the voters that answer without a majority
-//! is refused.
+//! A node joins as a learner and is promoted to voter once it has caught up. Any leader can safely repeat both steps. A
+//! change is refused if the responsive voters would no longer form a majority.
 
 mod complete;
 mod join;
@@ -28,10 +27,10 @@ pub(crate) use lead::{best_heir, silent};
 
 /// A learner counts as caught up when it is at most this many entries behind.
 const CAUGHT_UP_ENTRIES: u64 = 1000;
-/// A voter that has not answered for so long does not count as alive.
+/// A voter that has not answered for this long does not count as alive.
 const ALIVE_MAX: Duration = Duration::from_secs(2);
 
-/// Why a change of the membership was not made.
+/// Why a membership change was not made.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Refused {
     #[error("this node is not the leader")]
@@ -60,10 +59,10 @@ pub(crate) enum Refused {
     OldRelease(String),
     #[error("the key of the joining node is not invited, or belongs to another data directory")]
     NotInvited,
-    /// The seed does not admit the name of the joining node now.
+    /// The seed does not currently admit the joining node's name.
     #[error("{0}")]
     Name(String),
-    /// A member that is needed does not answer, or is behind.
+    /// A required member does not answer, or is lagging.
     #[error("{0}")]
     Away(String),
     #[error("{0}")]
@@ -71,7 +70,7 @@ pub(crate) enum Refused {
 }
 
 impl Node {
-    /// Takes a node out: first its vote, then the node.
+    /// Removes a node: first its vote, then the node itself.
     pub(crate) async fn remove(&self, node_id: u64, deadline: Instant) -> Result<(), Refused> {
         let _change = self.changing.lock().await;
         self.must_lead()?;
@@ -84,8 +83,8 @@ impl Node {
         self.take_out(node_id, deadline).await
     }
 
-    /// Hands over the lead if this node is the one to be removed, and returns the new leader once that is
-    /// ready. A leader can remove itself, but writes then wait for an election.
+    /// Transfers leadership if this node is being removed, and returns the new leader once that leader is ready. A
+    /// leader could remove itself, but writes would then wait for an election.
     pub(crate) async fn hand_over_if_leaving(
         &self,
         leaving: u64,
@@ -102,7 +101,7 @@ impl Node {
         self.peers.roster().member(heir)
     }
 
-    /// Takes a node out, or goes on with that. The caller sees to it that nobody else changes the members.
+    /// Removes a node, or resumes its removal. The caller must prevent concurrent membership changes.
     async fn take_out(&self, node_id: u64, deadline: Instant) -> Result<(), Refused> {
         let voters: BTreeSet<u64> = self.raft.voter_ids().collect();
         let members = self.peers.roster().members();
@@ -111,7 +110,7 @@ impl Node {
             self.must_keep_quorum(&voters, node_id)?;
         }
         self.dismiss(leaving, deadline).await?;
-        // What is marked with the one that leaves has to stay with another one.
+        // The leaving member's row stores the ids of removed nodes. Move those ids to another member's row.
         let marks: BTreeSet<u64> = leaving.removed.iter().copied().chain([node_id]).collect();
         let others = || members.iter().filter(|(id, _)| **id != node_id);
         let keeper = others().next().filter(|_| !marks.is_subset(&removed_ids(others())));
@@ -178,13 +177,13 @@ fn refused(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Refuse
     }
 }
 
-/// The ids that nodes had which were removed. A new node never gets one of them: it would vote
-/// and count with an empty log where the old one had acknowledged writes.
+/// The ids of removed nodes, which are never reused. A new node with a reused id would vote and count towards quorums
+/// with an empty log, although the old node had acknowledged writes.
 fn removed_ids<'a>(members: impl IntoIterator<Item = (&'a u64, &'a Member)>) -> BTreeSet<u64> {
     members.into_iter().flat_map(|(_, member)| member.removed.iter().copied()).collect()
 }
 
-/// How long ago each node last answered that has answered this leader.
+/// The time since each node last answered this leader. Omits nodes that never answered.
 fn answered(raft: &Raft) -> BTreeMap<u64, Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -192,7 +191,7 @@ fn answered(raft: &Raft) -> BTreeMap<u64, Duration> {
     heartbeat.iter().filter_map(|(id, seen)| seen.map(|seen| (*id, seen.elapsed()))).collect()
 }
 
-/// Whether the voters of before a change count as well.
+/// Whether a change is in progress, so that the old voters still count.
 pub(crate) fn is_changing(membership: &Membership) -> bool {
     membership.get_joint_config().len() > 1
 }

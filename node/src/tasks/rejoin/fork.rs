@@ -1,11 +1,12 @@
-//! When voters on copied directories continue as a new cluster (decision 25).
+//! Decides when voters on copied directories continue as a new cluster (decision 25).
 //!
-//! If the unmoved voters cannot elect a leader, nobody can vouch for the copies. Once all voters are present, the one
-//! with the best log decides on a *fork*. It tells the others in each greeting, and they follow. `serve::fork` carries
-//! that out in the directory.
+//! If the unmoved voters cannot elect a leader, no node can vouch for the copies. Once all voters are present, the
+//! voter with the most up-to-date log decides on a *fork*. That voter announces the fork in each greeting, and the
+//! other voters follow. `serve::fork` then applies the fork to the directory.
 //!
-//! Safety needs no agreement: each decision has its own cluster id, only its founder has the first state, and it
-//! names one directory for each voter. The waits here only keep a fork from losing data or taking a node needlessly.
+//! Safety does not depend on agreement. Each decision has its own cluster id and names one directory per voter, and
+//! only the fork's founder has the initial state. The delays in this module only keep a fork from losing data, or from
+//! needlessly taking a node away from its old cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,13 +20,13 @@ use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 use crate::store::boot_count::{Fork, Guest};
 
-/// Pause between two looks.
+/// Pause between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long all voters must be present if all are copies. Their originals may be starting.
+/// How long all voters must be present before a fork, if all are copies. Their originals may still be starting.
 const STEADY_COPIES: Duration = Duration::from_secs(1);
-/// The same if the fork takes an unmoved node, which its old cluster then loses.
+/// How long all voters must be present before a fork that includes an unmoved node. The old cluster loses that node.
 const STEADY_UNMOVED: Duration = Duration::from_secs(5);
-/// After how long the log says what this node waits for.
+/// The delay before this node logs what it is waiting for.
 const TELL_AFTER: Duration = Duration::from_secs(2);
 
 /// A process that answers as a member.
@@ -34,22 +35,22 @@ struct Present {
     id: u64,
     nonce: u64,
     endpoint: String,
-    /// `None` from an older release.
+    /// `None` for an older release.
     standing: Option<peer::Standing>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Plan {
-    /// No voter is in doubt, or the others can vouch for it.
+    /// No voter is in doubt, or the other voters can vouch for those in doubt.
     Nothing,
     Wait(String),
     Found,
 }
 
-/// Returns when this node is to take part in a fork.
+/// Waits until this node is to take part in a fork.
 pub(crate) async fn decided(node: &Node) -> Fork {
     let roster = node.peers.roster();
-    // Since when the plan has been what it is, and whether the log has it.
+    // The current plan, the time of its last change, and whether the plan was logged.
     let (mut plan, mut since, mut is_told) = (Plan::Nothing, runtime::now(), false);
     loop {
         if let Some(fork) = roster.forks.take_invitation().filter(|fork| accepts(node, fork)) {
@@ -76,7 +77,7 @@ pub(crate) async fn decided(node: &Node) -> Fork {
     }
 }
 
-/// A copy that was not present may follow too, and remains in doubt until the new cluster vouches for it.
+/// A copy that was absent may join the fork too. The copy stays in doubt until the new cluster vouches for it.
 fn accepts(node: &Node, fork: &Fork) -> bool {
     let (own, standing) = (node.peers.own(), describe(node));
     let term = standing.progress.map_or(0, |progress| progress.term);
@@ -84,7 +85,7 @@ fn accepts(node: &Node, fork: &Fork) -> bool {
         && fork.follows(term, node.applied.index())
 }
 
-/// This node, and then all others that answer as members.
+/// This node, followed by all other nodes that answer as members.
 async fn gather(node: &Node) -> Vec<Present> {
     let (own, roster) = (node.peers.own(), node.peers.roster());
     let answers = greet_all(&node.peers).await.into_iter().filter(|(_, answer)| {
@@ -122,7 +123,7 @@ fn look(node: &Node, present: &[Present]) -> Plan {
     }
 }
 
-/// What the first of these nodes is to do.
+/// What the first node in `present` should do.
 fn plan(present: &[Present]) -> Plan {
     // A node that is starting counts as absent.
     let standings: BTreeMap<u64, &peer::Standing> = (present.iter().rev())
@@ -160,13 +161,13 @@ fn plan(present: &[Present]) -> Plan {
     }
 }
 
-/// Whether a node leads a quorum, or follows a leader that is not among these.
+/// Whether any node leads a quorum, or follows a leader that is not in `standings`.
 fn has_leader(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     let is_powerless = |id| standings.get(&id).is_some_and(|it| !it.in_doubt && it.leader_id == 0);
     standings.values().any(|it| it.leader_id != 0 && !is_powerless(it.leader_id))
 }
 
-/// Whether an unmoved node can win an election among the unmoved ones, by its own log.
+/// Whether an unmoved node can win an election among the unmoved nodes, according to its own log.
 fn can_elect(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.iter().any(|(id, candidate)| {
         let grants = |voter: &&u64| {

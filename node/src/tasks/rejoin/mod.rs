@@ -1,16 +1,16 @@
-//! Whether a node that starts may take part in its cluster again.
+//! Decides whether a starting node may rejoin its cluster.
 //!
-//! A quorum keeps its promises only if each of its members remembers what it has promised. So before it
-//! votes or acknowledges anything, a node asks the others what they have heard from it:
-//! - whoever has forgotten something, or was removed, stops for good and joins anew as another node;
-//! - whoever runs on a copy, on the operator's word that nothing else does, is *in doubt*: it may have
-//!   forgotten what nobody who is there has heard. It neither votes nor stores anything until a leader
-//!   was confirmed by a quorum without its help, and does not vote before it has everything that was
-//!   committed by then. Whatever it may have promised before is settled by that: a quorum without this
-//!   node has a member in common with each quorum that it was part of;
-//! - if too many voters are in doubt for that, they continue as a new cluster (`fork`).
+//! A quorum keeps its promises only if each member remembers its own promises. So before a node votes or acknowledges
+//! anything, it asks the other nodes what they have heard from it:
+//! - A node that has lost data, or was removed, stops permanently and must join again as a new node.
+//! - A node that runs on a copy is *in doubt*, even with the operator's assurance that no other node runs on that
+//!   directory. The node may have lost data that no reachable node knows about. It neither votes nor stores anything
+//!   until a quorum without it has confirmed a leader. Even then, the node does not vote until it has everything that
+//!   was committed by that time. Those entries cover all its earlier promises, because a quorum without this node
+//!   overlaps every quorum that included this node.
+//! - If too many voters are in doubt for the rest to form a quorum, the voters continue as a new cluster (`fork`).
 //!
-//! What is left out: a disk that was put back in place while those who heard from the node are away.
+//! Not covered: a disk that was rolled back in place, if all nodes that heard from that disk's node are down.
 
 #[cfg(not(feature = "sim"))]
 pub(crate) mod fork;
@@ -28,31 +28,31 @@ use crate::raft::roster::{Roster, Start, Trust};
 use crate::request::node::Node;
 use crate::runtime;
 
-/// How long a near node may take to say what it has heard. At a start no distance is known yet, so a node that
-/// neither answers nor refuses the connection holds the start up for 1.65 s.
+/// Timeout for a nearby node to report what it has heard. No distances are known at startup, so a node that neither
+/// answers nor refuses the connection delays the start by 1.65 s.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
-/// How long a leader may take to be confirmed by a quorum.
+/// Timeout for a quorum to confirm a leader.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
-/// Pause between two rounds of asking who leads.
+/// Pause between two rounds of asking for the leader.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// How often it is written down how far the logs of the others went, if that has changed. Each time costs two syncs.
+/// How often the log ends of the other nodes are persisted, if they have changed. Each write costs two syncs.
 const REMEMBER_EVERY: Duration = Duration::from_secs(2);
 
-/// Why a node may not take part.
+/// Why a node may not rejoin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unfit {
-    /// It lacks something that it had promised to keep.
+    /// The node lacks data that it promised to keep.
     Forgot(String),
-    /// The cluster goes on without it.
+    /// The node was removed from the cluster.
     Removed,
-    /// This other cluster was recovered from its own.
+    /// The node's cluster was replaced by the recovered cluster with this id.
     Replaced(String),
-    /// It runs on a copy, and the original answers at this endpoint.
+    /// The node runs on a copy, and the original answers at this endpoint.
     Copy(String),
 }
 
-/// Says so if the members are recorded at one address. Releases before level 2 took every answer from
-/// there for that of each of them, and acknowledged writes of which there is one copy.
+/// Warns if several members are recorded at one address. Releases before level 2 counted one answer from that address
+/// once for each of those members. So they acknowledged writes that have only one copy.
 pub(crate) fn warn_of_shared_address(peers: &Peers) {
     let own = peers.own().node_id;
     let members = peers.roster().members();
@@ -69,7 +69,7 @@ pub(crate) fn warn_of_shared_address(peers: &Peers) {
     }
 }
 
-/// Asks all other members that can be reached, wherever any of them was: two may have traded places.
+/// Asks all reachable members. Tries the known addresses of all members, because two may have swapped addresses.
 pub(crate) async fn ask(peers: &Peers) -> Result<(), Unfit> {
     for (endpoint, answer) in greet_all(peers).await {
         judge(peers, &endpoint, &answer)?;
@@ -77,7 +77,7 @@ pub(crate) async fn ask(peers: &Peers) -> Result<(), Unfit> {
     Ok(())
 }
 
-/// Who answers at each endpoint where a member may be.
+/// Greets every endpoint where a member may be, and returns the answers.
 async fn greet_all(peers: &Peers) -> Vec<(String, peer::HelloResponse)> {
     let deadline = |id| peers.roster().distances.deadline(id, ANSWER_MAX, DIAL_TRIPS);
     let places = peers.roster().places();
@@ -92,7 +92,7 @@ async fn greet_all(peers: &Peers) -> Vec<(String, peer::HelloResponse)> {
     found
 }
 
-/// What an answer means for this node.
+/// Checks whether an answer bars this node from rejoining.
 fn judge(peers: &Peers, endpoint: &str, answer: &peer::HelloResponse) -> Result<(), Unfit> {
     if holdfast_proto::succeeds(&answer.cluster_id, &peers.own().cluster_id) {
         return Err(Unfit::Replaced(answer.cluster_id.clone()));
@@ -111,8 +111,8 @@ fn judge(peers: &Peers, endpoint: &str, answer: &peer::HelloResponse) -> Result<
     roster.loss_in_answer(answer).map_or(Ok(()), |lost| Err(Unfit::Forgot(lost)))
 }
 
-/// Whether a caller must give way to the process that has answered as the same member. An original does not give way
-/// to a copy that nobody has vouched for.
+/// Whether a caller must yield to another process that answered as the same member. An original does not yield to a
+/// copy that is still in doubt.
 pub(crate) fn are_rivals(caller: Start, answer: &peer::HelloResponse) -> bool {
     answer.nonce != caller.nonce && (caller.starts == 0 || !is_waiting_copy(answer))
 }
@@ -121,7 +121,7 @@ fn is_waiting_copy(answer: &peer::HelloResponse) -> bool {
     answer.began_at.is_none() && answer.standing.as_ref().is_some_and(|standing| standing.in_doubt)
 }
 
-/// What this node tells others of its standing.
+/// The rejoin status that this node reports to others.
 pub(crate) fn describe(node: &Node) -> peer::Standing {
     let roster = node.peers.roster();
     let (term, membership) = {
@@ -143,7 +143,7 @@ pub(crate) fn describe(node: &Node) -> peer::Standing {
     }
 }
 
-/// Writes down now and then how far the logs of the other members went. Runs for the node's life.
+/// Periodically persists the log ends of the other members. Runs until the node stops.
 pub(crate) async fn remember(roster: Arc<Roster>) {
     let mut has_failed = false;
     loop {
@@ -158,7 +158,7 @@ pub(crate) async fn remember(roster: Arc<Roster>) {
     }
 }
 
-/// Greets a member wherever it may be; none if it is not found.
+/// Greets a member at each of its possible addresses; `None` if it is not found.
 pub(crate) async fn greet(peers: &Peers, id: u64) -> Option<peer::HelloResponse> {
     let deadline = peers.roster().distances.deadline(id, ANSWER_MAX, DIAL_TRIPS);
     let endpoints = peers.roster().endpoints(id);
@@ -171,7 +171,7 @@ pub(crate) async fn greet(peers: &Peers, id: u64) -> Option<peer::HelloResponse>
     })
 }
 
-/// Brings a node to where it votes and stands for election. Runs until then.
+/// Runs until the node may vote and stand for election.
 pub(crate) async fn settle(node: Arc<Node>, first_term: u64) {
     let roster = node.peers.roster();
     match roster.trust() {
@@ -180,7 +180,7 @@ pub(crate) async fn settle(node: Arc<Node>, first_term: u64) {
             let mut applied = node.applied.watch();
             let term = || node.applied.state().header().applied.map_or(0, |at| at.term);
             while term() < first_term {
-                // An error means that the node stops.
+                // An error means that the node is stopping.
                 if applied.changed().await.is_err() {
                     return;
                 }
@@ -200,12 +200,12 @@ async fn resolve_doubt(node: &Node) {
         }
         runtime::sleep(ASK_EVERY).await;
     };
-    // What others told of the members has served its purpose; the leader sends what is so.
+    // The members that other nodes reported are no longer needed, because the leader sends the real membership.
     let membership = Arc::clone(&node.raft.server_metrics().borrow_watched().membership_config);
     roster.set_members(membership.nodes());
     roster.set_trust(Trust::Follows);
     let is_alone = node.raft.voter_ids().eq([roster.own().node_id]);
-    // No leader can tell the only voter that it is an old copy, but its learners can.
+    // A sole voter may be an old copy. It has no leader to tell it so, but its learners can.
     if is_alone
         && roster.members().len() > 1
         && let Err(Unfit::Forgot(lost)) = ask(&node.peers).await
@@ -213,7 +213,7 @@ async fn resolve_doubt(node: &Node) {
         return node.has_forgotten(lost);
     }
     let mut applied = node.applied.watch();
-    // An error means that the node stops.
+    // An error means that the node is stopping.
     if applied.wait_for(|applied| *applied >= committed).await.is_err() {
         return;
     }
@@ -232,12 +232,12 @@ async fn resolve_doubt(node: &Node) {
     }
 }
 
-/// The index up to which everything was committed when a leader was confirmed without this node.
+/// The commit index at the time when a quorum that excludes this node confirmed a leader.
 async fn confirmed(node: &Node) -> Option<u64> {
     let (own, roster) = (node.peers.own().node_id, node.peers.roster());
     let term = node.raft.server_metrics().borrow_watched().vote.leader_id.term;
     if node.raft.voter_ids().eq([own]) {
-        // It alone is the quorum, as its log says.
+        // According to its log, this node alone is the quorum.
         return Some(0);
     }
     let others = || roster.others().into_iter();
@@ -250,7 +250,7 @@ async fn confirmed(node: &Node) -> Option<u64> {
     let deadline = |id| roster.distances.deadline(id, CONFIRM_MAX, DIAL_TRIPS + 2);
     let asked = others().map(|id| node.peers.read_log_id(id, deadline(id)));
     let answers = futures::future::join_all(asked).await;
-    // A leader of an earlier term than this node remembers is one that others have left.
+    // Ignore a leader whose term is older than the term this node remembers. Such a leader has been deposed.
     let newest = answers.into_iter().flatten().filter(|log_id| log_id.term >= term);
     newest.max_by_key(|log_id| (log_id.term, log_id.index)).map(|log_id| log_id.index)
 }

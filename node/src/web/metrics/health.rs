@@ -1,6 +1,6 @@
-//! The verdict of this node on the cluster, and its own links.
+//! Metrics for this node's verdict on the cluster, and for its own links.
 //!
-//! Every node shows every member, so that a dead leader keeps its series.
+//! Every node reports on every member, so that a leader's time series continue after the leader dies.
 
 use std::fmt;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
         "Whether this is the verdict of this node on the cluster",
         VERDICTS.map(|(it, name)| ([("verdict", name.to_owned())], u64::from(it == verdict))),
     )?;
-    // A node that cannot judge says nothing of the spare and the members.
+    // A node without a verdict reports neither spare voters nor members.
     let judged = Some(&health).filter(|_| verdict != Verdict::Unspecified);
     page.gauge_by(
         "cluster_can_lose",

@@ -1,10 +1,10 @@
-//! What a node shows of itself to whoever monitors it, as OpenMetrics text.
+//! A node's metrics, as OpenMetrics text.
 //!
-//! The model: one registry a node, no globals. What happens is counted where it happens
-//! ([`Counters`](crate::request::counters::Counters), the log's group commits); what *is* is read from the
-//! node when it is asked for. `docs/metrics.md` lists every name; a test compares.
+//! Each node has its own registry; there are no globals. Events are counted where they happen
+//! ([`Counters`](crate::request::counters::Counters), the log's group commits), and gauges are read from the node at
+//! each scrape. `docs/metrics.md` lists every name, which a test checks.
 //!
-//! Names are in base units: `_seconds`, `_bytes`, `_total` for what only rises.
+//! Names are in base units, and end in `_seconds`, `_bytes`, or `_total` for counters.
 
 mod health;
 mod page;
@@ -74,10 +74,10 @@ impl Metrics {
         Metrics { registry }
     }
 
-    /// All of them, as OpenMetrics text.
+    /// Renders all metrics as OpenMetrics text.
     ///
     /// # Errors
-    /// If the state is damaged; the node then stops.
+    /// Fails if the state is damaged. The node then stops.
     pub(crate) fn text(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         text::encode(&mut text, &self.registry)?;
@@ -85,7 +85,7 @@ impl Metrics {
     }
 }
 
-/// What is read from the node when metrics are asked for.
+/// The metrics that are read from the node at scrape time.
 struct Now(Arc<Node>);
 
 impl fmt::Debug for Now {
@@ -184,7 +184,7 @@ impl Now {
         )
     }
 
-    /// What the leader knows of the others; no lines anywhere else.
+    /// The leader's view of the other members. Other nodes emit no samples.
     fn replication(&self, page: &mut Page<'_>) -> fmt::Result {
         let node = &self.0;
         let own = node.peers.own().node_id;
@@ -269,7 +269,7 @@ impl Now {
     fn quota(&self, page: &mut Page<'_>) -> fmt::Result {
         let node = &self.0;
         page.bytes("quota", "Size limit of the state", node.quota.quota_bytes())?;
-        // Nothing before the first look.
+        // No samples before the first disk check.
         let space = node.quota.space();
         page.bytes_by(
             "disk_free",
@@ -281,7 +281,7 @@ impl Now {
             "Free space below which writes that add data are refused",
             space.map(|space| ([], space.floor_bytes)),
         )?;
-        // Nor where the file system sets no limit.
+        // Emit no samples if the file system has no inode limit.
         let inodes = space.filter(|space| space.free_inodes != u64::MAX);
         page.gauge_by(
             "disk_free_inodes",
@@ -351,7 +351,7 @@ impl Now {
         page.gauge("uploads", "Uploads of stored objects that have not been cleaned up", uploads)
     }
 
-    /// A query's result. A fault means that the state is damaged: the node stops.
+    /// Unwraps a query's result. A fault means that the state is damaged, and stops the node.
     fn checked<T>(&self, result: Result<T, Fault>) -> Result<T, fmt::Error> {
         result.map_err(|fault| {
             self.0.stop_for(format!("read the state: {fault}"));

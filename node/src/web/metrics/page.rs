@@ -1,4 +1,4 @@
-//! Writes values that are read at the moment of a scrape.
+//! Writes values that are read at scrape time.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-/// Where metrics are written to, one after the other.
+/// The output that metrics are written to, in sequence.
 pub(super) struct Page<'a>(pub(super) DescriptorEncoder<'a>);
 
 /// A label's name and value.
@@ -36,7 +36,7 @@ impl Page<'_> {
         ConstCounter::new(value).encode(self.begin(name, help, None, MetricType::Counter)?)
     }
 
-    /// One line for each set of labels.
+    /// Writes a gauge with one line per label set.
     pub(super) fn gauge_by<const N: usize>(
         &mut self,
         name: &str,
@@ -46,7 +46,7 @@ impl Page<'_> {
         lines_of(self.begin(name, help, None, MetricType::Gauge)?, lines)
     }
 
-    /// As [`Page::gauge_by`], in bytes.
+    /// Like [`Page::gauge_by`], in bytes.
     pub(super) fn bytes_by<const N: usize>(
         &mut self,
         name: &str,
@@ -56,7 +56,7 @@ impl Page<'_> {
         lines_of(self.begin(name, help, Some(&Unit::Bytes), MetricType::Gauge)?, lines)
     }
 
-    /// As [`Page::gauge_by`], for what only rises.
+    /// Like [`Page::gauge_by`], for counters.
     pub(super) fn counters_by<const N: usize>(
         &mut self,
         name: &str,
@@ -88,7 +88,7 @@ impl Page<'_> {
         unit: Option<&'s Unit>,
         kind: MetricType,
     ) -> Result<MetricEncoder<'s>, fmt::Error> {
-        // As the registry ends those that it knows.
+        // End the help text with a full stop, as the registry does for its own metrics.
         self.0.encode_descriptor(name, &format!("{help}."), unit, kind)
     }
 }

@@ -1,4 +1,4 @@
-//! The two kinds of document, and the headers that go with them.
+//! The two kinds of HTML document, and their headers.
 
 use std::sync::LazyLock;
 
@@ -18,7 +18,8 @@ use super::text::{Clock, Shown as _};
 const STYLE: &str = include_str!("templates/page.css");
 const SCRIPT: &str = include_str!("templates/page.js");
 
-/// Allows nothing but this style and this script, the icons in the style, and requests to the page's own origin.
+/// The content security policy. It allows only the page's style and script, the icons in the style, and requests to the
+/// page's own origin.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
     let [style, script] = [STYLE, SCRIPT].map(|text| STANDARD.encode(sha256(text.as_bytes())));
     format!(

@@ -1,4 +1,4 @@
-//! The last events, as sentences.
+//! Formats the recent events as sentences.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use holdfast_proto::peer::{Event, FailOver, Presence, TakeOver};
 use super::text::{Clock, Shown as _};
 use crate::monitoring::words::{ago, fine, human, node_name};
 
-/// The newest events that are shown without a click.
+/// How many of the newest events are shown without a click.
 pub(super) const UNFOLDED_MAX: usize = 10;
 
 pub(super) struct Line {
@@ -27,7 +27,7 @@ pub(super) enum Part {
 }
 use Part::{Name, Text};
 
-/// A line for each event. Those of other namespaces than the chosen one name theirs.
+/// One line per event. Events outside the chosen namespace include their namespace.
 pub(super) fn lines(events: &[Event], chosen: &str, now: Duration) -> Vec<Line> {
     let line = |event: &Event| {
         let mut parts = sentence(event.what.as_ref()?);

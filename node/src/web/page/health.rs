@@ -18,7 +18,7 @@ pub(super) struct Facts {
     pub(super) cluster_id: String,
     pub(super) health: ClusterHealth,
     pub(super) members: BTreeMap<u64, types::Member>,
-    /// The time since it heard a leader, or led a quorum; `None` if it has not since its start.
+    /// The time since the node heard from a leader or led a quorum; `None` if it has done neither since startup.
     pub(super) last_contact: Option<Duration>,
     /// 0 if no backup was taken.
     pub(super) backup_unix_ms: u64,
@@ -33,21 +33,21 @@ pub(super) struct Health {
     pub(super) headline: Headline,
     pub(super) leader: Option<String>,
     pub(super) term: u64,
-    /// "2 of 3"
+    /// For example, "2 of 3".
     pub(super) voters: String,
-    /// Why the lists may be old, and how old.
+    /// Why the lists may be stale, and how stale.
     pub(super) behind: Option<String>,
     pub(super) findings: Vec<Finding>,
-    /// How long ago it was taken, and when.
+    /// How long ago the last backup was taken, and when.
     pub(super) backup: Option<(String, Clock)>,
     pub(super) nodes: Vec<NodeRow>,
 }
 
 pub(super) struct Headline {
-    /// The class that gives it a colour and a shape.
+    /// The CSS class that sets the colour and shape.
     pub(super) tone: &'static str,
     pub(super) word: &'static str,
-    /// Ends "The cluster …", for a page that is out of date.
+    /// Completes the sentence "The cluster …" on a page that is out of date.
     pub(super) was: &'static str,
     /// How many nodes may fail.
     pub(super) spare: String,
@@ -65,16 +65,16 @@ pub(super) struct NodeRow {
     pub(super) sync: String,
     pub(super) data: String,
     pub(super) disk_free: String,
-    /// Its calls to each member, in the order of the rows.
+    /// The node's link to each member, in row order.
     pub(super) links: Vec<LinkCell>,
 }
 
 pub(super) enum LinkCell {
     Own,
     Unknown,
-    /// The round trip.
+    /// The link works, with this round-trip time.
     Works(String),
-    /// For how long.
+    /// The link has been failing for this long.
     Fails(String),
 }
 
@@ -87,7 +87,7 @@ impl Health {
         let backup_ms = Some(facts.backup_unix_ms).filter(|unix_ms| *unix_ms != 0);
         let age = |unix_ms| Backup::Age(now.saturating_sub(Duration::from_millis(unix_ms)));
         let backup = backup_ms.map_or(Backup::Never, age);
-        // Without a leader no voter is sound, and what matters is how many answer.
+        // Without a leader no voter is sound, so count those that answer.
         let counts = |node: &&Member| match cluster.leader {
             Some(_) => node.state == State::Sound,
             None => node.state != State::Silent,
@@ -122,7 +122,8 @@ impl Headline {
             Verdict::Healthy => (spare, None, None),
             Verdict::Degraded => (spare, Some(cluster.troubles() + ". Writes work."), None),
             Verdict::NoQuorum => {
-                // Unlike the command, one node cannot tell others that are down from its own isolation.
+                // Unlike the command line, a single node cannot tell its own isolation from a failure of the other
+                // nodes.
                 let outage = cluster.outage(Some(format!("{own} may only be cut off")));
                 let (cause, help) = outage.map(|it| (it.cause + ".", it.help)).unzip();
                 ("The cluster cannot commit writes.".to_owned(), cause, help)
@@ -143,7 +144,7 @@ impl NodeRow {
     fn new(cluster: &Cluster, node: &Member, facts: &Facts) -> NodeRow {
         let report = node.report.as_ref();
         let (state, tone) = match node.state {
-            // The members' states follow from a leader's report, which this node lacks.
+            // The members' states are derived from a leader's report, which this node lacks.
             State::NotReady if cluster.verdict == Verdict::Unspecified => ("unknown", "off"),
             State::Sound => ("sound", "good"),
             State::NotReady => ("not ready", "warn"),
@@ -181,14 +182,14 @@ fn cell(link: &Link) -> LinkCell {
     }
 }
 
-/// How old this node's copy of the state is, unless it keeps up with a quorum.
+/// How stale this node's copy of the state is; `None` if it keeps up with a quorum.
 fn behind(cluster: &Cluster, facts: &Facts) -> Option<String> {
     let own = cluster.node(facts.own).and_then(|own| own.report.as_ref());
     let not_ready = own.map(|report| &*report.not_ready).filter(|why| !why.is_empty());
     if not_ready.is_none() && cluster.verdict != Verdict::NoQuorum {
         return None;
     }
-    // A node may still hear a leader that has lost its majority.
+    // A node may still hear from a leader that has lost its majority.
     let mut silences: Vec<_> = cluster.voters().map(|it| it.silent.unwrap_or_default()).collect();
     silences.sort_unstable();
     let without_majority = silences.get(cluster.quorum() - 1).copied().unwrap_or_default();
@@ -206,7 +207,7 @@ fn behind(cluster: &Cluster, facts: &Facts) -> Option<String> {
 }
 
 impl Finding {
-    /// The class that gives it a colour and a shape.
+    /// The CSS class that sets the colour and shape.
     pub(super) const fn tone(&self) -> &'static str {
         match self.level {
             Level::Problem => "bad",

@@ -1,6 +1,7 @@
-//! All masters, change sources and locks of a namespace, sorted and ready for a search.
+//! All masters, change sources and locks of a namespace, sorted and prepared for searching.
 //!
-//! Reading them takes time in proportion to their number, so all viewers share the result for a multiple of that time.
+//! The time to read an inventory grows with its size. So the result is cached for all viewers, for a multiple of the
+//! time that the read took.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,28 +14,28 @@ use holdfast_machine::{Fault, State, locks, masters, values};
 use crate::monitoring::plugin::{self, Layout, MasterReport, Poll, Polls, Recorded, SourceReport};
 use crate::runtime::{self, Instant};
 
-/// An inventory is kept for so many times as long as it took to read, so that reading takes 2% of one core.
+/// An inventory is cached for this multiple of its read time, so that reading takes 2% of one core.
 const KEPT_FACTOR: u32 = 50;
-/// But never longer than this, because a stall of the machine also counts as time to read.
+/// Maximum cache time. The limit is needed because a stall of the machine also counts as read time.
 const KEPT_MAX: Duration = Duration::from_secs(30);
-/// The namespaces of each kind of row that are offered. Others can be typed.
+/// Maximum number of namespaces offered per kind of row. The viewer can type in other namespaces.
 const NAMESPACES_MAX: usize = 1000;
-/// Pages of 1,000 objects that are searched for polls, as in `holdfast changesource list`.
+/// How many pages of 1,000 objects are searched for polls, as in `holdfast changesource list`.
 const OBJECT_PAGES_MAX: usize = 20;
-/// The holders, and the waiters, that one row names.
+/// Maximum number of holders, and of waiters, named in one row.
 pub(super) const PARTIES_MAX: usize = 5;
 
-/// The inventories that were read lately, by namespace, each with the end of its use.
+/// The cached inventories by namespace, each with its expiry time.
 #[derive(Default)]
 pub(super) struct Inventories(BTreeMap<String, (Arc<Inventory>, Instant)>);
 
 pub(super) struct Inventory {
     pub(super) read_at: Instant,
-    /// Those with a lease first.
+    /// Masters with a lease come first.
     pub(super) masters: Vec<(masters::Master, MasterReport)>,
-    /// Unowned ones first, then those with an overdue poll.
+    /// Unowned sources come first, then those with an overdue poll.
     pub(super) sources: Vec<Source>,
-    /// Those without a holder first, then by the length of their queues.
+    /// Locks without a holder come first, and the rest are sorted by queue length.
     pub(super) locks: Vec<Lock>,
 }
 
@@ -43,20 +44,20 @@ pub(super) struct Source {
     pub(super) report: SourceReport,
     pub(super) fence: Option<u64>,
     pub(super) group: Option<String>,
-    /// The first masters that wait for it, and the number of all.
+    /// The first masters that wait for this source. The next field is the total number of waiters.
     pub(super) waiters: Vec<String>,
     pub(super) waiting: usize,
-    /// What a search looks at, in lower case.
+    /// The searchable text, in lower case.
     pub(super) words: String,
 }
 
 pub(super) struct Lock {
-    /// With its first holders and waiters.
+    /// The lock, with its first holders and waiters.
     pub(super) held: locks::Held,
-    /// The numbers of all.
+    /// The total numbers of holders and waiters.
     pub(super) holding: usize,
     pub(super) waiting: usize,
-    /// What a search looks at, in lower case.
+    /// The searchable text, in lower case.
     pub(super) words: String,
 }
 
@@ -74,7 +75,7 @@ impl Inventories {
     }
 }
 
-/// The namespaces that have masters, those that have change sources, and those that have locks.
+/// Three lists of namespaces: those with masters, those with change sources, and those with locks.
 pub(super) fn namespaces(state: &State) -> Result<[Vec<String>; 3], Fault> {
     Ok([
         masters::namespaces(state, NAMESPACES_MAX)?,
@@ -114,7 +115,7 @@ impl Reader<'_> {
             .with_records(idle.map(|it| it.value), status.map(|it| it.value)))
     }
 
-    /// In order of their names.
+    /// The change sources, sorted by name.
     fn sources(&self, masters: &[MasterReport]) -> Result<Vec<Source>, Fault> {
         let records = changesources::list(self.state, self.namespace, None, None)?;
         let records: BTreeMap<&str, &ChangeSource> =
@@ -144,7 +145,7 @@ impl Reader<'_> {
 
     fn polls(&self, masters: &[MasterReport], recorded: &Recorded<'_>) -> Result<Polls, Fault> {
         let mut names = plugin::source_names(masters, recorded);
-        // With one database, a source that was given up is in no master's list.
+        // With a shared database, a released source is in no master's list.
         let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
         let mut after = has_shared.then_some(0);
         for _ in 0..OBJECT_PAGES_MAX {
@@ -163,7 +164,7 @@ impl Reader<'_> {
         Ok(polls)
     }
 
-    /// In order of their names.
+    /// The locks, sorted by name.
     fn locks(&self) -> Result<Vec<Lock>, Fault> {
         let mut found: Vec<Lock> = Vec::new();
         loop {

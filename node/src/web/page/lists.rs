@@ -1,4 +1,4 @@
-//! The rows that are shown of a namespace: one page each of its masters, change sources and locks.
+//! The rows shown for a namespace: one page each of its masters, change sources and locks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::monitoring::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX}
 use crate::monitoring::plugin::{Layout, MasterReport, Takeover};
 use crate::monitoring::words::{ago, human};
 
-/// The namespaces that are links. If there are more, the others can be typed.
+/// Maximum number of namespaces shown as links. Any others can be typed in.
 pub(super) const NAMESPACE_LINKS_MAX: usize = 12;
-/// The words of a search that count: each is looked for in every row.
+/// Maximum number of search words used, since each is looked up in every row.
 pub(super) const SEARCH_WORDS_MAX: usize = 8;
-/// An inventory that is older than one refresh says so.
+/// The page shows an inventory's age once the age exceeds this time, which is one refresh interval.
 const UNTOLD_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The namespaces that a viewer is offered.
@@ -38,11 +38,11 @@ pub(super) struct Lists<'a> {
     pub(super) has_unowned: bool,
     pub(super) has_sources: bool,
     pub(super) has_locks: bool,
-    /// Whether the plug-in has stored what fills the further columns.
+    /// Whether the plug-in has stored the data for the extra columns.
     pub(super) has_layouts: bool,
     pub(super) has_polls: bool,
     pub(super) has_fences: bool,
-    /// The oldest overdue polls, and the number of all.
+    /// The oldest overdue polls. The next field is their total number.
     pub(super) overdue: Vec<Overdue<'a>>,
     pub(super) overdue_count: usize,
     pub(super) overdue_help: String,
@@ -54,10 +54,10 @@ pub(super) struct MasterRow<'a> {
     pub(super) name: &'a str,
     pub(super) state: &'static str,
     pub(super) tone: &'static str,
-    /// How long its lease lasts, or when it was last active.
+    /// How long the master's lease lasts, or when the master was last active.
     pub(super) lease: String,
     pub(super) idle: Option<&'a str>,
-    /// The number of its change sources, and the link to them if it has any.
+    /// The number of the master's change sources. If there are any, the next field links to them.
     pub(super) owns: String,
     pub(super) link: Option<String>,
     pub(super) layout: &'static str,
@@ -94,16 +94,18 @@ pub(super) struct PartyRow<'a> {
     pub(super) lease: u64,
     pub(super) label: &'a str,
     pub(super) host: &'a str,
-    /// The name of its slot; empty if slots have none.
+    /// The name of the party's slot; empty if the slots are unnamed.
     pub(super) slot: &'a str,
-    /// "for 3 min · fence 12 · pid 4120"
+    /// For example, "for 3 min · fence 12 · pid 4120".
     pub(super) details: String,
 }
 
 impl Namespaces {
-    /// `used` have something to show, and `granted` are those of the viewer's credential.
+    /// `used` lists the namespaces that have something to show. `granted` lists the namespaces of the viewer's
+    /// credential.
     ///
-    /// The first list that is not empty decides, so that a passing lock does not hide a namespace with masters.
+    /// The default namespace comes from the first non-empty list, so that a short-lived lock does not hide a namespace
+    /// with masters.
     pub(super) fn new(used: &[Vec<String>], granted: &[String], query: &Query) -> Namespaces {
         let lists = || used.iter().map(Vec::as_slice).chain([granted]);
         let asked = Some(&query.namespace).filter(|name| !name.is_empty());
@@ -119,7 +121,7 @@ impl Namespaces {
         Namespaces { links: links.collect(), has_more: all.len() > NAMESPACE_LINKS_MAX, chosen }
     }
 
-    /// False for a site that has never heard of namespaces.
+    /// Whether to show namespaces at all. False for a site that uses only the default one.
     pub(super) fn matter(&self) -> bool {
         self.links.len() > 1 || self.chosen != NAMESPACE_DEFAULT
     }

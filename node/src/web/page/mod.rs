@@ -1,12 +1,13 @@
-//! The status page: one read-only HTML document at `/`, with its style and script inside.
+//! The status page: one read-only HTML document at `/`, with inline style and script.
 //!
-//! This file decides what a caller may see, and collects it. `inventory` reads a namespace, `health`, `lists` and
-//! `events` prepare their parts, and `templates/` has the markup. The script fetches the same document again.
+//! This file decides what a caller may see, and collects it. `inventory` reads a namespace. `health`, `lists` and
+//! `events` prepare their parts of the page, and `templates/` has the markup. The script refreshes by refetching the
+//! same document.
 //!
 //! Invariants:
 //! - No step waits for a quorum, another node or a disk.
-//! - All open pages together use one thread at most, which is not one of the runtime's.
-//! - A verdict is shown as out of date unless something proves it recent (`page.css`, `page.js`).
+//! - All open pages together use at most one thread, which is not a runtime thread.
+//! - A verdict is shown as out of date unless it is proved to be recent (`page.css`, `page.js`).
 
 mod document;
 mod events;
@@ -49,7 +50,7 @@ pub(crate) fn routes(node: &Arc<Node>) -> Router {
     Router::new().route("/", get(show)).with_state(page)
 }
 
-/// The page of a node that does not run yet.
+/// The page of a node that is not running yet.
 pub(crate) fn waiting(why: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
     let show = move || {
         let notice = Notice::waiting(&why(), runtime::wall_ms());
@@ -58,7 +59,7 @@ pub(crate) fn waiting(why: impl Fn() -> String + Clone + Send + Sync + 'static) 
     Router::new().route("/", get(show))
 }
 
-/// What a secured node answers, if the request is that of a browser without a credential.
+/// A secured node's response to a browser request without a credential.
 pub(crate) fn refusal(request: &Request) -> Option<Response> {
     let accepts = request.headers().get(header::ACCEPT)?.to_str().ok()?;
     let is_browser = request.method() == Method::GET
@@ -76,7 +77,7 @@ pub(crate) fn refusal(request: &Request) -> Option<Response> {
 #[derive(Clone)]
 struct Page {
     node: Arc<Node>,
-    /// Locked while a page is made, also after its caller has hung up.
+    /// Locked while a page is rendered, even after its caller has disconnected.
     inventories: Arc<Mutex<Inventories>>,
 }
 
@@ -102,7 +103,7 @@ async fn show(
     .await
 }
 
-/// A node, and who looks at it.
+/// A node, and the caller who views its page.
 struct Viewer {
     node: Arc<Node>,
     caller: Option<Arc<Caller>>,
@@ -121,7 +122,7 @@ impl Viewer {
         let inventory = is_allowed.then(|| inventories.get(&state, &namespaces.chosen));
         let inventory = inventory.transpose()?;
 
-        // Last, because a large inventory takes a moment.
+        // Collect the facts last, because reading a large inventory takes a moment.
         let facts = facts(node, backups::last_wall_ms(&state)?);
         let now = Duration::from_millis(facts.now_ms);
         let mut events = node.recent_events();
@@ -140,7 +141,7 @@ impl Viewer {
         ))
     }
 
-    /// Whether the caller may make all the calls that would tell what the page shows of a namespace.
+    /// Whether the caller may see a namespace. The caller must be allowed every call that returns the same data.
     fn may_list(&self, name: &str) -> bool {
         macro_rules! may {
             ($($request:ident),+) => {$(guard::may_read(

@@ -1,8 +1,8 @@
-//! The query of the page's address, the links that change it, and the paging of lists.
+//! The page's URL query, the links that change it, and the paging of lists.
 
 use holdfast_machine::grouped;
 
-/// The rows of a list on one page: few enough that the parts below it are still found.
+/// Rows per page of a list, few enough that the sections below it are easy to find.
 pub(super) const ROWS_MAX: usize = 25;
 
 /// A list with pages.
@@ -13,15 +13,15 @@ pub(super) enum List {
     Locks,
 }
 
-/// What the viewer has asked for. An empty text asks for nothing.
+/// What the viewer has asked for. An empty string means no filter.
 #[derive(Clone, Default)]
 pub(super) struct Query {
     pub(super) namespace: String,
-    /// Words that a change source or a lock must all have.
+    /// Search words, all of which a change source or a lock must contain.
     pub(super) search: String,
     /// The master whose change sources are shown.
     pub(super) owner: String,
-    /// The page of each [`List`], counted from 1; 0 is the first too.
+    /// The page number of each [`List`], starting at 1. 0 also means the first page.
     pages: [usize; 3],
 }
 
@@ -31,19 +31,19 @@ pub(super) struct Paged<T> {
     pub(super) pager: Pager,
 }
 
-/// Where a page is in its list.
+/// The position of a page in its list.
 pub(super) struct Pager {
     pub(super) list: &'static str,
-    /// "26–50 of 10,000"
+    /// For example, "26–50 of 10,000".
     pub(super) place: String,
-    /// The first, previous, next and last page, each with its link if it is another one. Empty for a short list.
+    /// The first, previous, next and last page, each with a link unless it is the current page. Empty for a short list.
     pub(super) steps: Vec<(&'static str, Option<String>)>,
 }
 
 impl List {
     const ALL: [List; 3] = [List::Masters, List::Sources, List::Locks];
 
-    /// Its parameter, and the id of its section.
+    /// The name of the list's query parameter, which is also the id of the list's section.
     const fn name(self) -> &'static str {
         match self {
             List::Masters => "masters",
@@ -54,7 +54,7 @@ impl List {
 }
 
 impl Query {
-    /// Ignores what it does not know, since proxies and chat programs add parameters to links.
+    /// Ignores unknown parameters, because proxies and chat programs add their own parameters to links.
     pub(super) fn parse(text: &str) -> Query {
         let mut query = Query::default();
         for (name, value) in form_urlencoded::parse(text.as_bytes()) {
@@ -72,7 +72,7 @@ impl Query {
         query
     }
 
-    /// The link to all of a namespace.
+    /// The link to a whole namespace.
     pub(super) fn namespace_link(namespace: &str) -> String {
         Query { namespace: namespace.to_owned(), ..Query::default() }.link("namespaces")
     }
@@ -88,7 +88,7 @@ impl Query {
         self.owner_link("")
     }
 
-    /// The asked page of a list, or its last one if the list has become shorter.
+    /// The requested page of a list, or its last page if the list has become shorter.
     pub(super) fn page<'a, T: 'a, R>(
         &self,
         list: List,
@@ -113,7 +113,7 @@ impl Query {
         Paged { rows: all[start..end].iter().copied().map(row).collect(), pager }
     }
 
-    /// A link without a path, so that it works under any prefix of a proxy.
+    /// A link without a path, so that it works under any proxy prefix.
     fn link(&self, section: &str) -> String {
         let mut link = form_urlencoded::Serializer::new(String::new());
         let texts = [("namespace", &self.namespace), ("q", &self.search), ("owner", &self.owner)];

@@ -1,4 +1,4 @@
-//! What the page says, from a real state and invented reports.
+//! Tests the page's text, using a real state and made-up reports.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::monitoring::plugin::{MASTER_CLASS, POLL_CLASS};
 const NOW: Duration = Duration::from_secs(1_700_000_000);
 const NOW_MS: u64 = NOW.as_secs() * 1000;
 
-/// A healthy cluster of three, as n1 knows it.
+/// A healthy three-node cluster, as seen by n1.
 struct Site {
     facts: Facts,
     state: State,
@@ -91,7 +91,7 @@ impl Site {
         applied.unwrap().responses.remove(0).outcome.unwrap()
     }
 
-    /// Returns its lease.
+    /// Adds a master and returns its lease.
     fn master(&mut self, name: &str) -> u64 {
         let (namespace, name) = (namespace(), name.to_owned());
         let (instance, ttl_ms, grace_ms) = ([0; 32], 6_800, 0);
@@ -104,7 +104,7 @@ impl Site {
         lease
     }
 
-    /// The first lease owns it, and the others wait.
+    /// Adds a change source that the first lease owns and the others wait for.
     fn source(&mut self, name: &str, leases: &[u64]) {
         let find = changesources::Command::FindId { namespace: namespace(), name: name.to_owned() };
         let Reply::ChangeSources(changesources::Reply::Id(changesource)) =
@@ -182,7 +182,7 @@ impl Site {
         html[html.find("<body>").unwrap()..html.find("<script").unwrap()].to_owned()
     }
 
-    /// Checks that the words of the page have these texts, in this order. Returns the words.
+    /// Checks that the page's text contains these strings in order, and returns that text.
     #[track_caller]
     fn says(&self, query: &str, texts: &[&str]) -> String {
         let html = ["<bdi>", "</bdi>", "<code>", "</code>", "<b>", "</b>"]

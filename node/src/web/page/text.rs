@@ -1,4 +1,4 @@
-//! Text on its way into HTML. The templates escape all other values themselves.
+//! Formats text for HTML. The templates escape all other values themselves.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -11,11 +11,11 @@ const AFTER_COMMAND: [&str; 7] = ["again", "and", "for", "on", "says", "shows", 
 
 /// The ways to show a text.
 pub(super) trait Shown {
-    /// As a name that a user chose. Its direction does not affect the text around it.
+    /// Shows a user-chosen name in isolation, so that its writing direction does not affect the surrounding text.
     fn isolated(&self) -> Name<'_>;
-    /// As a sentence of ours, with its `holdfast` commands marked.
+    /// Shows one of our own sentences, with its `holdfast` commands marked up.
     fn with_commands(&self) -> Sentence<'_>;
-    /// As a short word, by which the script recognizes a row.
+    /// A short key by which the script recognizes a row.
     fn row_key(&self) -> String;
 }
 
@@ -23,7 +23,8 @@ pub(super) struct Name<'a>(&'a str);
 
 pub(super) struct Sentence<'a>(&'a str);
 
-/// A wall-clock time in milliseconds since 1970. It is shown in UTC, which the script changes to the viewer's zone.
+/// A wall-clock time in milliseconds since 1970. The server renders it in UTC, and the page's script converts it to the
+/// viewer's time zone.
 #[derive(Clone, Copy)]
 pub(super) struct Clock(pub(super) u64);
 
@@ -80,7 +81,7 @@ impl Display for Clock {
     }
 }
 
-/// The length of the command with which a text begins.
+/// The length of the command at the start of a text.
 fn command_length(text: &str) -> usize {
     let mut length = 0;
     for word in text.split(' ') {
@@ -96,7 +97,7 @@ fn command_length(text: &str) -> usize {
     length
 }
 
-/// Escapes a text, and spells its control characters as the command does.
+/// Escapes a text, and shows its control characters the same way as the command line does.
 fn write_text(f: &mut Formatter<'_>, text: &str) -> fmt::Result {
     let mut written = 0;
     for (at, control) in text.match_indices(is_control) {

@@ -1,4 +1,4 @@
-//! Responses. Their JSON follows that of the command: a `schema`, and 64-bit numbers as strings.
+//! Builds responses. Their JSON matches the command line's: it has a `schema`, and 64-bit numbers are strings.
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -26,7 +26,7 @@ pub(super) fn line(body: &Value) -> Response {
     typed(JSON, format!("{body}\n").into())
 }
 
-/// An object that is true at a revision.
+/// A JSON object that reflects a revision.
 pub(super) fn object(schema: &str, revision: u64, mut members: Value) -> Response {
     members["schema"] = schema.into();
     members["revision"] = number(revision);
@@ -35,7 +35,7 @@ pub(super) fn object(schema: &str, revision: u64, mut members: Value) -> Respons
     response
 }
 
-/// A 64-bit number, which not every reader of JSON could hold.
+/// A 64-bit number as a string, because not every JSON parser can represent it.
 pub(super) fn number(number: impl std::fmt::Display) -> Value {
     number.to_string().into()
 }
@@ -48,7 +48,7 @@ pub(super) fn bytes(bytes: &[u8]) -> Value {
 /// The part of a list that a request asks for.
 pub(super) struct Page {
     pub(super) limit: usize,
-    /// The name or the id of the last item before it; empty for the first page.
+    /// The name or id of the last item before the page; empty for the first page.
     pub(super) after: String,
 }
 
@@ -62,13 +62,13 @@ impl Page {
         Ok(Page { limit, after })
     }
 
-    /// For a list in the order of its ids.
+    /// The `after` parameter as an id, for a list sorted by id.
     pub(super) fn after_id(&self) -> Result<i64> {
         if self.after.is_empty() { Ok(0) } else { self.after.parse().map_err(|_| foreign_page()) }
     }
 
-    /// Cuts the items after [`Page::after`] to the limit, and returns the `next` of the answer. `more` says whether
-    /// there are items beyond these.
+    /// Truncates the items that follow [`Page::after`] to the limit, and returns the response's `next` field. `more`
+    /// says whether further items exist.
     pub(super) fn cut<T>(&self, items: &mut Vec<T>, more: bool, name: fn(&T) -> String) -> Value {
         let more = more || items.len() > self.limit;
         items.truncate(self.limit);

@@ -1,6 +1,6 @@
-//! The body of a request: a value, byte for byte.
+//! Reads a request body as a value, byte for byte.
 //!
-//! Its `Content-Type` does not matter, because `curl -d` calls everything a form, and `curl -T` names no type.
+//! The request's `Content-Type` is ignored, because `curl -d` labels everything as a form, and `curl -T` sends no type.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use serde::de::IgnoredAny;
 use super::error::{Error, Result};
 use crate::runtime::{self, Instant};
 
-/// How long a body may take to arrive: the largest at 1 Mbit/s.
+/// Timeout for receiving a body. Enough for the largest body at 1 Mbit/s.
 pub(super) const READ_MAX: Duration = Duration::from_secs(10);
-/// How much of a body that is too large is read and dropped, in bytes. Most clients read the refusal only after they
-/// have sent everything.
+/// How many bytes of an oversized body are read and discarded. Most clients read the refusal only after they have sent
+/// everything.
 const DROPPED_BYTES_MAX: usize = 16 << 20;
 
-/// Reads a body that may be a value.
+/// Reads a body, up to the size limit of a value.
 pub(super) async fn read(headers: &HeaderMap, body: Body, deadline: Instant) -> Result<Vec<u8>> {
-    // Such a client sends nothing until the body is polled.
+    // A client that sets `Expect` sends nothing until the body is polled.
     if headers.contains_key(EXPECT) && body.size_hint().lower() > VALUE_BYTES_MAX as u64 {
         return Err(too_large());
     }
@@ -53,7 +53,7 @@ pub(super) async fn read(headers: &HeaderMap, body: Body, deadline: Instant) -> 
     Ok(bytes)
 }
 
-/// Why bytes are not JSON; `None` if they are.
+/// Why bytes are not valid JSON; `None` if they are.
 pub(super) fn not_json(bytes: &[u8]) -> Option<String> {
     match str::from_utf8(bytes) {
         Ok("") => Some("it is empty".to_owned()),

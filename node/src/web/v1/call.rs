@@ -1,4 +1,4 @@
-//! One request, and its way to the cluster: the check of its role, a read, or a write.
+//! Executes one request against the cluster: the role check, reads and writes.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -25,7 +25,7 @@ use crate::grpc::connector::{ConnectorCommand as _, ConnectorReply as _};
 use crate::request::node::Node;
 use crate::runtime::{self, Instant, locked};
 
-/// How long a read or a write may wait for a quorum unless the request says, in milliseconds: several elections.
+/// Default time that a read or write may wait for a quorum, in milliseconds. Enough for several elections.
 const TIMEOUT_MS_DEFAULT: u64 = 5000;
 const TIMEOUT_MS_MIN: u64 = 10;
 const TIMEOUT_MS_MAX: u64 = 60_000;
@@ -35,8 +35,7 @@ pub(super) struct Api {
     pub(super) node: Arc<Node>,
     /// One permit for each further request that may wait.
     pub(super) waiting: Semaphore,
-    /// The senders that have no write in progress, each with its last seq. There are as many as there have been
-    /// writes at one time.
+    /// The idle senders, each with its last seq. There are as many senders as there were concurrent writes at the peak.
     senders: Mutex<Vec<(u64, u64)>>,
 }
 
@@ -50,21 +49,21 @@ pub(super) struct Call {
     /// `None` if the node is not secured.
     pub(super) caller: Option<Arc<Caller>>,
     pub(super) remote: IpAddr,
-    /// For each read or write.
+    /// The timeout for each read or write.
     pub(super) timeout_ms: u64,
 }
 
-/// The answer to the write of a request.
+/// The result of a request's write.
 pub(super) struct Written {
     pub(super) outcome: keyed::Outcome,
     pub(super) revision: u64,
     /// Whether the request has an idempotency key.
     pub(super) has_key: bool,
-    /// Whether an earlier copy had this outcome.
+    /// Whether this outcome repeats the outcome of an earlier attempt.
     pub(super) is_repeat: bool,
 }
 
-/// A sender with a write in progress. It becomes free again even if the caller hangs up.
+/// A sender with a write in progress. The sender is returned to the pool even if the caller disconnects.
 struct Sender<'a>(&'a Api, (u64, u64));
 
 impl Api {
@@ -73,7 +72,7 @@ impl Api {
         Api { node: Arc::clone(node), waiting, senders }
     }
 
-    /// Carries out a write that has no idempotency key.
+    /// Executes a write that has no idempotency key.
     pub(super) async fn write(
         &self,
         owner: Option<u64>,
@@ -86,7 +85,7 @@ impl Api {
         self.write_keyed(command, timeout_ms).await
     }
 
-    /// Carries out a write that has a key in place of a session. Also returns its revision.
+    /// Executes a write that has an idempotency key instead of a session. Also returns the write's revision.
     async fn write_keyed(
         &self,
         command: keyed::Command,
@@ -130,7 +129,7 @@ impl Call {
         &self.api.node
     }
 
-    /// The check that this call of gRPC would have to pass.
+    /// The check that the equivalent gRPC call would have to pass.
     pub(super) fn rule(&self, name: &'static str, request: &impl Ruled) -> Option<Check> {
         Check::new(&self.api.node, name, self.caller.clone(), request, || self.deadline())
     }
@@ -149,17 +148,17 @@ impl Call {
         self.pass(rule).await?;
         let read = self.node().read(self.query.flag("local")?, self.deadline()).await;
         let state = read.map_err(|failed| self.node().read_failed(failed))?;
-        // The read may have waited for this node to catch up with the removal of its caller.
+        // While the read waited, this node may have applied the removal of the caller.
         rule.map_or(Ok(()), |rule| rule.check_present(&state))?;
         Ok(state)
     }
 
-    /// The result of a query of the state.
+    /// Unwraps the result of a state query.
     pub(super) fn checked<T>(&self, result: std::result::Result<T, Fault>) -> Result<T> {
         Ok(self.api.node.checked(result)?)
     }
 
-    /// Carries out the write that the request asks for, under its idempotency key if it has one.
+    /// Executes the request's write, under its idempotency key if it has one.
     pub(super) async fn write(&self, write: Write) -> Result<Written> {
         let (key, owner) = (headers::idempotency_key(&self.head.headers)?, self.owner());
         let (keyed::Reply { outcome, is_repeat }, revision) = match &key {
@@ -182,7 +181,7 @@ impl Call {
         runtime::now() + Duration::from_millis(self.timeout_ms)
     }
 
-    /// Hashes all that decides what the request does. Nodes of all releases must get the same hashes.
+    /// Hashes everything that determines the request's effect. Nodes of all releases must compute the same hashes.
     fn named(&self, key: &[u8]) -> Key {
         let mut hasher = blake3::Hasher::new();
         let mut add = |name: &str, bytes: &[u8]| {
@@ -208,7 +207,7 @@ impl Call {
 }
 
 impl Written {
-    /// The response for this outcome, which says whether an earlier request had it.
+    /// The response for this outcome. The response also says whether it repeats an earlier request's outcome.
     pub(super) fn respond(&self, answer: Result<Response>) -> Response {
         let mut response = answer.into_response();
         if self.has_key && self.is_repeat {

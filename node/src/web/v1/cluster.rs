@@ -1,4 +1,4 @@
-//! The status and the members of the cluster, as the service `Cluster` gives them.
+//! The cluster's status and members, as reported by the service `Cluster`.
 
 use axum::response::Response;
 use holdfast_proto::v1::cluster_server::Cluster as _;

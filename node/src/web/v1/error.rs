@@ -1,7 +1,7 @@
-//! Errors as `{code, cause, help}`, and the one map to them from gRPC statuses.
+//! Errors as `{code, cause, help}`, and the only mapping from gRPC statuses to these errors.
 //!
-//! `code` is the word that the command prints for the same error, where it has one. `reason` is finer, and that of
-//! gRPC where there is one. `applied` is `no`, or `unknown` for a write that may have been carried out.
+//! `code` matches the code that the command line prints for the same error, if there is one. `reason` is more specific,
+//! and matches the gRPC reason if there is one. `applied` is `no`, or `unknown` for a write that may have been applied.
 
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -19,7 +19,7 @@ pub(super) type Result<T> = std::result::Result<T, Error>;
 const TRY_ELSEWHERE: &str = "try again, here or at another node";
 const CHECK_REQUEST: &str = "correct the request; /v1/openapi.json describes it";
 
-/// Why a request has no answer, or the answer no.
+/// Why a request failed or was refused.
 #[derive(Debug)]
 pub(crate) struct Error(Box<Parts>);
 
@@ -28,7 +28,7 @@ struct Parts {
     status: StatusCode,
     headers: HeaderMap,
     body: Value,
-    /// Its label among the refusals in the metrics, unless it is an answer or was counted where it arose.
+    /// The error's label in the refusal metrics. `None` if the error is a normal answer or was already counted.
     label: Option<&'static str>,
 }
 
@@ -51,7 +51,7 @@ impl Error {
         Error(Box::new(Parts { status, headers: HeaderMap::new(), body, label: None }))
     }
 
-    /// A request that is wrong whatever the state is.
+    /// An error for a request that is invalid regardless of the state.
     pub(super) fn malformed(
         status: StatusCode,
         reason: &'static str,
@@ -77,14 +77,15 @@ impl Error {
         Error::new(StatusCode::SERVICE_UNAVAILABLE, names, cause, help).header(RETRY_AFTER, "1")
     }
 
-    /// Something that cannot happen did.
+    /// An error for something that should be impossible.
     pub(super) fn bug(cause: String) -> Error {
         let help = "please report this with the request and the node's log";
         Error::new(StatusCode::INTERNAL_SERVER_ERROR, ("bug", "BUG"), cause, help)
             .field("applied", "unknown".into())
     }
 
-    /// The error for a request that has made a write before this failure. It cannot say that nothing was applied.
+    /// Adjusts the error for a request that has already made a write. The error must not claim that nothing was
+    /// applied.
     pub(super) fn after_a_write(self) -> Error {
         if self.0.status != StatusCode::SERVICE_UNAVAILABLE {
             return self;
@@ -105,7 +106,7 @@ impl Error {
         self
     }
 
-    /// Makes it count as a refusal in the metrics.
+    /// Counts this error as a refusal in the metrics.
     pub(super) fn counted(mut self, label: &'static str) -> Error {
         self.0.label = Some(label);
         self
@@ -156,7 +157,7 @@ impl From<Status> for Error {
         let (status, code, help) = translate(reason, status.code());
         let cause = match reason {
             "TLS_REQUIRED" => "this cluster is secured, and refuses plain text",
-            // The rest is advice for clients of gRPC.
+            // Drop the end of the message, which is advice for gRPC clients.
             "OUTCOME_UNKNOWN" | "UNAUTHENTICATED" | "UPGRADE_PENDING" | "LEASE_LOST"
             | "COMPACTED" => message.rsplit_once("; ").map_or(message, |(cause, _)| cause),
             _ => message,
@@ -174,7 +175,7 @@ impl From<Status> for Error {
     }
 }
 
-/// The status, the code and the help for a reason of gRPC.
+/// The HTTP status, code and help for a gRPC reason.
 fn translate(reason: &str, code: Code) -> (StatusCode, &'static str, &'static str) {
     let (status, code, help) = match (reason, code) {
         ("TLS_REQUIRED", _) => (

@@ -1,7 +1,7 @@
-//! Entity tags with their conditions (RFC 9110, sections 8.8.3 and 13), and `Idempotency-Key`.
+//! Entity tags and their conditions (RFC 9110, sections 8.8.3 and 13), and `Idempotency-Key`.
 //!
-//! The tag of a value is the revision that wrote it. A restored cluster counts on from above all revisions of the old
-//! one, so a tag from before the restore matches only the very value that it was given for.
+//! A value's tag is the revision that wrote the value. A restored cluster continues above all revisions of the old
+//! cluster. So a tag from before the restore matches only the value that the tag was issued for.
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderName};
@@ -11,7 +11,7 @@ use super::error::{Error, Result};
 use super::query::digits;
 
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Longest idempotency key, in bytes. It is the limit of other APIs that have this header.
+/// Maximum length of an idempotency key in bytes, as in other APIs with this header.
 const KEY_BYTES_MAX: usize = 255;
 
 pub(super) fn etag(mod_revision: u64) -> String {
@@ -45,13 +45,13 @@ fn revisions(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Revisions>
         let help = "send *, or the ETag of the value with its quotes, such as \"12\"";
         return Err(Error::bad_request(format!("{name} is not a list of entity tags"), help));
     };
-    // `If-Match` compares strongly, so a weak tag never matches it.
+    // `If-Match` uses strong comparison, so a weak tag never matches.
     let comparable = tags.into_iter().filter(|(is_weak, _)| !is_weak || name != IF_MATCH);
     let revision = |(_, tag): (bool, &str)| digits(tag).filter(|it| it.to_string() == tag);
     Ok(Some(Revisions::Listed(comparable.filter_map(revision).collect())))
 }
 
-/// Each tag of a list, and whether it is weak. A number may lack its quotes, because shells remove them.
+/// Each tag of a list, and whether the tag is weak. A number may lack its quotes, because shells remove quotes.
 fn tags(mut list: &str) -> Option<Vec<(bool, &str)>> {
     let mut tags = Vec::new();
     loop {

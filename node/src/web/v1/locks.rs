@@ -1,9 +1,9 @@
-//! Locks: reading them, and taking, renewing and releasing one by its name and fence.
+//! Lock handlers: read locks, and take, renew or release a lock by its name and fence.
 //!
-//! While a request waits for a lock, the node renews its lease.
+//! While a request waits for a lock, the node renews the request's lease.
 //!
-//! Invariant: an answer with a fence comes from a write of this very request. A repeated request therefore renews the
-//! lock, and never reports one that was lost in the meantime.
+//! Invariant: a response with a fence comes from a write made by the same request. So a repeated request renews the
+//! lock, and never reports a lock that was lost in the meantime.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +26,13 @@ use super::wait::{self, Subject};
 use crate::grpc::access::guard::Check;
 use crate::runtime::{self, Instant};
 
-/// A waiter's lease is renewed this many times in its ttl.
+/// A waiter's lease is renewed this many times per ttl.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// What a write to a lock did, and its revision.
+/// The outcome of a write to a lock, and the write's revision.
 type Progress = (LockOutcome, u64);
 
-/// One lock, as a request writes to it.
+/// The lock that a request writes to.
 #[derive(Clone)]
 struct Target {
     api: Arc<Api>,
@@ -41,7 +41,7 @@ struct Target {
     timeout_ms: u64,
 }
 
-/// Ends a waiter's lease if its request ends without an answer about the lock.
+/// Ends a waiter's lease if its request ends without reporting the lock's state.
 struct Cleanup(Option<(Target, u64)>);
 
 pub(super) async fn list(call: Call) -> Result<Response> {
@@ -85,7 +85,7 @@ pub(super) async fn take(call: Call) -> Result<Response> {
         call.write(target.write(LockWrite::Take { want, ttl_ms, waits, requester })).await?;
     let mut progress = target.present(&call, &written, None).await?;
     if let (LockOutcome::Waiting { lease, .. }, _) = progress {
-        // With a key, the lease stays for a retry, which keeps its place in the queue.
+        // If the request has an idempotency key, keep the lease, so that a retry keeps its place in the queue.
         let mut cleanup = Cleanup((!written.has_key).then(|| (target.clone(), lease)));
         progress = target.wait(&call, progress, end).await?;
         cleanup.0 = None;
@@ -118,7 +118,7 @@ pub(super) async fn release(call: Call) -> Result<Response> {
     Ok(written.respond(target.answer((of_lock(written.outcome)?, written.revision))))
 }
 
-/// The rule for reading one lock.
+/// The access rule for reading one lock.
 pub(super) fn reading(call: &Call) -> Option<Check> {
     let request = v1::GetLockRequest { namespace: call.namespace.clone(), ..Default::default() };
     call.rule("GetLock", &request)
@@ -142,14 +142,14 @@ impl Target {
         })
     }
 
-    /// Makes a further write for a request that has a lease already.
+    /// Makes another write for a request that already has a lease.
     async fn send(&self, owner: Option<u64>, write: LockWrite) -> Result<Progress> {
         let written = self.api.write(owner, self.write(write), self.timeout_ms).await;
         let (reply, revision) = written.map_err(Error::after_a_write)?;
         Ok((of_lock(reply.outcome)?, revision))
     }
 
-    /// The outcome of a take or a renewal. If that is an earlier one, its lease is renewed first.
+    /// The current outcome of taking or renewing a lock. If the write was a repeat, renews the lease first.
     async fn present(
         &self,
         call: &Call,
@@ -170,7 +170,7 @@ impl Target {
         while let (LockOutcome::Waiting { lease, ttl_ms }, mut revision) = progress {
             let renewal = runtime::now() + Duration::from_millis(ttl_ms) / RENEWALS_PER_TTL;
             let grant = Subject::Grant(&self.name, lease);
-            // The next write tells how the lease stands, even if this node cannot watch it.
+            // The next write reveals the lease's state, even if this node cannot watch the lease.
             let ended = grant.changes(call, &mut revision, renewal.min(end)).await.err();
             let stop = ended.filter(|error| error.reason() == "STOPPING");
             let write = match stop.is_some() || runtime::now() >= end {
@@ -223,7 +223,8 @@ impl Target {
 impl Drop for Cleanup {
     fn drop(&mut self) {
         let Some((target, lease)) = self.0.take() else { return };
-        // If these writes fail, the lease expires. They name no owner, whose removal may be the cause.
+        // If these writes fail, the lease expires. The writes carry no owner, because the request may have ended when
+        // its owner was removed.
         runtime::spawn(async move {
             let left = target.send(None, LockWrite::GiveUp { lease }).await;
             if let Ok((LockOutcome::Held { token, .. }, _)) = left {

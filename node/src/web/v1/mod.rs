@@ -1,9 +1,9 @@
-//! The HTTP interface at `/v1`.
+//! The HTTP API at `/v1`.
 //!
 //! # Model
 //!
-//! Each route is a row of [`routes::ALL`]. Its handler gets a [`Call`], names the gRPC request whose rule applies,
-//! and then reads one state or makes one [`keyed`](holdfast_machine::keyed) write.
+//! Each route is a row of [`routes::ALL`]. Its handler gets a [`Call`], names the gRPC request whose rule applies, and
+//! then reads one state or makes one [`keyed`](holdfast_machine::keyed) write.
 //!
 //! | file | content |
 //! |---|---|
@@ -17,7 +17,7 @@
 //! # Invariants
 //!
 //! - A GET proposes nothing, and no request uses a session.
-//! - A request that has anything unknown in its query is refused, so a typing error never drops a condition.
+//! - A request with an unknown query parameter is refused, so a typo never drops a condition.
 
 mod answer;
 mod body;
@@ -53,14 +53,14 @@ use call::{Api, Call};
 pub(super) use error::Error;
 use routes::Route;
 
-/// How long an HTTP/1 connection stays open between two requests. Most pools keep theirs for a minute or two.
+/// How long an idle HTTP/1 connection stays open. Most connection pools keep theirs for a minute or two.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Longer than any request takes, with its wait.
+/// Longer than any request takes, including its wait.
 const BUSY_MAX: Duration = wait::WAIT_MAX.saturating_mul(2);
-/// The patterns that together match every path of this interface.
+/// The patterns that together match every path of this API.
 const EVERYWHERE: [&str; 3] = ["/v1", "/v1/", "/v1/{*rest}"];
 
-/// Whether a path is one of this interface.
+/// Whether a path belongs to this API.
 pub(super) fn has(path: &str) -> bool {
     path == "/v1" || path.starts_with("/v1/")
 }
@@ -76,13 +76,13 @@ pub(super) fn routes(node: &Arc<Node>) -> Router {
     router.method_not_allowed_fallback(unrouted)
 }
 
-/// Refuses everything, until the node runs.
+/// Refuses every request until the node is running.
 pub(super) fn waiting(why: Arc<dyn Fn() -> String + Send + Sync>) -> Router {
     let refuse = any(move || std::future::ready(Error::not_ready("STARTING", why())));
     EVERYWHERE.iter().fold(Router::new(), |router, path| router.route(path, refuse.clone()))
 }
 
-/// Rewrites a refusal of the checks that this interface shares with gRPC.
+/// Converts a refusal to JSON. The refusal comes from the checks that are shared with gRPC.
 pub(super) fn in_json(mut response: Response) -> Response {
     let refusal = response.extensions_mut().remove::<Status>();
     refusal.map_or(response, |status| Error::from(status).into_response())
@@ -104,7 +104,7 @@ async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Respon
     response
 }
 
-/// An unknown path, or a method that its path does not have.
+/// The error for an unknown path, or an unsupported method on a known path.
 async fn unrouted(method: Method, uri: Uri) -> Error {
     let (path, allowed) = (uri.path(), routes::methods(uri.path()).join(", "));
     if allowed.is_empty() {

@@ -1,4 +1,4 @@
-//! The names of objects, spelt as in the command.
+//! Parses object names, with the same syntax as the command line.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use super::call::Call;
 use super::error::Result;
 use super::query::{self, Query};
 
-/// The class of an object that is named without one.
+/// The default class of an object.
 const CLASS_DEFAULT: &str = "cli";
 
 /// The name and the class of an object.

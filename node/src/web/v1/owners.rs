@@ -1,4 +1,4 @@
-//! Masters, change sources, and the question of a load balancer: does this one hold it?
+//! Handlers for masters, change sources, and a load balancer's check of the current holder.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
@@ -50,10 +50,10 @@ pub(super) async fn changesources(call: Call) -> Result<Response> {
     wait::view(&call, rule, Subject::ChangeSources(name), &render).await
 }
 
-/// 200 if the holder that the query describes has the lock or the change source; else 503.
+/// Returns 200 if the holder in the query has the lock or the change source, and 503 otherwise.
 pub(super) async fn holder(mut call: Call) -> Result<Response> {
     if call.query.text("timeout").is_none() {
-        // A balancer should hear the cause before its own time-out.
+        // A load balancer should learn the cause of a failure before its own timeout expires.
         call.timeout_ms = millis(call.node().reads.round_max());
     }
     let (query, fence) = (&call.query, call.query.any_number("fence")?);
@@ -91,7 +91,7 @@ pub(super) async fn holder(mut call: Call) -> Result<Response> {
     Ok(([("holdfast-fence", token.to_string())], response).into_response())
 }
 
-/// Refuses a query that describes no holder of `what`, or one of something else.
+/// Refuses a query that names no holder of `what`, or uses the parameters for another kind of holder.
 fn check_holder(query: &Query, what: &str, own: &[&str], foreign: &[&str]) -> Result<()> {
     query.apart(what, foreign)?;
     if own.iter().any(|name| query.text(name).is_some()) {

@@ -1,6 +1,6 @@
-//! The parameters of a request (URL Standard, "application/x-www-form-urlencoded").
+//! Parses query parameters (URL Standard, "application/x-www-form-urlencoded").
 //!
-//! Unlike that standard, this refuses what it would have to guess: a stray `%`, and bytes that are not UTF-8.
+//! Unlike that standard, this refuses ambiguous input: a stray `%`, and bytes that are not UTF-8.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -11,14 +11,14 @@ use holdfast_machine::limits::NAME_BYTES_MAX;
 use super::error::{Error, Result};
 use crate::grpc::access::rules::quoted;
 
-/// The names that a route takes, in groups.
+/// The parameter names that a route accepts, in groups.
 pub(super) type Known = &'static [&'static [&'static str]];
 
-/// The units of durations in milliseconds, the largest first.
+/// Duration units with their lengths in milliseconds, largest first.
 const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 const ENCODE: &str = "percent-encode names as UTF-8; curl does that with --url-query NAME=VALUE";
 
-/// Known parameters, each once and with a value.
+/// A parsed query. Every parameter is known, occurs once, and has a value.
 pub(super) struct Query(BTreeMap<&'static str, String>);
 
 impl Query {
@@ -60,7 +60,7 @@ impl Query {
         self.0.get(name).map(String::as_str)
     }
 
-    /// The name of something in the state.
+    /// A parameter that names something in the state.
     pub(super) fn name(&self, name: &str) -> Result<Option<String>> {
         self.text(name).map(|text| checked_name(name, text)).transpose()
     }
@@ -98,7 +98,7 @@ impl Query {
         })
     }
 
-    /// Refuses a request that has `name` and one of `others`.
+    /// Refuses a request that has the parameter `name` together with one of `others`.
     pub(super) fn apart(&self, name: &str, others: &[&str]) -> Result<()> {
         let other = others.iter().find(|other| self.text(other).and(self.text(name)).is_some());
         other.map_or(Ok(()), |other| {
@@ -107,7 +107,7 @@ impl Query {
     }
 }
 
-/// Refuses a name that nothing in the state can have.
+/// Refuses a name that is not valid in the state.
 pub(super) fn checked_name(what: &str, text: &str) -> Result<String> {
     if (1..=NAME_BYTES_MAX).contains(&text.len()) {
         return Ok(text.to_owned());
@@ -120,7 +120,7 @@ pub(super) fn missing(name: &str, example: &str) -> Error {
     Error::bad_request(format!("{name} is missing"), format!("add {name}={example} to the query"))
 }
 
-/// A number without a sign.
+/// Parses an unsigned number.
 pub(super) fn digits(text: &str) -> Option<u64> {
     text.parse().ok().filter(|_| !text.starts_with('+'))
 }

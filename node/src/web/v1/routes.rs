@@ -1,4 +1,4 @@
-//! The table of routes. The router is built from it, and a test compares it with the OpenAPI file.
+//! The table of routes. The router is built from the table, and a test compares the table with the OpenAPI file.
 
 use axum::http::Method;
 use axum::response::Response;
@@ -9,7 +9,7 @@ use super::error::Result;
 use super::query::Known;
 use super::{answer, cluster, locks, owners, state};
 
-/// A link to `docs/openapi.json`: a source distribution has only the crates.
+/// The file is a link to `docs/openapi.json`, because a source distribution contains only the crates.
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// One method of one path.
@@ -45,7 +45,7 @@ pub(super) static ALL: &[Route] = routes! {
     GET "/v1/masters" [&["name"], PAGE, READ] => owners::masters;
     GET "/v1/changesources" [&["name"], PAGE, READ] => owners::changesources;
     GET "/v1/holder" [HOLDER, SCOPE] => owners::holder;
-    // The default method of HAProxy's checks.
+    // The default method of HAProxy's health checks.
     OPTIONS "/v1/holder" [HOLDER, SCOPE] => owners::holder;
     GET "/v1/locks" [PAGE, READ] => locks::list;
     GET "/v1/lock" [&["name"], READ] => locks::get;

@@ -1,4 +1,4 @@
-//! Object state: values as the stored bytes, and the lists of objects and keys.
+//! Handlers for object state: values as raw bytes, and lists of objects and keys.
 
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -150,13 +150,14 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
     }))
 }
 
-/// The value that has failed a condition. Null if it has changed again or cannot be read: the refusal stands anyway.
+/// The value that made a condition fail. Null if the value has changed again or cannot be read; the request is refused
+/// either way.
 async fn winner(call: &Call, object: &ObjectName, key: &str, mod_revision: Option<u64>) -> Value {
     let find = |state: &State| {
         let found = object.value(call, state, key).ok()??;
         (Some(found.mod_revision) == mod_revision).then(|| answer::bytes(found.value))
     };
-    // A value never changes under its revision, so any state that has it will do.
+    // A value at a given revision never changes, so it can be read from any state that has it.
     let here = find(&call.node().applied.state());
     if here.is_some() || mod_revision.is_none() {
         return here.into();

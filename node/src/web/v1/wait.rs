@@ -1,9 +1,10 @@
 //! Reads that can wait for a change: `after=REVISION&wait=30s`.
 //!
-//! The node's history says whether something has changed after a revision. The answer is always read from the
-//! present state, so a caller that was away sees the last of several changes only.
+//! The node's history shows whether something has changed after a revision. The response is always read from the
+//! current state, so a caller that was away sees only the last of several changes.
 //!
-//! Invariant: a request never waits past a change. If the node cannot tell, it answers 410 or 503.
+//! Invariant: a request never keeps waiting after a change. If the node cannot tell whether there was a change, it
+//! responds with 410 or 503.
 
 use std::time::Duration;
 
@@ -24,13 +25,13 @@ use crate::raft::history::watchers::{Filter, Kind};
 use crate::request::watch::{Step, Watch};
 use crate::runtime::{self, Instant};
 
-/// Longest wait of one request. Proxies end idle requests much sooner.
+/// Maximum wait of one request. Proxies end idle requests much sooner.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(3600);
-/// The wait of a request that names only `after`: less than the time-outs of most proxies.
+/// The wait of a request that gives only `after`. This default is below the timeout of most proxies.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
-/// Most requests that wait at one node. Each has a watch, and most have a connection.
+/// Maximum number of waiting requests per node. Each has a watch, and most have their own connection.
 pub(super) const WAITING_MAX: usize = 4096;
-/// How often a waiting request checks that its node hears of a leader.
+/// How often a waiting request checks that its node is in contact with a leader.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// What a request waits for.
@@ -39,7 +40,7 @@ pub(super) enum Subject<'a> {
     Objects,
     /// The values of an object, or one of them.
     Values(&'a ObjectName, Option<&'a str>),
-    /// All of them, or the one of this name.
+    /// All masters, or the one with this name.
     Masters(Option<&'a str>),
     ChangeSources(Option<&'a str>),
     Locks(Option<&'a str>),
@@ -47,7 +48,7 @@ pub(super) enum Subject<'a> {
     Grant(&'a str, u64),
 }
 
-/// Makes the answer from a state.
+/// Builds the response from a state.
 pub(super) type Render<'a> = &'a (dyn Fn(&State) -> Result<Response> + Sync);
 
 /// Answers a GET, after waiting if the request asks for that.
@@ -85,7 +86,8 @@ pub(super) async fn view(
             (place(&call.api.waiting)?, runtime::now() + wait.unwrap_or(WAIT_DEFAULT));
         has_changed = subject.changes(call, &mut cursor, end).await?;
         state = call.read(rule.as_ref()).await?;
-        // The answer may have a change that came after the wait, and the caller will not be told of it again.
+        // The response may include a change made after the wait. Report that change now, because the caller will not be
+        // told again.
         has_changed = has_changed || subject.changes(call, &mut cursor, end).await.unwrap_or(true);
     }
     let mut response = answer(&state);
@@ -99,7 +101,7 @@ pub(super) fn duration(query: &Query) -> Result<Option<Duration>> {
     Ok(query.millis("wait", 0..=millis(WAIT_MAX))?.map(Duration::from_millis))
 }
 
-/// A place among the waiting requests.
+/// Takes a slot among the waiting requests.
 pub(super) fn place(waiting: &Semaphore) -> Result<SemaphorePermit<'_>> {
     waiting.try_acquire().map_err(|_| {
         let cause = format!("{} requests are already waiting (the limit)", grouped(WAITING_MAX));
@@ -109,7 +111,7 @@ pub(super) fn place(waiting: &Semaphore) -> Result<SemaphorePermit<'_>> {
 }
 
 impl Subject<'_> {
-    /// The revision after which to look for a change; `None` if the state shows one.
+    /// The revision after which to look for a change; `None` if the state already shows a change.
     fn cursor(self, call: &Call, state: &State, after: u64) -> Result<Option<u64>> {
         let revision = state.header().revision;
         if after < call.checked(state.first_revision())? {
@@ -128,11 +130,12 @@ impl Subject<'_> {
         Ok(Some(after))
     }
 
-    /// Whether it changes after a revision and before `end`. If not, the cursor moves over all that was checked.
+    /// Whether the subject changes after `cursor` and before `end`. If there is no change, advances the cursor past all
+    /// checked revisions.
     pub(super) async fn changes(self, call: &Call, cursor: &mut u64, end: Instant) -> Result<bool> {
         let (node, mut object) = (call.node(), self.object(call)?);
         let mut watch = Watch::new(&node.applied, vec![self.filter(call, object)], *cursor);
-        // The revision of this node when the time was over.
+        // This node's revision when the time ran out.
         let mut last = None;
         loop {
             let left = end.saturating_duration_since(runtime::now());
@@ -158,7 +161,7 @@ impl Subject<'_> {
                 }
             };
             if object.is_none() && matches!(self, Subject::Values(..)) {
-                // The history is a moment ahead of the state, which names the object.
+                // Wait for the state, which has the object's name. The history is slightly ahead of the state.
                 let has_run = |_: &u64| node.applied.state().header().revision >= run.through;
                 drop(node.applied.watch().wait_for(has_run).await);
                 object = self.object(call)?;
@@ -173,12 +176,12 @@ impl Subject<'_> {
             if left.is_zero() && run.through >= *last.get_or_insert_with(newest) {
                 return Ok(false);
             }
-            // A long history is read in steps that never have to wait.
+            // Yield, because the steps through a long history never wait.
             tokio::task::yield_now().await;
         }
     }
 
-    /// The id of its object, if it has one that exists.
+    /// The id of the subject's object; `None` if the subject names no object or the object does not exist.
     fn object(self, call: &Call) -> Result<Option<i64>> {
         let Subject::Values(object, _) = self else { return Ok(None) };
         object.id(call, &call.node().applied.state())
@@ -197,7 +200,7 @@ impl Subject<'_> {
         Filter { namespace, kind, id, name }
     }
 
-    /// Whether an event that has passed its filter changes it.
+    /// Whether an event that matched the filter changes the subject.
     fn is_in(self, event: &Event, id: Option<i64>) -> bool {
         use values::Event::{Deleted, ObjectCreated, Put};
         let is = |wanted: Option<&str>, name: &str| wanted.is_none_or(|wanted| wanted == name);

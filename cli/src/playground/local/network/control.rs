@@ -1,5 +1,5 @@
-//! The control protocol of a local cluster's network. Each request and each answer is one line of JSON. They use a
-//! socket in the cluster's state directory, which only its owner can open.
+//! The control protocol of a local cluster's network. Each request and each answer is one line of JSON. The lines go
+//! over a socket in the cluster's state directory, and only the owner can open that socket.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -33,7 +33,7 @@ pub(crate) enum Order {
     Routes(Vec<Route>),
     /// Cut the links between these groups in both directions.
     Partition(Vec<BTreeSet<u64>>),
-    /// Cut the links from the first to the second.
+    /// Cut the links from the first group of nodes to the second.
     Cut(BTreeSet<u64>, BTreeSet<u64>),
     /// Delay everything that a node sends and receives, in milliseconds. 0 removes the delay.
     Slow(u64, u64),
@@ -43,7 +43,7 @@ pub(crate) enum Order {
     Show,
 }
 
-/// The answer to a request, sent after it was executed.
+/// The answer to a request, sent after the request was executed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Answer {
@@ -148,8 +148,8 @@ async fn read_line(from: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<O
     Ok(text.ends_with('\n').then_some(text))
 }
 
-/// Returns the socket's path, and a directory that must stay open while the path is used. A socket path has at most 107
-/// bytes (unix(7)), so it goes through the directory's descriptor.
+/// Returns the socket's path, and a directory that must stay open while the path is used. The path goes through the
+/// directory's descriptor, because a socket path has at most 107 bytes (unix(7)).
 pub(super) fn socket(places: &Places) -> io::Result<(PathBuf, File)> {
     let dir = File::open(&places.state_dir)?;
     Ok((format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()).into(), dir))

@@ -1,15 +1,15 @@
 //! The network between the nodes of a local cluster: a separate process that cuts and delays links on command.
 //!
-//! It uses the model of [`holdfast_network`]. Each node has its own address, on which it listens for peers and from
-//! which it dials them. This process listens on the nodes' advertised addresses. With `up --direct` there is no such
-//! process, and the nodes connect directly.
+//! The network uses the model of [`holdfast_network`]. Each node has its own address, on which it listens for peers and
+//! from which it dials them. The network process listens on the nodes' advertised addresses. With `up --direct` there
+//! is no such process, and the nodes connect directly.
 //!
-//! `control` has the control protocol, and `process` the process itself. `verbs` has the partition, heal and slow
+//! `control` has the control protocol, and `process` has the process itself. `verbs` has the partition, heal and slow
 //! commands, and `text` describes the rules.
 //!
 //! Invariants:
 //! - The process starts before any node, and stops after all of them.
-//! - It stores no state. If it was killed, `up` replaces it, with everything healed.
+//! - The process stores no state. If it was killed, `up` starts a new one that has no cuts or delays.
 //! - A request is in force by the time it is answered.
 
 pub(crate) mod control;
@@ -31,7 +31,7 @@ use control::Order;
 
 /// How long the process may take to answer for the first time.
 const START_WITHIN: Duration = Duration::from_secs(5);
-/// How long it may take to end.
+/// How long the network process may take to exit.
 const END_WITHIN: Duration = Duration::from_secs(2);
 /// How often a starting process is polled.
 const ASK_EVERY: Duration = Duration::from_millis(5);
@@ -85,8 +85,8 @@ pub(crate) async fn rules(places: &Places, cluster: &LocalCluster) -> Option<Rul
 /// Ends the network, once the nodes are down.
 pub(crate) async fn stop(cluster: &LocalCluster) {
     let Some(process) = &cluster.network else { return };
-    // A process that cannot be signalled has exited, or is no longer the network. A frozen one handles the signal only
-    // after it resumes.
+    // A process that cannot be signalled has exited, or is no longer the network. A frozen process handles the signal
+    // only after it resumes.
     let _gone = process.signal(Signal::TERM);
     let _gone = process.signal(Signal::CONT);
     if !process.wait_gone(END_WITHIN).await {
@@ -102,7 +102,7 @@ fn route(node: &LocalNode) -> Outcome<Route> {
     Ok(Route { node: node.id, listen, target: behind(node.id, listen.port())? })
 }
 
-/// Where a node listens for its peers if they reach it through the network.
+/// The address on which a node listens when its peers reach it through the network.
 pub(crate) fn behind(id: u64, port: u16) -> Outcome<SocketAddr> {
     match host_of(id) {
         Some(host) => Ok(SocketAddr::new(host, port)),

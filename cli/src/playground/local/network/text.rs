@@ -27,7 +27,7 @@ pub(crate) fn condition(rules: &Rules) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(" · "))
 }
 
-/// One node's view: `hears n2, n3 no more · is not heard by n2`, for a list of nodes.
+/// Describes one node's links for a list of nodes, as in `hears n2, n3 no more · is not heard by n2`.
 pub(crate) fn of_node(rules: &Rules, node: u64, all: &[u64]) -> String {
     let (to, from) = cut_off(rules, node, all);
     let both: Vec<String> = to.iter().filter(|n| from.contains(n)).cloned().collect();
@@ -50,7 +50,7 @@ pub(crate) fn of_node(rules: &Rules, node: u64, all: &[u64]) -> String {
     if parts.is_empty() { "whole".to_owned() } else { parts.join(", ") }
 }
 
-/// The nodes that do not hear this one, and those that it does not hear.
+/// The nodes that do not hear `node`, and the nodes that `node` does not hear.
 fn cut_off(rules: &Rules, node: u64, all: &[u64]) -> (Vec<String>, Vec<String>) {
     let names = |is_cut: &dyn Fn(u64) -> bool| -> Vec<String> {
         all.iter().copied().filter(|other| is_cut(*other)).map(node_name).collect()

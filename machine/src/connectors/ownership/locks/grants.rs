@@ -1,10 +1,10 @@
-//! Who gets a lock, and when: acquiring, waiting, serving the queue and releasing.
+//! Grants locks: acquiring, waiting, serving the queue and releasing.
 //!
-//! Invariant: a lock is noted as freed exactly while it has room for the first lease in its queue. Every change of
-//! its holders or its queue ends with [`settle`], which sees to that.
+//! Invariant: a lock is recorded as freed if and only if the first lease in its queue can get the lock. To maintain
+//! this invariant, every change to a lock's holders or queue ends with [`settle`].
 
-use super::line;
 use super::parties::{self, Role};
+use super::queue_length;
 use super::rows::{
     self, CAPACITIES, Capacity, GRANTS, Grant, HELD, Key, LOCKS, Lock, PARTIES, Party, QUEUES,
 };
@@ -16,7 +16,8 @@ use crate::ground::plant::{self, Plant};
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Txn, View};
 
-/// Most locks that one lease holds or waits for: they all go in one step when it ends.
+/// Maximum number of locks that one lease may hold or wait for. The number is limited because a single step releases
+/// all locks of an ending lease.
 pub const LOCKS_PER_LEASE_MAX: u64 = 1024;
 
 /// A request for a lock.
@@ -25,18 +26,18 @@ pub(super) struct Asked<'a> {
     pub(super) lease: u64,
     pub(super) waits: bool,
     pub(super) first_lease: u64,
-    /// `None` if the request may only write rows that older nodes know.
+    /// `None` if the request may only write rows that older nodes understand.
     pub(super) party: Option<Party>,
 }
 
-/// What came of it.
+/// The result of a request for a lock.
 pub(super) enum Outcome {
     Granted { token: u64, slot: u64 },
     Waiting { ahead: u64 },
     Taken,
 }
 
-/// Grants a lock, or puts the lease in line. The queue has been served before.
+/// Grants a lock, or adds the lease to its queue. The queue must already have been served.
 pub(super) fn acquire(txn: &mut Txn<'_>, key: Key<'_>, asked: Asked<'_>) -> Result<Outcome, Stop> {
     let (Asked { want, lease, waits, first_lease, party }, (namespace, name)) = (asked, key);
     let view = txn.view();
@@ -74,12 +75,12 @@ pub(super) fn acquire(txn: &mut Txn<'_>, key: Key<'_>, asked: Asked<'_>) -> Resu
         return Ok(grant(txn, key, lock, lease)?);
     }
     if party.is_some() {
-        line::keep_length(txn, key)?;
+        queue_length::keep_length(txn, key)?;
     }
-    // The id of a lease is a revision.
+    // A lease id is a revision, so `first_lease` shows when a returning waiter first joined the queue.
     let since = if first_lease == 0 { txn.revision } else { first_lease };
-    let ahead = line::join(txn, key, lease, since)?;
-    // A returning waiter may now be the first, and fit where the former first did not.
+    let ahead = queue_length::join(txn, key, lease, since)?;
+    // A returning waiter may now be first, and may fit where the previous first waiter did not.
     settle(txn, key)?;
     Ok(Outcome::Waiting { ahead })
 }
@@ -89,7 +90,7 @@ pub(super) fn is_new(view: View<'_>, lease: u64, name: &String) -> bool {
     !HELD.contains(view, (lease, name)) && !QUEUES.tickets.contains(view, (lease, name))
 }
 
-/// Refuses other slots, or another capacity, than the lock has.
+/// Refuses a request whose slots or capacity differ from the lock's.
 fn check_size(
     name: &str,
     lock: &Lock,
@@ -106,14 +107,16 @@ fn check_size(
     Err(Refusal::OtherSlots { lock: name.to_owned(), present, asked })
 }
 
-/// Refuses a lease one lock too many. Places count, so that no waiter is refused when its turn comes.
+/// Refuses a lease that has reached its lock limit. Places in queues count too, so that no waiter is refused when its
+/// turn comes.
 fn check_lock_count(view: View<'_>, lease: u64) -> Result<(), Refusal> {
     let actual = HELD.keys(view, lease).count() + QUEUES.tickets.keys(view, lease).count();
     let (actual, allowed) = (actual as u64, LOCKS_PER_LEASE_MAX);
     if actual < allowed { Ok(()) } else { Err(Refusal::TooManyLocks { lease, actual, allowed }) }
 }
 
-/// Refuses a repeated request with another weight: its caller would believe in units that it does not have.
+/// Refuses a repeated request that has a different weight. Otherwise the caller would assume that it holds units that
+/// it was never granted.
 fn check_weight(view: View<'_>, lease: u64, name: &String, want: &Want) -> Result<(), Stop> {
     let weight = rows::weight(view, lease, name)?;
     if weight == want.weight() {
@@ -123,7 +126,7 @@ fn check_weight(view: View<'_>, lease: u64, name: &String, want: &Want) -> Resul
     Err(Refusal::OtherWeight { lease, lock: name.clone(), present, asked }.into())
 }
 
-/// Gives the first free slot to a lease.
+/// Grants the first free slot to a lease.
 fn grant(txn: &mut Txn<'_>, key: Key<'_>, lock: Lock, lease: u64) -> Result<Outcome, Fault> {
     let (namespace, name) = key;
     let slot = first_free_slot(txn.view(), key, lock.held)?;
@@ -138,7 +141,8 @@ fn grant(txn: &mut Txn<'_>, key: Key<'_>, lock: Lock, lease: u64) -> Result<Outc
 }
 
 fn first_free_slot(view: View<'_>, key: Key<'_>, held: u64) -> Result<u64, Fault> {
-    // Holders without a gap need no search, so that a long queue of shared waiters is served in linear time.
+    // Skip the search for a free slot if the held slots have no gap. A long queue of shared waiters is then served in
+    // linear time.
     if held == 0 || GRANTS.scan_after(view, key, (key.0, key.1, held - 1)).next().is_none() {
         return Ok(held);
     }
@@ -152,7 +156,8 @@ fn first_free_slot(view: View<'_>, key: Key<'_>, held: u64) -> Result<u64, Fault
     Ok(slot)
 }
 
-/// A lapsed lease that still has its rows, and holds the lock or keeps those behind it from units that are free.
+/// Finds a lapsed lease that is in the way: the lease still has its rows, and either holds the lock or keeps later
+/// waiters from taking free units.
 pub(super) fn lapsed_in_the_way(view: View<'_>, key: Key<'_>) -> Result<Option<u64>, Fault> {
     if leases::first_deadline(view)?.is_none_or(|(deadline_ms, _)| deadline_ms > view.clock_ms) {
         return Ok(None);
@@ -171,18 +176,18 @@ pub(super) fn lapsed_in_the_way(view: View<'_>, key: Key<'_>) -> Result<Option<u
     }
 }
 
-/// Whether a lock has room for the first lease in its queue.
+/// Whether any lock can be granted to the first lease in its queue.
 pub(crate) fn has_freed(view: View<'_>) -> Result<bool, Fault> {
     Ok(QUEUES.first_freed(view)?.is_some())
 }
 
-/// Makes one grant of the first such lock.
+/// Makes one grant for the first lock that can be granted.
 pub(crate) fn serve_freed(txn: &mut Txn<'_>) -> Result<usize, Fault> {
     let Some((namespace, name)) = QUEUES.first_freed(txn.view())? else { return Ok(0) };
     serve(txn, (&namespace, &name)).map(|()| 1)
 }
 
-/// Grants the lock to the first live lease in the queue, if there is room for it.
+/// Grants the lock to the first live lease in the queue, if the lock has room for that lease.
 pub(super) fn serve(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
     let (namespace, name) = key;
     if let Some(lock) = LOCKS.get(txn.view(), key)? {
@@ -190,9 +195,9 @@ pub(super) fn serve(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
             && rows::fits(txn.view(), key, &lock, lease)?
         {
             QUEUES.remove(txn, key, ticket, lease);
-            line::shorten(txn, key)?;
+            queue_length::shorten(txn, key)?;
             if leases::is_live(txn.view(), namespace, lease)? {
-                // One grant only: the next one needs another step, for another token.
+                // Grant only once. The next grant needs its own step, to get its own token.
                 grant(txn, key, lock, lease)?;
                 break;
             }
@@ -202,7 +207,8 @@ pub(super) fn serve(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
     settle(txn, key)
 }
 
-/// Notes what a change leaves: room for the first waiter, no such room, or a lock that is over.
+/// Updates a lock after a change. Removes the lock if it is unused. Otherwise records whether the lock is freed, which
+/// means that it has room for the first waiter.
 fn settle(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
     let (namespace, name) = key;
     QUEUES.note_served(txn, namespace, name);
@@ -219,18 +225,18 @@ fn settle(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Takes a lease out of the queue; false if it does not wait there.
+/// Removes a lease from the queue. Returns false if it was not waiting.
 pub(super) fn stop_waiting(txn: &mut Txn<'_>, key: Key<'_>, lease: u64) -> Result<bool, Fault> {
     let waited = QUEUES.leave(txn, key.0, key.1, lease)?;
     if waited {
-        line::shorten(txn, key)?;
+        queue_length::shorten(txn, key)?;
         parties::leave(txn, key, lease, Role::Waiter)?;
     }
     settle(txn, key)?;
     Ok(waited)
 }
 
-/// Ends the grant with this token; false if there is none.
+/// Ends the grant with this token. Returns false if there is none.
 pub(super) fn release(txn: &mut Txn<'_>, key: Key<'_>, token: u64) -> Result<bool, Fault> {
     let mut held = None;
     for row in GRANTS.scan(txn.view(), key) {
@@ -261,7 +267,7 @@ fn free(txn: &mut Txn<'_>, key: Key<'_>, slot: u64, lease: u64) -> Result<(), Fa
     settle(txn, key)
 }
 
-/// Takes all locks from a lease that ends, and takes it out of all lines.
+/// Releases all locks of an ending lease, and removes it from all queues.
 pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, lease: u64) -> Result<(), Fault> {
     for name in QUEUES.awaited(txn.view(), lease)? {
         stop_waiting(txn, (namespace, &name), lease)?;
@@ -273,7 +279,7 @@ pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, lease: u64) -> Result
     held.iter().try_for_each(|(name, slot)| free(txn, (namespace, name), *slot, lease))
 }
 
-/// Refuses a writer whose grant holds the lock no more.
+/// Refuses a writer whose grant no longer holds the lock.
 pub(crate) fn check(view: View<'_>, namespace: &str, name: &str, token: u64) -> Result<(), Stop> {
     #[cfg(feature = "plant")]
     if plant::is(Plant::LockNotChecked) {

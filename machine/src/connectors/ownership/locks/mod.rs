@@ -1,41 +1,44 @@
-//! Locks: names that a few may hold at a time, each for as long as its lease lives.
+//! Locks: names that a limited number of leases may hold at a time. A lease holds a lock only while the lease lives.
 //!
 //! # Model
 //!
-//! A lock has slots, one unless its first caller asks for more. A lease takes a free slot, or stands in line for
-//! one. The grant's *token* is the revision that gave it: proof for writes ([`fenced`](crate::fenced))
-//! and for everything outside that compares tokens. Slots have numbers, from 0 on, and may have names.
+//! A lock has one slot, unless its first caller asks for more. A lease takes a free slot, or queues for one. The
+//! grant's *token* is the revision of the grant. The token proves ownership to writes ([`fenced`](crate::fenced)) and
+//! to external systems that compare tokens. Slots are numbered from 0, and may have names.
 //!
-//! A lock with one unnamed slot can be shared: a lease names a *capacity*, and takes some units of it, its
-//! *weight*. Each such holder has a slot number and a token too. A lease that asks for the one slot is exclusive.
+//! A lock with one unnamed slot can be shared. To share it, a lease specifies the lock's *capacity* in units, and takes
+//! some of those units. The number of units taken is the lease's *weight*. Each such holder also has a slot number and
+//! a token. A lease that asks for the single slot instead of units holds the lock exclusively.
 //!
 //! | file | content |
 //! |---|---|
-//! | `want.rs` | what a lease asks for, and who it says it is |
+//! | `want.rs` | what a lease asks for, and how its requester describes itself |
 //! | `rows.rs` | the tables, their events and their audit |
-//! | `grants.rs` | who gets a lock, and when |
-//! | `line.rs` | the length of a queue |
+//! | `grants.rs` | which lease gets a lock, and when |
+//! | `queue_length.rs` | the length of a queue |
 //! | `parties.rs` | the weight and the description of each holder and waiter, and the capacity |
 //! | `read.rs` | queries |
 //!
 //! # Invariants
 //!
-//! - There are never more holders than slots, or with a capacity than [`SLOTS_MAX`]. No two are in one slot, and
-//!   each is a lease of its own.
-//! - The weights of the holders never add up to more than the capacity. An exclusive holder is alone.
-//! - A token is the revision of its grant: it rises with every grant, also of a lock that was gone in between.
-//! - A lock has rows while it is held or waited for, and none before and after. Its slots stay the same meanwhile.
-//!   Its capacity stays the same while a holder or waiter has named it.
-//! - Only the first lease in the queue can get the lock, even if a later one would fit.
-//! - From [`level::WEIGHTS`] on, no command reads a whole queue, except once to count one from before.
+//! - A lock without a capacity never has more holders than slots. A lock with a capacity has at most [`SLOTS_MAX`]
+//!   holders. Each holder has its own slot and its own lease.
+//! - The weights of the holders never add up to more than the capacity. An exclusive holder is the only holder.
+//! - A token is the revision of its grant, so tokens increase with every grant, even if the lock was removed in
+//!   between.
+//! - A lock has rows only while it has holders or waiters, and its slots do not change in that time. The capacity does
+//!   not change as long as any current holder or waiter has specified a capacity.
+//! - Only the first lease in the queue can get the lock, even if the lock has room for a later lease.
+//! - From [`level::WEIGHTS`] on, no command reads a whole queue. The exception is a queue from before that level, which
+//!   is counted once.
 //!
 //! # What it leaves out
 //!
-//! Renewing and ending leases: `masters.rs` does that for all of them.
+//! This module does not renew or end leases. `masters.rs` does both for all leases.
 
 mod grants;
-mod line;
 mod parties;
+mod queue_length;
 mod read;
 mod rows;
 mod want;
@@ -51,7 +54,7 @@ use crate::ground::table::{self, Txn, View};
 pub use grants::LOCKS_PER_LEASE_MAX;
 use grants::{Asked, Outcome};
 pub(crate) use grants::{check, free_all, has_freed, serve_freed};
-pub use line::AHEAD_EXACT_MAX;
+pub use queue_length::AHEAD_EXACT_MAX;
 pub use read::{Counts, Held, Holder, Waiter, counts, get, holder, list, namespaces};
 pub(crate) use read::{awaits, grant_of, lease_of};
 use rows::QUEUES;
@@ -66,29 +69,29 @@ pub use want::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
-    /// Opens a lease for locks alone: it makes no master active.
+    /// Opens a lease that is only for locks, and activates no master.
     OpenLease {
         namespace: String,
-        /// How long it lives without a renewal.
+        /// How long the lease lives without a renewal.
         ttl_ms: u64,
-        /// How long it lives at most once its holder's connection has broken; 0: as long as ever.
+        /// The most time that the lease has left once its holder's connection breaks; 0 for no such limit.
         grace_ms: u64,
     },
-    /// Takes a free slot of a lock. This is [`Command::Ask`] for states below [`level::WEIGHTS`]: it writes only
-    /// rows that older nodes know.
+    /// Takes a free slot of a lock. Used instead of [`Command::Ask`] below [`level::WEIGHTS`], and writes only rows
+    /// that older nodes understand.
     Acquire {
         namespace: String,
         name: String,
         slots: Slots,
         lease: u64,
-        /// Whether the lease stands in line if no slot is free.
+        /// Whether the lease joins the queue if no slot is free.
         waits: bool,
-        /// The first lease under which its holder has waited for this grant; 0 for a new waiter.
+        /// The first lease under which the caller waited for this grant; 0 for a new waiter.
         first_lease: u64,
     },
-    /// Gives a slot back, if it is held under this token.
+    /// Releases a slot, if it is held under this token.
     Release { namespace: String, name: String, token: u64 },
-    /// Does not wait any more.
+    /// Leaves the queue.
     StopWaiting { namespace: String, name: String, lease: u64 },
     /// Takes a slot or units of a lock, and records who asked and when. Fields are as in [`Command::Acquire`].
     Ask {
@@ -114,20 +117,20 @@ pub enum Reply {
     Granted {
         /// The fence: the revision of the grant.
         token: u64,
-        /// Which slot it has.
+        /// The slot that the lease holds.
         slot: u64,
     },
     /// The lease waits for the lock.
     Waiting {
-        /// How many wait before it. May be too high if the lease is neither the last nor among the first
-        /// [`AHEAD_EXACT_MAX`].
+        /// How many leases are ahead in the queue. The number is exact if the lease is last or among the first
+        /// [`AHEAD_EXACT_MAX`], and may be too high otherwise.
         ahead: u64,
     },
     /// The lock cannot be granted now; nothing changed.
     Taken,
     /// Whether the lock was held under that token.
     Released(bool),
-    /// Whether the lease waited.
+    /// Whether the lease was waiting.
     Stopped(bool),
 }
 
@@ -142,7 +145,7 @@ impl Command {
         }
     }
 
-    /// The lock that it is about.
+    /// The lock that the command refers to.
     fn lock(&self) -> Option<rows::Key<'_>> {
         match self {
             Command::OpenLease { .. } => None,
@@ -199,7 +202,7 @@ impl Operation for Command {
             {
                 table::of_rows(6, 5 * self.text_bytes())
             }
-            // Any number can be opened, unlike leases of masters. The secret that they have takes a row's room.
+            // Unlike masters' leases, lock leases are not limited in number. The extra row covers the lease's secret.
             Command::OpenLease { .. } => table::of_rows(3, self.text_bytes()),
             Command::Acquire { .. }
             | Command::Release { .. }
@@ -236,7 +239,8 @@ impl Operation for Command {
                 Ok(Reply::Released(grants::release(txn, (namespace, name), *token)?))
             }
             Command::StopWaiting { namespace, name, lease } => {
-                // Tickets can be equal in two namespaces. Older nodes compare only the tickets.
+                // Places in two namespaces can have equal tickets. Older nodes compare only the tickets, not the
+                // namespaces.
                 let may_wait = context.level < level::WEIGHTS
                     || QUEUES.has_place(txn.view(), namespace, name, *lease)?;
                 Ok(Reply::Stopped(

@@ -1,13 +1,13 @@
-//! The rows that describe holders and waiters, and the capacity that follows from their weights.
+//! The rows that describe a lock's holders and waiters, and that track how much of the lock's capacity is used.
 //!
-//! A party enters when its lease first holds or awaits a lock, and leaves when it no longer does either.
+//! A party is added when its lease first holds or waits for a lock. It is removed when the lease does neither.
 
 use super::rows::{CAPACITIES, Capacity, Key, PARTIES, Party};
 use super::want::Requester;
 use crate::ground::fault::Fault;
 use crate::ground::table::{Txn, View};
 
-/// Records a new party, and the capacity that it names.
+/// Records a new party, and the capacity that it specifies.
 pub(super) fn enter(
     txn: &mut Txn<'_>,
     key: Key<'_>,
@@ -23,7 +23,7 @@ pub(super) fn enter(
     PARTIES.put(txn, (lease, key.1), party)
 }
 
-/// A party with another requester than it has; `None` if nothing would change.
+/// The party with its requester replaced; `None` if nothing would change.
 pub(super) fn renamed(
     view: View<'_>,
     name: &String,
@@ -47,14 +47,14 @@ pub(super) fn hold(txn: &mut Txn<'_>, key: Key<'_>, lease: u64) -> Result<(), Fa
     PARTIES.put(txn, (lease, key.1), &Party { since_wall_ms: txn.wall_ms, ..party })
 }
 
-/// What a party was.
+/// Whether a party was a holder or a waiter.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Holder,
     Waiter,
 }
 
-/// Forgets a party, and frees its units if it held them.
+/// Removes a party, and frees its units if it was a holder.
 pub(super) fn leave(txn: &mut Txn<'_>, key: Key<'_>, lease: u64, role: Role) -> Result<(), Fault> {
     let Some(party) = PARTIES.get(txn.view(), (lease, key.1))? else { return Ok(()) };
     PARTIES.delete(txn, (lease, key.1));
@@ -73,7 +73,7 @@ pub(super) fn leave(txn: &mut Txn<'_>, key: Key<'_>, lease: u64, role: Role) -> 
     }
 }
 
-/// The capacity that a lease has named.
+/// The capacity that a lease has specified.
 fn named_capacity(view: View<'_>, key: Key<'_>, lease: u64) -> Result<Capacity, Fault> {
     CAPACITIES.get(view, key)?.ok_or_else(|| miscounted(lease))
 }

@@ -1,4 +1,4 @@
-//! Queries of locks. A lease that has lapsed is neither holder nor waiter, even while it has rows.
+//! Lock queries. A lapsed lease is neither a holder nor a waiter, even if it still has rows.
 
 use super::rows::{CAPACITIES, GRANTS, Grant, HELD, LOCKS, Lock, PARTIES, Party, QUEUES};
 use super::want::{Requester, SLOTS_MAX, Slots};
@@ -8,46 +8,47 @@ use crate::ground::limits::{PAGE_BYTES_MAX, PAGE_MAX};
 use crate::ground::rows::State;
 use crate::ground::table::View;
 
-/// A lock as it is read.
+/// A lock as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     /// Its name.
     pub name: String,
-    /// How many may hold it. With a capacity, that many, but at most [`SLOTS_MAX`].
+    /// How many leases may hold the lock. For a lock with a capacity: the capacity, capped at [`SLOTS_MAX`].
     pub slots: Slots,
-    /// Its units, while a holder or waiter has named them. A party without a weight then takes all.
+    /// The lock's capacity in units, if a current holder or waiter has specified one. In a lock with a capacity, a
+    /// party without a weight takes all units.
     pub capacity: Option<u64>,
-    /// Who holds it, in order of the slots.
+    /// Its holders, in slot order.
     pub holders: Vec<Holder>,
-    /// Who waits for it, in the order in which they will get it.
+    /// The waiters, in the order in which they will get the lock.
     pub waiters: Vec<Waiter>,
 }
 
-/// Who holds a slot.
+/// The holder of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     /// The slot.
     pub slot: u64,
-    /// The lease that holds it.
+    /// The lease that holds the slot.
     pub lease: u64,
-    /// The revision that granted it.
+    /// The revision that granted the slot.
     pub token: u64,
-    /// How long the lease has to run by the cluster clock.
+    /// The lease's remaining time by the cluster clock.
     pub remaining_ms: u64,
-    /// What it holds, who it is, and since when.
+    /// The holder's weight and requester, and when the holder got the lock.
     pub party: Party,
 }
 
-/// Who waits for a lock.
+/// A waiter for a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiter {
     /// The lease that waits.
     pub lease: u64,
-    /// What it waits for, who it is, and since when.
+    /// The waiter's weight and requester, and when the wait began.
     pub party: Party,
 }
 
-/// One lock; None if nobody holds it or waits for it.
+/// Gets one lock; `None` if it has no holders or waiters.
 pub fn get(state: &State, namespace: &str, name: &str) -> Result<Option<Held>, Fault> {
     let lock = LOCKS.get(state.view(), (namespace, name))?;
     lock.map(|lock| read(state.view(), namespace, name.to_owned(), lock)).transpose()
@@ -63,7 +64,7 @@ pub fn holder(
     lease_of(state.view(), namespace, name, token)
 }
 
-/// As [`holder`], within a step.
+/// The lease that holds a lock under this token. Like [`holder`], but for use within a step.
 pub(crate) fn lease_of(
     view: View<'_>,
     namespace: &str,
@@ -90,13 +91,13 @@ pub(crate) fn grant_of(
     Ok(GRANTS.get(view, (namespace, name, slot))?.map(|grant| (grant.token, slot)))
 }
 
-/// Whether a lease waits for the lock of this name in its namespace.
+/// Whether a lease waits for the named lock in the lease's namespace.
 pub(crate) fn awaits(view: View<'_>, name: &String, lease: u64) -> bool {
     QUEUES.tickets.contains(view, (lease, name))
 }
 
-/// The locks of a namespace behind a name (empty for the first page), in order of their names, and whether there
-/// are more. A page has at most [`PAGE_MAX`], and ends with the lock that takes it to [`PAGE_BYTES_MAX`].
+/// Lists a namespace's locks by name, starting after `after` (empty for the first page). Also returns whether there are
+/// more. A page ends at [`PAGE_MAX`] locks, or once its size reaches [`PAGE_BYTES_MAX`].
 pub fn list(state: &State, namespace: &str, after: &str) -> Result<(Vec<Held>, bool), Fault> {
     let (view, mut locks, mut bytes) = (state.view(), Vec::new(), 0);
     for row in LOCKS.scan_after(view, namespace, (namespace, after)) {
@@ -116,14 +117,14 @@ pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
     LOCKS.namespaces(state.view()).take(limit).collect()
 }
 
-/// How much of the locks is in use, in all namespaces. Leases that have just lapsed still count.
+/// Lock usage in all namespaces. Leases that have just lapsed still count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counts {
-    /// Locks that are held or waited for.
+    /// Locks that have holders or waiters.
     pub locks: u64,
     /// Slots that are held.
     pub held: u64,
-    /// Places in their queues.
+    /// Waiters in all queues.
     pub places: u64,
 }
 
@@ -152,9 +153,9 @@ fn read(view: View<'_>, namespace: &str, name: String, lock: Lock) -> Result<Hel
 }
 
 impl Held {
-    /// The most that it takes in a response.
+    /// The lock's maximum size in a response.
     fn bytes_max(&self) -> usize {
-        /// More than the numbers, tags and lengths of a lock, a holder or a waiter take.
+        /// An upper bound on the size of the numbers, tags and lengths of a lock, holder or waiter.
         const FIXED_BYTES: usize = 80;
         let holders = self.holders.iter().map(|holder| &holder.party);
         let parties = holders.chain(self.waiters.iter().map(|waiter| &waiter.party));

@@ -1,7 +1,7 @@
-//! The rows of locks, their events, and what must hold between them.
+//! The rows of locks, their events, and their audit.
 //!
-//! The tables from 0x76 on exist since [`level::WEIGHTS`](crate::level::WEIGHTS). Only
-//! [`Command::Ask`](super::Command::Ask) creates rows in them; all commands keep those rows up to date.
+//! The tables from 0x76 on were added with [`level::WEIGHTS`](crate::level::WEIGHTS). Only
+//! [`Command::Ask`](super::Command::Ask) creates rows in them, but all commands keep those rows up to date.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +45,7 @@ pub(super) type Key<'a> = (&'a str, &'a String);
 /// A lock that is in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lock {
-    /// Never changes while there is this row. `Count(1)` if the lock has a capacity.
+    /// Never changes while this row exists. `Count(1)` if the lock has a capacity.
     pub(super) slots: Slots,
     /// How many leases hold it.
     pub(super) held: u64,
@@ -58,25 +58,26 @@ pub(super) struct Grant {
     pub(super) token: u64,
 }
 
-/// The capacity of a lock, while a holder or waiter has named it.
+/// The capacity of a lock. Exists as long as a current holder or waiter has specified a capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Capacity {
-    /// Never changes while there is this row.
+    /// Never changes while this row exists.
     pub(super) units: u64,
-    /// The sum of the holders' weights; 0 under a holder without one. Grants depend on it.
+    /// The sum of the holders' weights; 0 if the holder has no weight. Grants depend on this.
     pub(super) used: u64,
-    /// How many holders and waiters have named it. The row goes with the last.
+    /// How many holders and waiters have specified the capacity. The row is removed when the last one leaves.
     pub(super) named_by: u64,
 }
 
-/// A holder or waiter. The default stands for one that asked below [`level::WEIGHTS`](crate::level::WEIGHTS).
+/// A holder or waiter. The default value stands for a party that asked for the lock before the cluster reached
+/// [`level::WEIGHTS`](crate::level::WEIGHTS).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
-    /// Its units; `None` if it asked for a slot. Never changes. Grants depend on it.
+    /// The party's units; `None` if it asked for a slot. The weight never changes, and grants depend on it.
     pub weight: Option<u64>,
-    /// Who it says it is; a repeated request replaces it. For display only.
+    /// The party's self-reported identity. A repeated request replaces it. For display only.
     pub requester: Option<Requester>,
-    /// When it got the lock, or until then when it began to wait; 0 if unknown. The leader's wall clock, in
+    /// When a holder got the lock, or when a waiter began to wait; 0 if unknown. The time is the leader's wall clock in
     /// milliseconds since 1970, for display only.
     pub since_wall_ms: u64,
 }
@@ -102,7 +103,7 @@ impl Value for Party {
 }
 
 impl Lock {
-    /// Whether there is room for one more holder of this weight.
+    /// Whether one more holder with this weight fits.
     pub(super) fn has_room(&self, capacity: Option<Capacity>, weight: Option<u64>) -> bool {
         let (Some(Capacity { units, used, .. }), Some(weight)) = (capacity, weight) else {
             let count = self.slots.count();
@@ -117,17 +118,17 @@ impl Lock {
     }
 }
 
-/// The weight that a holder or waiter has named.
+/// The weight that a holder or waiter has specified.
 pub(super) fn weight(view: View<'_>, lease: u64, name: &String) -> Result<Option<u64>, Fault> {
     Ok(PARTIES.get(view, (lease, name))?.and_then(|party| party.weight))
 }
 
-/// Whether there is room for a lease in the lock's queue.
+/// Whether the lock has room for this waiting lease.
 pub(super) fn fits(view: View<'_>, key: Key<'_>, lock: &Lock, lease: u64) -> Result<bool, Fault> {
     Ok(lock.has_room(CAPACITIES.get(view, key)?, weight(view, lease, key.1)?))
 }
 
-/// What those who watch learn of a slot: who holds it from this revision on.
+/// The watch event for a slot: its holder from this revision on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The lock's namespace.
@@ -136,7 +137,7 @@ pub struct Event {
     pub name: String,
     /// The slot.
     pub slot: u64,
-    /// The holder's lease and the token of the grant; None if the slot is free.
+    /// The holder's lease and the token of the grant; `None` if the slot is free.
     pub holder: Option<(u64, u64)>,
 }
 
@@ -146,12 +147,12 @@ impl Event {
     }
 }
 
-/// Whether a row is one that those who watch learn of.
+/// Whether a change to this row is reported to watchers.
 pub(crate) fn is_event(key: &[u8]) -> bool {
     GRANTS.has(key)
 }
 
-/// The event of a changed row; None if it is none of this connector's.
+/// The event for a changed row; `None` if it is not one of this connector's events.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     GRANTS.row(key, value).map(|row| {
         let ((namespace, name, slot), grant) = row?;
@@ -160,7 +161,7 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
     })
 }
 
-/// Spells a row of a lock.
+/// Describes a row of a lock.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     LOCKS
         .describe(key, value)
@@ -172,7 +173,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
         .or_else(|| PARTIES.describe(key, value))
 }
 
-/// Appends what does not hold of the invariants of locks.
+/// Appends any violations of the invariants of locks.
 pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> Result<(), Fault> {
     let (mut grants, mut capacities) = (0, 0);
     for row in LOCKS.scan_all(view) {

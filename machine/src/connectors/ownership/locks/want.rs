@@ -1,56 +1,56 @@
-//! What a lease asks of a lock, who it says it is, and the limits of both.
+//! What a lease asks of a lock, how its requester describes itself, and the limits of both.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
 
-/// Most slots of a lock, and most holders of one with a capacity: a release looks at all holders.
+/// Maximum number of slots of a lock, and of holders of a lock with a capacity. A release scans all holders.
 pub const SLOTS_MAX: u64 = 1024;
-/// Most bytes of the names of a lock's slots (8 KiB), which are compared with each request for it.
+/// Maximum total size of a lock's slot names (8 KiB). Every request for the lock compares these names.
 pub const SLOTS_BYTES_MAX: u64 = 8 << 10;
-/// Largest capacity (2^63). Clients name it for a shared lock without a limit.
+/// Maximum capacity (2^63). Clients use it for a shared lock without a limit.
 pub const CAPACITY_MAX: u64 = 1 << 63;
 /// Longest host name of a requester, in bytes: the longest name in DNS (RFC 1035, 2.3.4).
 pub const HOST_BYTES_MAX: u64 = 255;
-/// Longest label of a requester, in bytes. A lock with all its holders and waiters then takes about 1 MiB.
+/// Longest label of a requester, in bytes. At this length, a lock with all its holders and waiters takes about 1 MiB.
 pub const LABEL_BYTES_MAX: u64 = 256;
 
 /// What a lease asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Want {
-    /// One of these slots. The only slot of `Count(1)` is all of the lock, also if others share it by units.
+    /// One of these slots. `Count(1)` asks for the whole lock, even if other leases share the lock by units.
     Slots(Slots),
     /// A part of a capacity.
     Units {
         /// How many units the lock has: 1 to [`CAPACITY_MAX`].
         capacity: u64,
-        /// How many of them the lease takes: 1 to `capacity`.
+        /// How many units the lease takes: 1 to `capacity`.
         weight: u64,
     },
 }
 
-/// Who asks for a lock, in its own words. For display only.
+/// The self-reported identity of a caller that asks for a lock. For display only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requester {
-    /// Its machine.
+    /// Its host name.
     pub host: String,
-    /// Its process; 0 if unknown.
+    /// Its process id; 0 if unknown.
     pub pid: u32,
     /// Any text.
     pub label: String,
 }
 
-/// How many may hold a lock at a time.
+/// How many leases may hold a lock at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Slots {
-    /// So many, known by their numbers.
+    /// This many slots, identified by number.
     Count(u64),
-    /// One for each name.
+    /// One slot for each name.
     Named(Vec<String>),
 }
 
 impl Slots {
-    /// How many there are.
+    /// The number of slots.
     pub fn count(&self) -> u64 {
         match self {
             Slots::Count(count) => *count,
@@ -59,7 +59,7 @@ impl Slots {
     }
 
     pub(super) fn text_bytes(&self) -> usize {
-        /// The longest length of a name, beside it.
+        /// Maximum size of a name's encoded length.
         const LENGTH_BYTES: usize = 3;
         match self {
             Slots::Count(_) => 0,
@@ -82,7 +82,7 @@ impl Slots {
 }
 
 impl std::fmt::Display for Slots {
-    /// For people. Stored with a refusal, so it never changes.
+    /// A human-readable form. It is stored with refusals, so it must never change.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Slots::Count(1) => f.write_str("1 slot"),
@@ -101,7 +101,7 @@ impl Want {
         }
     }
 
-    /// The capacity that it names.
+    /// The capacity that the request specifies.
     pub(super) fn capacity(&self) -> Option<u64> {
         match self {
             Want::Slots(_) => None,
@@ -109,7 +109,7 @@ impl Want {
         }
     }
 
-    /// The weight that it names.
+    /// The weight that the request specifies.
     pub(super) fn weight(&self) -> Option<u64> {
         match self {
             Want::Slots(_) => None,
@@ -148,7 +148,7 @@ impl Requester {
     }
 }
 
-/// The size of a lock, for people. Stored with a refusal, so it never changes.
+/// A lock's size in human-readable form. It is stored with refusals, so it must never change.
 pub(super) fn spell_size(slots: &Slots, capacity: Option<u64>) -> String {
     match capacity {
         None => slots.to_string(),
@@ -157,7 +157,7 @@ pub(super) fn spell_size(slots: &Slots, capacity: Option<u64>) -> String {
     }
 }
 
-/// A weight, for people. Stored with a refusal, so it never changes.
+/// A weight in human-readable form. It is stored with refusals, so it must never change.
 pub(super) fn spell_weight(weight: Option<u64>) -> String {
     weight.map_or("exclusively".to_owned(), |weight| format!("with weight {weight}"))
 }

@@ -1,7 +1,8 @@
-//! The limit on the calls of one client connection. A stream counts until its answer begins.
+//! Limits the concurrent calls on one client connection. A stream counts until its response begins.
 //!
-//! Invariant: the request of a known caller is read while it waits. Unread bytes would use up the connection's
-//! window (RFC 9113, section 5.2), and the calls in progress would never get the rest of their requests.
+//! Invariant: an authenticated caller's request is read while the call waits. Otherwise the unread bytes would exhaust
+//! the connection's flow-control window (RFC 9113, section 5.2), and the running calls would never receive the rest of
+//! their requests.
 
 use std::pin::pin;
 
@@ -16,12 +17,12 @@ use tonic::{Code, Status};
 
 use crate::grpc::status::to_stranger;
 
-/// Calls in progress on one connection; more wait.
+/// Maximum number of running calls per connection. Further calls wait.
 pub(crate) const CALLS_MAX: u32 = 256;
-/// The requests of the waiting calls of one connection, in bytes: over a hundred of the largest values.
+/// Maximum request bytes of the waiting calls on one connection. Fits over a hundred values of maximum size.
 const WAITING_BYTES_MAX: usize = 128 << 20;
 
-/// See the module.
+/// The running and waiting calls of one connection.
 pub(crate) struct Calls {
     places: Semaphore,
     waiting_bytes: Semaphore,
@@ -35,11 +36,11 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// Carries out a call when it has a place.
+    /// Runs a call as soon as the limit allows.
     pub(crate) async fn run(&self, request: Request, next: Next) -> Response {
         let (_place, request) = match self.places.try_acquire() {
             Ok(place) => (place, request),
-            // Boxed because it is rare, and would make the future of every call larger.
+            // Boxed because waiting is rare, and would otherwise enlarge the future of every call.
             Err(_) => match Box::pin(self.wait(request)).await {
                 Ok(waited) => waited,
                 Err(status) => return status.into_http(),
@@ -48,7 +49,8 @@ impl Calls {
         next.run(request).await
     }
 
-    /// The same for a probe. Its request is tiny, and a stranger gets no memory for a larger one.
+    /// Runs a health probe under the connection's call limit. Probe requests are tiny, and an unauthenticated caller
+    /// gets no memory for a larger request.
     pub(crate) async fn run_probe(&self, request: Request, next: Next) -> Response {
         let _place = self.place().await;
         next.run(request).await

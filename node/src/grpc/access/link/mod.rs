@@ -1,4 +1,4 @@
-//! What is known about an accepted connection, and closing it when its caller loses the right to it.
+//! Tracks accepted connections, and closes a connection when its caller loses access.
 //!
 //! Closing the connection ends all its streams, even those whose caller has stopped reading.
 
@@ -21,9 +21,9 @@ use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant, locked};
 use crate::security::tokens;
 
-/// Most watches on one connection.
+/// Maximum number of watches on one connection.
 pub(crate) const WATCHES_MAX: usize = 1024;
-/// How long a connection to a secured node stays open before its caller has proved who it is.
+/// How long a connection to a secured node stays open without authentication.
 const STRANGER_MAX: Duration = Duration::from_secs(10);
 
 /// One connection. Each of its requests has an `Arc<Link>` in its extensions.
@@ -31,36 +31,36 @@ pub(crate) struct Link {
     pub(crate) remote: SocketAddr,
     pub(super) proof: Proof,
     pub(super) calls: calls::Calls,
-    /// One permit for each further watch.
+    /// One permit for each watch that may still be opened.
     pub(crate) watches: Arc<Semaphore>,
     since: Instant,
-    /// When it ends unless it speaks HTTP/2; `None` until a request has set that.
+    /// The deadline for closing a connection that does not use HTTP/2. `None` until a request sets a deadline.
     until: Mutex<Option<Instant>>,
-    /// Why its calls were let in. A proxy sends the calls of several callers on one connection.
+    /// Why the connection's calls were admitted. A proxy sends the calls of several callers on one connection.
     passes: Mutex<BTreeSet<Pass>>,
     is_cut: AtomicBool,
     task: AtomicWaker,
 }
 
-/// What the handshake has shown.
+/// What the TLS handshake proved.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Proof {
     /// There was no handshake.
     Plain,
-    /// TLS, without a certificate of the caller.
+    /// TLS without a client certificate.
     Anonymous,
     /// TLS, and the caller has the key with this fingerprint.
     Key(String),
 }
 
-/// A reason to let a call in.
+/// A reason to admit a call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pass {
     /// The node was not secured.
     Unsecured,
     /// The connection has the key of a member.
     Member,
-    /// The call had the token with this id, of the credential with the id `of`.
+    /// The call presented token `id`, which belongs to the credential `of`.
     Token { id: u64, of: u64 },
 }
 
@@ -73,12 +73,12 @@ impl Link {
         if let Proof::Key(key) = &self.proof { Some(key) } else { None }
     }
 
-    /// Keeps the connection open until then, if it speaks HTTP/1.
+    /// Keeps an HTTP/1 connection open until `deadline`.
     pub(crate) fn stay_until(&self, deadline: Instant) {
         *locked(&self.until) = Some(deadline);
     }
 
-    /// The last such time.
+    /// The latest deadline that was set for the connection.
     pub(crate) fn until(&self) -> Option<Instant> {
         *locked(&self.until)
     }
@@ -87,14 +87,15 @@ impl Link {
         locked(&self.passes).insert(pass);
     }
 
-    /// Whether the connection has to end. If not, the task is woken when it has to.
+    /// Whether the connection must be closed. If it may stay open for now, `task` is woken once it must close.
     pub(crate) fn is_cut(&self, task: &Waker) -> bool {
         self.task.register(task);
         self.is_cut.load(Ordering::Acquire)
     }
 
-    /// Closes the connection before the next sweep if it has used a token that is retired by now. Its client then
-    /// connects with its new file and repeats the call, where a refusal would reach the program.
+    /// Closes the connection if it used a token that is now retired, without waiting for the next sweep. The client
+    /// then reconnects with its new credential file and retries the call. A refusal, in contrast, would reach the
+    /// application.
     pub(super) fn cut_if_retired(&self, state: &State, token: u64) {
         let is_retired = |pass: &Pass| match *pass {
             Pass::Token { id, of } => {
@@ -147,7 +148,7 @@ impl Links {
     pub(crate) fn sweep(&self, node: &crate::request::node::Node) {
         let (state, roster) = (node.applied.state(), node.peers.roster());
         for link in locked(&self.0).iter().filter_map(Weak::upgrade) {
-            // A credential may have been added, and used, since the state was taken.
+            // A credential may have been added and used since `state` was read.
             if !link.may_stay(&state, roster) && !link.may_stay(&node.applied.state(), roster) {
                 link.cut();
             }
@@ -155,7 +156,7 @@ impl Links {
     }
 }
 
-/// The connection that a request came on.
+/// The connection that a request arrived on.
 pub(crate) fn of(request: &axum::extract::Request) -> Arc<Link> {
     Arc::clone(request.extensions().get().expect("every accepted connection has a link"))
 }

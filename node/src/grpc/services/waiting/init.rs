@@ -1,9 +1,10 @@
-//! A whole init, run by the empty node that was asked: check all nodes, have all accept the founder, found.
+//! Runs an init on the empty node that received the request: checks all nodes, has them accept the founder, and founds
+//! the cluster.
 //!
-//! The runner keeps no state, and every runner derives the same founder. So inits can overlap, and any of them
-//! finishes one that was interrupted.
+//! The runner keeps no state, and every runner derives the same founder. So inits may overlap, and any init completes
+//! an interrupted one.
 //!
-//! Invariant: the admin's token is sent only to a node that has proved the seed's CA.
+//! Invariant: the admin's token is sent only to a node that has authenticated with the seed's CA.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +21,9 @@ use crate::grpc::status::to_stranger;
 use crate::raft::network::{Dialer, Expected};
 use crate::runtime;
 
-/// How long a node may take for one step, with the connection.
+/// Timeout for one step on one node, including the time to connect.
 const STEP_MAX: Duration = Duration::from_secs(5);
-/// Most nodes that one refusal describes, because it travels in a header.
+/// Maximum number of nodes described in one refusal, which must fit in a header.
 const CAUSES_MAX: usize = 5;
 
 /// The answers to one step, with the name of each node.
@@ -46,7 +47,8 @@ pub(super) async fn run(waiting: &Waiting, metadata: &MetadataMap) -> Result<Ini
         }
         if let Some((_, Ok(first))) = answers.first() {
             founder = first.incarnation;
-            // Found before any node writes: more accepted founders would need more directories to be emptied.
+            // Detect a conflicting founder before any node writes. Otherwise more directories would accept conflicting
+            // founders and need to be emptied.
             for (_, answer) in &mut answers {
                 if answer.as_ref().is_ok_and(|it| ![0, founder].contains(&it.accepted)) {
                     *answer = Err(refused(&other_founder(&waiting.seed)));
@@ -76,7 +78,7 @@ async fn ask(
     Ok(SeedsClient::new(channel).init(request).await?.into_inner())
 }
 
-/// Fails unless all nodes have agreed. Refusals come first, because waiting does not end them.
+/// Fails unless all nodes have agreed. Refusals are reported first, because waiting does not resolve them.
 fn check_all(answers: &Answers<'_>) -> Result<(), Status> {
     let failed = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().err()?)));
     let (refusing, missing): (Vec<_>, Vec<_>) = failed.partition(|(_, status)| {

@@ -1,6 +1,7 @@
-//! The client port of an empty node with a seed: it takes part in an init, and tells all other callers why it waits.
+//! The client port of an empty node with a seed. The node takes part in inits, and tells all other callers why it is
+//! waiting.
 //!
-//! `init` runs the steps of an init, and `step` carries out one of them here (decision 26).
+//! `init` runs the steps of an init, and `step` executes one step on this node (decision 26).
 
 mod init;
 mod step;
@@ -41,9 +42,9 @@ pub(crate) struct Seed {
     pub(crate) ca_hash: [u8; 32],
     pub(crate) secret: Token,
     pub(crate) admin: SecretHash,
-    /// Of all nodes, so never empty.
+    /// The names of all nodes. Never empty.
     pub(crate) names: BTreeSet<String>,
-    /// Of this node.
+    /// The name of this node.
     pub(crate) name: String,
 }
 
@@ -53,10 +54,10 @@ pub(crate) struct Waiting {
     dir: DataDir,
     gate: Gate,
     since: Instant,
-    /// The identity while the node is empty. Held while a step of an init writes to the disk.
+    /// The node's identity while it is empty. Locked while an init step writes to disk.
     empty: Mutex<Option<Identity>>,
     founded: Notify,
-    /// What callers are told. Held for moments.
+    /// Why the node is waiting, as told to callers. Only locked briefly.
     why: Mutex<String>,
 }
 
@@ -66,7 +67,8 @@ impl Waiting {
         Arc::new(Waiting { seed, dir, gate, since: runtime::now(), empty, founded, why })
     }
 
-    /// Takes part in inits until one makes this node the founder, or `joining` ends. `pending` is durable.
+    /// Takes part in inits until one makes this node the founder, or `joining` completes. `pending` must already be
+    /// durable.
     pub(crate) async fn until<E>(
         self: &Arc<Self>,
         pending: Identity,
@@ -83,17 +85,17 @@ impl Waiting {
         Ok(self.dir.identity().filter(|written| written.cluster_id.is_some()).unwrap_or(joined))
     }
 
-    /// Sets what probes and clients are told.
+    /// Sets the explanation for probes and clients.
     pub(crate) fn explain(&self, why: &str) {
         why.clone_into(&mut locked(&self.why));
     }
 
-    /// What they are told now.
+    /// The current explanation.
     pub(crate) fn why(&self) -> String {
         locked(&self.why).clone()
     }
 
-    /// Everything on the client port. `/livez` is left to `probes`.
+    /// All routes of the client port. `probes` handles `/livez`.
     pub(crate) fn routes(self: &Arc<Self>, probes: Routes) -> Routes {
         let bytes_max = usize::try_from(TEXT_BYTES_MAX).expect("it is small");
         let seeds = SeedsServer::new(Calls(Arc::clone(self))).max_decoding_message_size(bytes_max);
@@ -113,7 +115,8 @@ async fn answer(State(waiting): State<Arc<Waiting>>, request: Request, next: Nex
             Ok(()) => next.run(request).await,
             Err(status) => status.into_http(),
         },
-        // The caller repeats this in its own explanation, which would otherwise grow with each round.
+        // Keep this text short. The caller quotes it in its own explanation, which would otherwise grow with each
+        // round.
         JOIN => unavailable("it has no cluster either").into_http(),
         _ if is_grpc(request.headers()) => waiting.unavailable().into_http(),
         _ => {
@@ -137,7 +140,7 @@ fn check_admin(seed: &Seed, request: &Request) -> Result<(), Status> {
     Err(to_stranger(Code::Unauthenticated, "UNAUTHENTICATED", message))
 }
 
-/// With a reason for which clients of all releases try another node.
+/// A status whose reason makes clients of all releases try another node.
 fn unavailable(message: &str) -> Status {
     to_stranger(Code::Unavailable, "NO_LEADER", message)
 }

@@ -1,8 +1,8 @@
-//! One step of an init at an empty node.
+//! One step of an init on an empty node.
 //!
 //! Invariants:
-//! - A data directory accepts one founder, and says so only when that is durable.
-//! - A data directory founds at most one cluster, and only as the founder that it has accepted.
+//! - A data directory accepts only one founder, and confirms the founder only once the choice is durable.
+//! - A data directory founds at most one cluster, and only if it has accepted itself as the founder.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::runtime::{self, locked};
 use crate::security::audit;
 use crate::store::{DirError, Identity};
 
-/// After this time without a call, the cluster that took this node for a member counts as gone. Its nodes call
-/// several times a second.
+/// A cluster that mistook this node for a member counts as gone after this long without a call. The nodes of a live
+/// cluster call several times a second.
 const CALLED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(
@@ -37,7 +37,7 @@ pub(super) async fn run(
             "its list is {own:.400}, but another node's is {theirs:.400}; start all with the same --join"
         )));
     }
-    // The cluster may live on in nodes that are not listed.
+    // The cluster may still exist on nodes that are not listed.
     runtime::sleep(LISTEN.saturating_sub(waiting.since.elapsed())).await;
     if let Some((caller, at)) = waiting.gate.last_mistaken()
         && at.elapsed() < CALLED_WITHIN
@@ -47,7 +47,7 @@ pub(super) async fn run(
             caller.node_id, caller.cluster_id
         )));
     }
-    // On a thread, the step also ends if its caller hangs up.
+    // Run on a thread, so that the step completes even if its caller disconnects.
     let waiting = Arc::clone(waiting);
     runtime::blocking(move || carry_out(&waiting, &request)).await
 }
@@ -87,7 +87,7 @@ fn carry_out(waiting: &Waiting, request: &InitRequest) -> Result<InitResponse, S
     Ok(InitResponse { cluster_id: cluster_id.to_string(), founded, ..Default::default() })
 }
 
-/// Why a node that has accepted another founder refuses.
+/// The refusal text of a node that has accepted another founder.
 pub(super) fn other_founder(seed: &super::Seed) -> String {
     let first = seed.names.first().expect("the list has this node");
     format!(

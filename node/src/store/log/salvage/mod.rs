@@ -1,15 +1,15 @@
-//! Reads a log that `replay` refuses, and repairs it if nothing that matters is lost.
+//! Reads a log that `replay` refuses, and repairs the log if nothing important is lost.
 //!
-//! The stored state replaces the entries that it has applied, so only the later entries and the vote matter.
-//! Damage is of three kinds:
+//! The stored state makes the applied entries unnecessary, so only the later entries and the vote matter. There are
+//! three kinds of damage:
 //!
-//! - One wrong bit in a header is corrected with the header's checksum.
-//! - A wrong payload loses one record, and its header still says which.
-//! - Anything else is a *gap* in the chain of records. It may hide votes, entries and truncations, so nothing from
-//!   before a gap counts as current until a later record says so again.
+//! - One flipped bit in a header is corrected using the header's checksum.
+//! - A damaged payload loses one record, and its header still identifies that record.
+//! - Anything else is a *gap* in the chain of records. A gap may hide votes, entries and truncations, so data before a
+//!   gap counts as current only once a later record confirms it.
 //!
 //! Invariants:
-//! - The entries that are returned were together in the log at one time.
+//! - The returned entries were all in the log at the same time.
 //! - A repaired log has the last vote, and every synced entry after the stored state.
 
 #[cfg(test)]
@@ -30,11 +30,11 @@ use super::tip::{Tip, last_synced};
 use crate::store::dir::layout::LogFormat;
 use crate::store::{DataDir, Fault, StoreError, sync};
 
-/// What can be read of a damaged log, from one index on.
+/// The readable part of a damaged log, from some index on.
 #[derive(Debug, Default)]
 pub(crate) struct Remains {
     from: u64,
-    /// The entries from that index on, up to the first that is lost.
+    /// The entries from the requested index up to the first lost entry.
     pub(crate) entries: Vec<Bytes>,
     /// One past the last index that the log had; `None` if that is unknown.
     pub(crate) end: Option<u64>,
@@ -42,13 +42,13 @@ pub(crate) struct Remains {
     is_chained: bool,
     /// `None` if a later vote may be lost.
     vote: Option<Option<Vec<u8>>>,
-    /// Perhaps not the latest, which is allowed.
+    /// The commit position. It is allowed to be out of date.
     committed: Option<Vec<u8>>,
 }
 
 impl LogStore {
-    /// Reads the entries from `from` on out of a log that cannot be opened, and changes nothing. `older` gets
-    /// each readable entry before them. Blocks.
+    /// Reads the entries of a log that cannot be opened, starting at index `from`. Does not change the log. `older`
+    /// receives each readable entry before `from`. Blocks.
     pub(crate) fn remains(
         dir: &DataDir,
         from: u64,
@@ -61,8 +61,8 @@ impl LogStore {
         read(&path, from, older).map_err(StoreError::io("read", &path))
     }
 
-    /// Replaces a log that cannot be opened by one that is purged up to the stored state, as by
-    /// [`LogStore::purge_to`]. Returns `false`, and changes nothing, if that would lose anything. Blocks.
+    /// Replaces a log that cannot be opened. The new log is purged up to the stored state, as by
+    /// [`LogStore::purge_to`]. If the replacement would lose anything, returns `false` and changes nothing. Blocks.
     pub(crate) fn repair(
         dir: &DataDir,
         applied_index: u64,
@@ -100,11 +100,11 @@ impl Remains {
         Some(marks.chain((self.from..).zip(self.entries).map(entry)).collect())
     }
 
-    /// Takes in the next record; `payload` is `None` if it is damaged.
+    /// Adds the next record. `payload` is `None` if it is damaged.
     fn add(&mut self, header: &Header, payload: Option<&[u8]>) {
         let index = header.index;
         match header.kind {
-            // It only repeats the records before it.
+            // A start record only summarises the earlier records.
             Kind::Start => {
                 if let Some(summary) = payload.and_then(Summary::parse) {
                     (self.vote, self.committed) = (Some(summary.vote), summary.committed);
@@ -146,7 +146,7 @@ impl Remains {
 fn read(path: &Path, from: u64, mut older: impl FnMut(u64, &[u8])) -> io::Result<Remains> {
     let (numbers, mut synced) = (numbers(path)?, last_synced(path).unwrap_or_default());
     let mut remains = Remains { from, ..Remains::default() };
-    // The checksum of the last record, and where it ends.
+    // The checksum and the end position of the last record.
     let (mut before, mut end) = (0, Spot::default());
     for &number in &numbers {
         let bytes = fs::read(file_path(path, number))?;
@@ -186,8 +186,8 @@ fn read(path: &Path, from: u64, mut older: impl FnMut(u64, &[u8])) -> io::Result
     Ok(remains)
 }
 
-/// The header at `at`. If there is none although that place was synced: the corrected header, or else the next
-/// whole one.
+/// The header at `at`. If that position was synced but its header is invalid, tries to correct the header. If the
+/// correction fails, returns the next intact header.
 fn next_header(bytes: &[u8], at: Spot, before: u32, was_synced: bool) -> Option<(Spot, Header)> {
     let found = bytes.get(at.offset as usize..)?.first_chunk::<HEADER_BYTES>()?;
     let whole = Header::parse(found, at).map(|header| (at, header));
@@ -202,7 +202,7 @@ fn next_header(bytes: &[u8], at: Spot, before: u32, was_synced: bool) -> Option<
     flipped.map(|header| (at, header)).chain(headers(bytes, at)).next()
 }
 
-/// All whole headers of a file from `from` on.
+/// All intact headers in a file, starting at `from`.
 fn headers(bytes: &[u8], from: Spot) -> impl Iterator<Item = (Spot, Header)> {
     let offsets = (from.offset..).step_by(ALIGNED_TO).take_while(|at| (*at as usize) < bytes.len());
     offsets.filter_map(move |offset| {
@@ -211,7 +211,7 @@ fn headers(bytes: &[u8], from: Spot) -> impl Iterator<Item = (Spot, Header)> {
     })
 }
 
-/// Writes a new log beside the old one, and exchanges the two in one step.
+/// Writes a new log next to the old one, and swaps the two atomically.
 fn replace(path: &Path, records: &[Record], fault: Fault) -> Result<(), StoreError> {
     let new = path.with_extension("new");
     let mut tip = Tip::create(&new, fault)?;

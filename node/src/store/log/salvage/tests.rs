@@ -1,4 +1,4 @@
-//! A damaged log is repaired with everything after the stored state, or not at all.
+//! Tests that a damaged log is repaired with everything after the stored state, or not at all.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::super::replay;
 use super::super::tip::MARK_BLOCK_BYTES;
 use super::*;
 
-/// A synced log in several files, and what it has.
+/// A synced log in several files, and its contents.
 struct Written {
     temp: tempfile::TempDir,
     entries: Vec<Bytes>,
@@ -22,7 +22,7 @@ fn fault() -> Fault {
 }
 
 impl Written {
-    /// Entries from index 0 on, with votes and truncations among them.
+    /// Writes entries from index 0 on, mixed with votes and truncations.
     fn new(random: &mut StdRng, groups: usize) -> Written {
         let temp = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let mut log =
@@ -57,7 +57,7 @@ impl Written {
         self.temp.path().join("raft-log")
     }
 
-    /// Reads the log while one of its files has other content.
+    /// Reads the log with one of its files temporarily modified.
     fn read_with(&self, number: u64, from: usize, change: impl FnOnce(&mut Vec<u8>)) -> Remains {
         let file = file_path(&self.path(), number);
         let whole = fs::read(&file).expect("read");
@@ -105,7 +105,7 @@ fn what_is_called_complete_is_complete() {
     assert!(are_mixed, "{complete} complete, {repairable} repairable");
 }
 
-/// One wrong bit in an old entry kept a single node from starting, and from being recovered.
+/// Regression test: one flipped bit in an old entry kept a single node from starting and from being recovered.
 #[test]
 fn one_bit_costs_nothing_in_an_applied_entry_and_the_rest_of_the_log_in_a_later_one() {
     let log = Written::new(&mut StdRng::seed_from_u64(0), 12);

@@ -1,5 +1,5 @@
-//! The tasks behind the last [`events`](crate::monitoring::events): one observes the nodes, one exchanges the events with the other
-//! members, and one stores them.
+//! The tasks that maintain the recent [`events`](crate::monitoring::events). One observes the nodes, one exchanges the
+//! events with the other members, and one stores them.
 //!
 //! Invariant: while no event happens, nothing is sent and nothing is written.
 
@@ -20,21 +20,21 @@ use crate::request::node::Node;
 use crate::runtime::{self, locked};
 use observer::{Observer, Sight};
 
-/// The pause between two looks, exchanges or writes. It bounds what a flood of events costs.
+/// The pause between two observations, exchanges or writes. It limits the cost of a flood of events.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a near member may take for an exchange.
+/// Timeout for an exchange with a nearby member.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// The file of the events.
+/// The file that stores the events.
 #[derive(Clone)]
 pub(crate) struct Timeline {
     node: Arc<Node>,
-    /// The version in the file. Locked during a write, so that the last write of a stop waits for the one before.
+    /// The version in the file. Locked during a write, so that the final write at shutdown waits for the previous one.
     stored: Arc<Mutex<u64>>,
 }
 
 impl Node {
-    /// The last events, newest first, of all namespaces. Needs no quorum.
+    /// The recent events of all namespaces, newest first. Needs no quorum.
     pub(crate) fn recent_events(&self) -> Vec<Event> {
         self.applied.events.all().0
     }
@@ -60,7 +60,7 @@ impl Timeline {
         timeline
     }
 
-    /// Writes the events unless the file has them. Blocks for the disk.
+    /// Writes the events unless the file is up to date. Blocks on the disk.
     pub(crate) fn store(&self) {
         let mut stored = locked(&self.stored);
         let (events, version) = self.node.applied.events.all();
@@ -69,7 +69,7 @@ impl Timeline {
         }
         let (cluster_id, list) = (&self.node.peers.own().cluster_id, EventList { events });
         if let Err(error) = self.node.dir.write_events(cluster_id, &list.encode_to_vec()) {
-            // A full or broken disk has its own alarm. The next event is the next attempt.
+            // A full or broken disk has its own alarm. The next event triggers a retry.
             tracing::debug!("cannot write EVENTS: {error}");
         }
     }
@@ -121,14 +121,14 @@ async fn observe(node: Arc<Node>) {
     }
 }
 
-/// Exchanges the events with each member: once after the start, and again whenever they have changed.
+/// Exchanges events with each member, once at startup and then whenever the events change.
 async fn exchange(node: Arc<Node>) {
     let (events, distances) = (&node.applied.events, &node.peers.roster().distances);
     let mut told = BTreeMap::new();
     loop {
         let (version, mut members) = (events.version(), node.peers.roster().others());
         told.retain(|id, _| members.contains(id));
-        // The survey finds out when a member is back.
+        // The survey detects when a member is back.
         let is_failing = |id| distances.link(id).is_some_and(|link| link.failed_at.is_some());
         members.retain(|id| told.get(id) != Some(&version) && !is_failing(*id));
         let tell = async |id| {

@@ -1,7 +1,7 @@
 //! Turns one node's successive views of the cluster into events.
 //!
-//! Invariant: a node notes only changes that it has seen happen. What it learns after a start, a pause or a partition
-//! happened at a time that it does not know.
+//! Invariant: a node records only changes that it has observed. If the node learns of a change only after a start, a
+//! pause or a partition, it cannot know when the change happened.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::monitoring::words::millis;
 use crate::runtime::Instant;
 use crate::tasks::health::changes::LASTING;
 
-/// How far the time of an event may be off. After a longer gap between two looks, the process was paused.
+/// Maximum error in an event's time. A longer gap between two observations means that the process was paused.
 const GAP_MAX: Duration = Duration::from_secs(3);
 
 /// What a node knows at one moment.
@@ -25,9 +25,9 @@ pub(super) struct Sight {
     pub(super) unix_ms: u64,
     pub(super) term: u64,
     pub(super) leader: Option<u64>,
-    /// How long ago it heard from a leader.
+    /// How long ago the node heard from a leader.
     pub(super) silence: Option<Duration>,
-    /// Whether it leads or has caught up.
+    /// Whether the node is the leader or has caught up.
     pub(super) is_ready: bool,
     pub(super) health: ClusterHealth,
 }
@@ -38,16 +38,16 @@ pub(super) struct Observer {
     looked: Option<Instant>,
     /// The last term with a leader, and that leader.
     led: Option<(u64, u64)>,
-    /// Since when that leader has been gone, or has had no quorum.
+    /// The time since which the last leader has been gone, or has had no quorum.
     leaderless: Option<Instant>,
-    /// The last term that it saw without a leader.
+    /// The last term in which the node saw no leader.
     open_term: u64,
-    /// The members at the last look, if it was ready then.
+    /// The members at the last observation, if the node was ready then.
     members: Option<BTreeSet<u64>>,
     spells: BTreeMap<u64, Spell>,
 }
 
-/// A time in which a member has been silent, or has been answering.
+/// A period in which a member has been continuously silent or continuously answering.
 struct Spell {
     is_silent: bool,
     seen: Instant,
@@ -87,7 +87,7 @@ impl Observer {
             self.leaderless = lacks_quorum.then(|| since.unwrap_or(sight.now));
             return None;
         }
-        // A follower has just heard the new leader.
+        // Use `heard` only on a leader. On a follower, `heard` already refers to the new leader.
         let gap = heard.filter(|_| leads).or(since).map(|since| sight.now - since);
         let is_witness = gap.is_some_and(|gap| gap <= GAP_MAX || self.open_term == term);
         let leaderless_ms = gap.map(millis);
@@ -131,7 +131,7 @@ impl Observer {
     }
 }
 
-/// Whether a member is known to answer. One that has not been asked yet is not silent either.
+/// Whether a member is known to answer. A member that has not been asked yet counts as neither answering nor silent.
 fn answers(sight: &Sight, member: &MemberHealth) -> bool {
     let own = sight.health.members.iter().find(|it| it.node_id == sight.own);
     let mut links = own.and_then(|own| own.report.as_ref()).into_iter().flat_map(|it| &it.links);
@@ -142,7 +142,7 @@ fn answers(sight: &Sight, member: &MemberHealth) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! What n1 notes of what it sees. // H3
+    //! Tests which events n1 records for its observations. // H3
     use super::*;
     use MemberState::{NotReady, Silent, Sound};
 
@@ -154,7 +154,7 @@ mod tests {
     }
 
     impl Story {
-        /// n1 is ready, and has just heard a leader.
+        /// n1 is ready, and has just heard from a leader.
         fn new() -> Story {
             let start = crate::runtime::now();
             let sight = Sight {
@@ -170,7 +170,7 @@ mod tests {
             Story { observer: Observer::default(), events: Events::default(), start, sight }
         }
 
-        /// Looks once a second, and at `ms`.
+        /// Observes once a second, and at `ms`.
         fn wait(&mut self, ms: u64) {
             while self.sight.unix_ms < ms {
                 self.look(ms.min(self.sight.unix_ms + 1000));

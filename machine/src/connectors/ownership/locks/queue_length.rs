@@ -1,13 +1,14 @@
-//! The queue of a lock with its length, so that a lease can join it without counting the others.
+//! Stores the length of a lock's queue, so that a lease can join the queue without counting the other waiters.
 //!
-//! Invariant: a stored length is the number of places in the queue, and is not 0. A queue has none until a
-//! [`Command::Ask`](super::Command::Ask) joins it.
+//! Invariant: a stored length equals the number of places in the queue, and is never 0. A queue has no stored length
+//! until a lease joins through [`Command::Ask`](super::Command::Ask).
 
 use super::rows::{Key, LENGTHS, QUEUES};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::table::Txn;
 
-/// How many leases ahead of a waiter are counted. Beyond that, the reply names all other waiters.
+/// The most leases ahead of a waiter that are counted exactly. A waiter that is further back is told the number of all
+/// other waiters instead.
 pub const AHEAD_EXACT_MAX: u64 = 64;
 
 /// Stores the length of a queue, unless it is stored already. The caller joins the queue in the same step.
@@ -18,7 +19,7 @@ pub(super) fn keep_length(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> 
     }
 }
 
-/// Puts a lease into the queue, unless it waits already, and says how many are ahead of it.
+/// Adds a lease to the queue unless it is already waiting. Returns how many leases are ahead in the queue.
 pub(super) fn join(txn: &mut Txn<'_>, key: Key<'_>, lease: u64, since: u64) -> Result<u64, Stop> {
     let (namespace, name) = key;
     let Some(length) = LENGTHS.get(txn.view(), key)? else {
