@@ -8,7 +8,10 @@ use std::path::Path;
 
 const CIRCLE_MAX: usize = 3;
 /// Imports that do not count: the crate, the importing module, the start of the imported path, and why.
-const EXCEPTIONS: &[(&str, &str, &str, &str)] = &[];
+const EXCEPTIONS: &[(&str, &str, &str, &str)] = &[
+    ("node", "crate::runtime", "crate::sim", "the feature `sim` replaces tokio"),
+    ("node", "crate::raft::network", "crate::sim", "the feature `sim` replaces sockets"),
+];
 
 /// A path of modules and items. Those of modules begin with `crate`.
 type Name = Vec<String>;
@@ -17,6 +20,8 @@ type Name = Vec<String>;
 #[derive(Default)]
 struct Source {
     paths: Vec<Name>,
+    /// Within a room, a re-export counts only for the files that use it.
+    exports: Vec<Name>,
     /// What its `use` lines bring into scope.
     aliases: BTreeMap<String, Name>,
 }
@@ -46,8 +51,9 @@ impl Source {
                 if is_use {
                     source.aliases.insert(alias, path.clone());
                 }
-                // A re-export counts for the file that uses it.
-                if !is_export && path.len() > 1 {
+                if is_export {
+                    source.exports.push(path);
+                } else if path.len() > 1 {
                     source.paths.push(path);
                 }
             }
@@ -139,7 +145,10 @@ impl Crate {
     /// The other modules that each module imports.
     fn imports(&self) -> BTreeMap<String, BTreeSet<String>> {
         let of_file = |(module, source): (&Name, &Source)| {
-            let targets = source.paths.iter().map(|path| self.resolve(module, path));
+            let resolve = |path: &Name| self.resolve(module, path);
+            let exported = source.exports.iter().map(resolve);
+            let from_other_rooms = exported.filter(|target| target.get(1) != module.get(1));
+            let targets = source.paths.iter().map(resolve).chain(from_other_rooms);
             let others = targets.filter(|target| target != module).map(|target| target.join("::"));
             (module.join("::"), others.collect())
         };
