@@ -46,9 +46,6 @@ async fn ask_in(version: &str, endpoint: &str, method: &str, path: &str) -> anyh
 }
 
 /// As [`ask`] with the method `GET`.
-///
-/// # Errors
-/// As [`ask`].
 pub async fn get(endpoint: &str, path: &str) -> anyhow::Result<Page> {
     ask(endpoint, "GET", path).await
 }

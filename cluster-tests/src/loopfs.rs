@@ -152,9 +152,6 @@ impl LoopFs {
     }
 
     /// As [`LoopFs::create`], with the given number of inodes.
-    ///
-    /// # Errors
-    /// As [`LoopFs::create`].
     pub fn create_for(base: &Path, bytes: u64, inodes: u32) -> Result<LoopFs> {
         // Initialise everything now, so that no kernel thread writes to the image later. With a small journal and few
         // inodes, that is fast.
@@ -166,9 +163,6 @@ impl LoopFs {
     }
 
     /// As [`LoopFs::create`], with XFS, which needs 300 MiB.
-    ///
-    /// # Errors
-    /// As [`LoopFs::create`].
     pub fn create_xfs(base: &Path, bytes: u64) -> Result<LoopFs> {
         LoopFs::make(base, bytes, "xfs", &["-q", "-f"])
     }

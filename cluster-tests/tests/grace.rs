@@ -92,8 +92,7 @@ async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Res
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()> {
     let grace = lasting(Duration::from_secs(2));
-    let options = Options { hide_endpoints: true, ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let proxies = cluster.proxies().await?;
     let behind = cluster.client_behind(&proxies);
     let kept = Kept::begin(&cluster.client(), &behind, grace).await?;
@@ -120,8 +119,7 @@ async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     let grace = lasting(Duration::from_secs(1));
-    let options = Options { hide_endpoints: true, ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
     let heir = holder(&client, "heir", LONG_TTL).await?;

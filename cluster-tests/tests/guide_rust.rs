@@ -22,10 +22,9 @@ fn each_block_of_the_page_is_in_this_file() {
     for (literal, argument) in REPLACED {
         page = page.replace(literal, argument);
     }
-    let blocks: Vec<&str> = page.split("```rust\n").skip(1).collect();
+    let blocks = crate::docs::blocks(&page, "rust");
     assert!(!blocks.is_empty());
-    for block in blocks {
-        let code = block.split("```").next().unwrap_or_default();
+    for code in &blocks {
         assert!(source.contains(&words(code)), "copy this block into {}:\n{code}", file!());
     }
 }

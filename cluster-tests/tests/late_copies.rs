@@ -11,8 +11,7 @@ const VALUE: [u8; 8192] = [7; 8192];
 // G4 S3
 #[tokio::test(flavor = "multi_thread")]
 async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Result<()> {
-    let options = Options { hide_endpoints: true, ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let (leader, follower) = (cluster.leader().await?, cluster.follower().await?);
     let to_leader = Proxy::start(&cluster.endpoint(leader)).await?;
     let to_follower = Proxy::start(&cluster.endpoint(follower)).await?;

@@ -106,8 +106,7 @@ async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
     let ttl = lasting(Duration::from_secs(2));
-    let options = Options { hide_endpoints: true, ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let client = cluster.client();
     let rounds = scale(20, 2);
     let mut leads = Vec::new();
@@ -155,8 +154,7 @@ async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
 // M3
 #[tokio::test(flavor = "multi_thread")]
 async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
-    let options = Options { hide_endpoints: true, ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("late").await?;
     let proxy = Proxy::start(&cluster.endpoint(cluster.follower().await?)).await?;
@@ -196,8 +194,7 @@ async fn late_renewal_is_refused_and_revives_nothing() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
     let ttl = lasting(Duration::from_secs(1));
-    let options = Options { hide_endpoints: true, ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let client = cluster.client();
     for held_up in [true, false] {
         let name = if held_up { "requests" } else { "answers" };

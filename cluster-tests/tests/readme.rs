@@ -90,12 +90,8 @@ fn root() -> &'static Path {
 
 /// The lines of all blocks of the page in a language, under a heading.
 fn block(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
-    let page = std::fs::read_to_string(root().join("README.md"))?;
-    let (_, section) = page.split_once(&format!("\n## {heading}\n")).context("the heading")?;
-    let section = section.split("\n## ").next().unwrap_or_default();
-    let mark = format!("```{language}\n");
-    let blocks = section.split(&mark).skip(1);
-    let lines = blocks.filter_map(|block| block.split("```").next()).flat_map(str::lines);
+    let blocks = crate::docs::blocks_of("README.md", heading, language)?;
+    let lines = blocks.iter().flat_map(|block| block.lines());
     let lines: Vec<String> =
         lines.filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
     ensure!(!lines.is_empty(), "no block of {language} under {heading}");

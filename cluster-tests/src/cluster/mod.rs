@@ -119,9 +119,6 @@ impl Cluster {
     }
 
     /// As [`Cluster::start`], with three nodes and default options.
-    ///
-    /// # Errors
-    /// As [`Cluster::start`].
     pub async fn start_three() -> anyhow::Result<Cluster> {
         Cluster::start(3, Options::default()).await
     }
@@ -398,18 +395,12 @@ impl Cluster {
     }
 
     /// As [`Cluster::start_node`], with more arguments for this start.
-    ///
-    /// # Errors
-    /// As [`Cluster::start_node`].
     pub fn start_node_with(&self, index: usize, args: &[String]) -> anyhow::Result<()> {
         self.node(index).lock().start_with(args)
     }
 
     /// As [`Cluster::start_node`], with [`slow_elections`] for this start. Use it to enable elections in a test whose
     /// earlier steps need a fixed leader.
-    ///
-    /// # Errors
-    /// As [`Cluster::start_node`].
     pub fn start_electing(&self, index: usize) -> anyhow::Result<()> {
         self.start_node_with(index, &as_flags(slow_elections()))
     }

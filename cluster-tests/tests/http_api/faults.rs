@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released};
-use serde_json::Value;
 
 use super::{Answer, Caller};
 
@@ -21,10 +20,6 @@ pub(super) fn expect(
     Ok(answer)
 }
 
-pub(super) fn json(answer: &Answer) -> anyhow::Result<Value> {
-    serde_json::from_str(&answer.body).with_context(|| format!("{answer:?}"))
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retry_runs_once_after_an_unknown_outcome_and_a_new_leader() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -38,7 +33,7 @@ async fn a_retry_runs_once_after_an_unknown_outcome_and_a_new_leader() -> anyhow
 
     followers.iter().try_for_each(|index| cluster.pause(*index))?;
     let unknown = first.ask(&format!("{put}&timeout=300ms"), &key, "1")?;
-    let error = json(&unknown)?;
+    let error = unknown.json()?;
     ensure!(unknown.status == 504 && error["code"] == "outcome-unknown", "{unknown:?}");
     ensure!(error["applied"] == "unknown", "{unknown:?}");
     let holds = format!("GET /v1/holder?lock=deploy&fence={fence}");
@@ -135,7 +130,7 @@ async fn beside_a_node_of_1cde42b_it_reads_and_writes_after_the_upgrade() -> any
     upgrade(1).await?;
     let (caller, value) = (Caller::of(&cluster, 1), "/v1/state?object=job&key=k");
     ensure!(expect(&caller, 200, &format!("GET {value}"), &[], "")?.body == "1");
-    ensure!(json(&caller.ask("GET /v1/status", &[], "")?)?["voters"] == 2);
+    ensure!(caller.ask("GET /v1/status", &[], "")?.json()?["voters"] == 2);
     let put = format!("PUT {value}&timeout=1m");
     for (line, body) in [(&*put, "2"), ("POST /v1/lock?name=a&ttl=1s&timeout=1m", "")] {
         let refused = caller.ask(line, &[], body)?;

@@ -8,16 +8,15 @@ use std::process::Child;
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, NodeProcess, skip};
 
-use super::{Caller, doc, routes, run, shell};
+use super::{Caller, routes, run, shell};
+use crate::docs;
 
 const PRINTS: &str = "#=> ";
 const HAPROXY: &str = "/usr/sbin/haproxy";
 
 /// The blocks of the manual in a language.
 fn blocks(language: &str) -> anyhow::Result<Vec<String>> {
-    let (page, mark) = (doc("http.md")?, format!("```{language}\n"));
-    let blocks = page.split(&mark).skip(1).filter_map(|block| block.split("```").next());
-    Ok(blocks.map(str::to_owned).collect())
+    Ok(docs::blocks(&docs::read("docs/http.md")?, language))
 }
 
 #[test]
@@ -78,7 +77,7 @@ fn commands(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
         ensure!(fits(last, &expected), "printed {printed}, not {expected}");
     }
     let fetched = std::fs::read_to_string(cluster.dir().join("openapi.json"))?;
-    ensure!(fetched == doc("openapi.json")?, "the node serves another OpenAPI file");
+    ensure!(fetched == docs::read("docs/openapi.json")?, "the node serves another OpenAPI file");
     Ok(())
 }
 

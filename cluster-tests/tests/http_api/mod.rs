@@ -10,7 +10,6 @@ mod waiting;
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
@@ -19,13 +18,11 @@ use holdfast_cluster_tests::{Cluster, HANG, PATIENCE, holdfast};
 use holdfast_proto::tls;
 use serde_json::Value;
 
-fn doc(name: &str) -> anyhow::Result<String> {
-    Ok(std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name))?)
-}
+use crate::docs;
 
 /// The method and path of each operation in the OpenAPI file, apart from HEAD and OPTIONS.
 fn routes() -> anyhow::Result<BTreeSet<(String, String)>> {
-    let file: Value = serde_json::from_str(&doc("openapi.json")?)?;
+    let file: Value = serde_json::from_str(&docs::read("docs/openapi.json")?)?;
     let mut routes = BTreeSet::new();
     for (path, item) in file["paths"].as_object().context("paths")? {
         let methods = ["get", "put", "post", "delete", "patch"].into_iter();
@@ -137,10 +134,14 @@ impl Answer {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
+    fn json(&self) -> anyhow::Result<Value> {
+        serde_json::from_str(&self.body).with_context(|| format!("{self:?}"))
+    }
+
     /// Checks that this is a complete error for a request that was not applied. Returns its code.
     fn refusal(&self, status: u16) -> anyhow::Result<String> {
         ensure!(self.status == status, "not {status}: {self:?}");
-        let error: Value = serde_json::from_str(&self.body).with_context(|| format!("{self:?}"))?;
+        let error = self.json()?;
         let has = |field: &str| error[field].as_str().is_some_and(|text| !text.is_empty());
         ensure!(has("cause") && has("help") && error["applied"] == "no", "{self:?}");
         self.is_protected()?;

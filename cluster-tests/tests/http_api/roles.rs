@@ -107,7 +107,7 @@ fn try_all(caller: &Caller, may: May, mut fence: String) -> anyhow::Result<()> {
 }
 
 /// `words` are the name and flags of `clients add`.
-fn add(cluster: &Cluster, words: &str) -> anyhow::Result<Caller> {
+pub(super) fn add(cluster: &Cluster, words: &str) -> anyhow::Result<Caller> {
     run(cluster, &format!("rm -f new; holdfast clients add {words} --file new"))?;
     let token = Credential::read(cluster.dir().join("new"))?.file().token.clone();
     Ok(Caller { token: Some(token.into()), ..Caller::of(cluster, 0) })

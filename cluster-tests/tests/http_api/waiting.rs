@@ -6,9 +6,9 @@ use std::thread::{self, JoinHandle};
 
 use anyhow::{Context as _, anyhow, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options, scale};
-use holdfast_proto::secrets::CredentialFile;
 
-use super::faults::{expect, json};
+use super::faults::expect;
+use super::roles::add;
 use super::{Answer, Caller};
 use crate::metrics::Exposition;
 
@@ -93,7 +93,7 @@ async fn changes(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
 async fn queue(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let take = "POST /v1/lock?name=deploy&ttl=1h";
     let held = expect(caller, 200, take, &[], "")?;
-    let lock = || json(&expect(caller, 200, "GET /v1/lock?name=deploy", &[], "")?);
+    let lock = || expect(caller, 200, "GET /v1/lock?name=deploy", &[], "")?.json();
     ensure!(
         expect(caller, 409, &format!("{take}&wait=10ms"), &[], "")?.refusal(409)? == "lock-taken"
     );
@@ -109,7 +109,7 @@ async fn queue(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
 
     let fence = held.header("holdfast-fence").context("a fence")?;
     expect(caller, 200, &format!("DELETE /v1/lock?name=deploy&fence={fence}"), &[], "")?;
-    let (granted, holder) = (json(&next.answer()?)?, lock()?["holders"][0].take());
+    let (granted, holder) = (next.answer()?.json()?, lock()?["holders"][0].take());
     ensure!(holder["fence"] == granted["fence"] && holder["label"] == "next", "{granted} {holder}");
     ensure!(holder["lease_remaining_ms"].as_u64() > Some(3_000_000), "{holder}");
     Ok(())
@@ -133,10 +133,8 @@ fn one_connection(caller: &Caller) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_and_waits_belong_to_their_credential() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(1).await?;
-    let file = cluster.dir().join("ci.credential");
-    cluster.succeed(&["clients", "add", "ci", "--file", &file.to_string_lossy()])?;
-    let (admin, token) = (Caller::of(&cluster, 0), CredentialFile::read(&file)?.token.into());
-    let client = Caller { token: Some(token), ..admin.clone() };
+    let admin = Caller::of(&cluster, 0);
+    let client = add(&cluster, "ci")?;
     for (caller, status, body) in [(&admin, 201, "1"), (&client, 200, "2"), (&admin, 201, "1")] {
         expect(caller, status, "PUT /v1/state?object=job&key=k", &["Idempotency-Key: same"], body)?;
     }
@@ -153,7 +151,7 @@ async fn keys_and_waits_belong_to_their_credential() -> anyhow::Result<()> {
     }
     let has_left = async || {
         let lock = expect(&admin, 200, "GET /v1/lock?name=deploy", &[], "").ok()?;
-        json(&lock).ok().filter(|lock| lock["waiting"] == 0)
+        lock.json().ok().filter(|lock| lock["waiting"] == 0)
     };
     cluster.wait("the waiter has left", has_left).await?;
     cluster.finish().await

@@ -23,8 +23,7 @@ fn a_write_outlives_the_machine_that_took_it() -> anyhow::Result<()> {
         }
         votes(site, 3).await?;
 
-        let created = first.holdfast(&["state", "create", "site", "colour", "\"blue\""])?;
-        ensure!(created.code == Some(0), "{created:?}");
+        first.holdfast(&["state", "create", "site", "colour", "\"blue\""])?.ok()?;
         let keys = write(&client_of(site, &[1]), "key", scale(100, 20)).await?;
         first.kill();
         first.unplug()?;

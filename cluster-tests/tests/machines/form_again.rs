@@ -10,8 +10,7 @@ fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()
     machines::test(3, async |site| {
         start(site, peer_addr).await?;
         let first = site.machine(1);
-        let created = first.holdfast(&["state", "create", "site", "once", "1"])?;
-        ensure!(created.code == Some(0), "{created:?}");
+        first.holdfast(&["state", "create", "site", "once", "1"])?.ok()?;
         first.kill();
         // Only a leader calls the address of a member that is down.
         leader(site).await?;

@@ -219,20 +219,11 @@ async fn record(
     let mut node = Node::start(program, dir.path(), "--form").await?;
     let open = begin_work(&node).await?;
     more(&node).await?;
-    std::fs::write(
-        dir.path().join("expected.json"),
-        serde_json::to_vec(&(node.contents().await?, open))?,
-    )?;
+    let expected = serde_json::to_vec(&(node.contents().await?, open))?;
+    std::fs::write(dir.path().join("expected.json"), expected)?;
     node.process.kill();
-    tar(&[
-        "--sparse",
-        "-czf",
-        archive,
-        "-C",
-        &dir.path().to_string_lossy(),
-        "data",
-        "expected.json",
-    ])
+    let root = dir.path().to_string_lossy();
+    tar(&["--sparse", "-czf", archive, "-C", &root, "data", "expected.json"])
 }
 
 async fn begin_work(node: &Node) -> anyhow::Result<Open> {

@@ -44,11 +44,21 @@ async fn start(site: &Site, more: impl Fn(&Machine) -> Vec<String>) -> anyhow::R
 
 /// Starts a machine's node for the first time, after those of all earlier machines, and waits until it is a voter.
 async fn begin(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Result<()> {
+    serve_unit(site, machine, more)?;
+    votes(site, usize::from(machine.number())).await
+}
+
+/// Starts a node with the flags of its unit file: the first machine forms the cluster, and the others join it.
+fn serve_unit(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Result<()> {
     let first = site.machine(1).endpoint();
     let mut args = if machine.number() == 1 { vec!["--form"] } else { vec!["--join", &first] };
     args.extend(more.iter().map(String::as_str));
-    machine.serve(&args)?;
-    votes(site, usize::from(machine.number())).await
+    machine.serve(&args)
+}
+
+/// Restarts a machine's node at the machine's current address.
+fn restart(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
+    machine.serve(&[&["--peer-addr", &machine.peer_endpoint()], more].concat())
 }
 
 /// The flags that set the peer address, which the released program does not derive by itself.

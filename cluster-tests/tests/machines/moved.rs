@@ -6,7 +6,9 @@ use anyhow::ensure;
 use holdfast_cluster_tests::machines::{self, Machine, address};
 use holdfast_cluster_tests::{HANG, bound, report, wait_for};
 
-use super::{all_there, client_of, is_known, leader, peer_addr, start, status_of, steady, write};
+use super::{
+    all_there, client_of, is_known, leader, peer_addr, restart, start, status_of, steady, write,
+};
 
 /// A moved machine's address is this much higher, and was never used before.
 const MOVED_BY: u8 = 10;
@@ -56,7 +58,7 @@ fn all_nodes_at_new_addresses_find_each_other_by_one() -> anyhow::Result<()> {
         let started = Instant::now();
         for machine in site.machines() {
             let next = site.machine(machine.number() % 3 + 1).endpoint();
-            machine.serve(&["--peer-addr", &machine.peer_endpoint(), "--join", &next])?;
+            restart(machine, &["--join", &next])?;
         }
         let client = client_of(site, &[1, 2, 3]);
         all_there(&client, &keys).await?;
@@ -73,7 +75,7 @@ fn all_nodes_at_new_addresses_find_each_other_by_one() -> anyhow::Result<()> {
         }
         site.machines().iter().for_each(Machine::kill);
         for machine in site.machines() {
-            machine.serve(&["--peer-addr", &machine.peer_endpoint()])?;
+            restart(machine, &[])?;
         }
         all_there(&client_of(site, &[1, 2, 3]), &keys).await
     })

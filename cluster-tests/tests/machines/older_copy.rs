@@ -6,7 +6,7 @@
 use anyhow::ensure;
 use holdfast_cluster_tests::{copy_dir, machines, scale};
 
-use super::{REFUSED_FOR, all_there, client_of, peer_addr, start, write};
+use super::{REFUSED_FOR, all_there, client_of, peer_addr, restart, start, write};
 
 #[test]
 fn an_older_copy_elects_nobody() -> anyhow::Result<()> {
@@ -17,7 +17,7 @@ fn an_older_copy_elects_nobody() -> anyhow::Result<()> {
         second.stop().await?;
         let (data, copy) = (second.data_dir(), second.data_dir().with_extension("copy"));
         copy_dir(&data, &copy)?;
-        second.serve(&["--peer-addr", &second.peer_endpoint()])?;
+        restart(second, &[])?;
 
         third.kill();
         // With n3 down, each of these writes is on n1 and n2.
@@ -27,12 +27,12 @@ fn an_older_copy_elects_nobody() -> anyhow::Result<()> {
         std::fs::rename(&copy, &data)?;
         // Kill n1 first, or the copy might catch up from it.
         first.kill();
-        second.serve(&["--peer-addr", &second.peer_endpoint(), "--moved"])?;
-        third.serve(&["--peer-addr", &third.peer_endpoint()])?;
+        restart(second, &["--moved"])?;
+        restart(third, &[])?;
         let without = client_of(site, &[2, 3]).with_timeout(REFUSED_FOR);
         let written = write(&without, "without-n1", 1).await;
 
-        first.serve(&["--peer-addr", &first.peer_endpoint()])?;
+        restart(first, &[])?;
         all_there(&client_of(site, &[1, 3]), &keys).await?;
         ensure!(written.is_err(), "n2 and n3 elected each other");
         Ok(())

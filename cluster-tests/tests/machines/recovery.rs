@@ -4,10 +4,11 @@ use anyhow::{bail, ensure};
 use holdfast_cluster_tests::machines::{self, Site};
 use holdfast_cluster_tests::{HANG, scale, wait_for};
 
-use super::three_machines::{ADMIN, blocks_of, install, join_others, run, says};
+use super::three_machines::{ADMIN, install, join_others, run, says};
 use super::{all_there, client_of, leader, start, write};
+use crate::docs::blocks_of;
 
-const PAGE: &str = "backups.md";
+const PAGE: &str = "docs/backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
 /// The shell's state after three-machines.md. The first step of a recovery moves that file.
 const EXPORT: &str = "export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential\n";
@@ -72,8 +73,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         let (new, old) = (survivor.data_dir(), survivor.data_dir().with_extension("old"));
         std::fs::rename(&new, &old)?;
         let (new, old) = (new.to_string_lossy(), old.to_string_lossy());
-        let ended = survivor.holdfast(&["recover", &old, "--into", &new])?;
-        ensure!(ended.code == Some(0), "{ended:?}");
+        survivor.holdfast(&["recover", &old, "--into", &new])?.ok()?;
         let ended = survivor.holdfast(&["serve", "--data-dir", &old])?;
         ensure!(ended.stderr.contains("was recovered from it"), "{ended:?}");
 

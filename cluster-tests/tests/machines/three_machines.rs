@@ -2,7 +2,6 @@
 //! addresses.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
@@ -40,8 +39,7 @@ fn three_commands_make_a_cluster_and_one_line_adds_a_machine() -> anyhow::Result
             format!("{:.1?}", began.elapsed()),
         );
 
-        let script = include_str!("../../../scripts/cluster");
-        run(site.machine(5), &format!("cat >cluster <<'SCRIPT'\n{script}SCRIPT"))?;
+        copy_script(site.machine(5))?;
         let by_script =
             "echo hfj1_… | HOLDFAST_BIN=/usr/local/bin/holdfast sh cluster join - >log 2>&1 &";
         for (number, join) in [(4, join.as_str()), (5, by_script)] {
@@ -95,10 +93,7 @@ fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result
         }
 
         run(first, &format!("{exposed} --data-dir n1 --insecure-network"))?;
-        run(
-            second,
-            &format!("cat >cluster <<'SCRIPT'\n{}SCRIPT", include_str!("../../../scripts/cluster")),
-        )?;
+        copy_script(second)?;
         let join = "sh cluster join 10.0.0.1:7480 --client-addr 10.0.0.2:7480";
         run(second, &format!("HOLDFAST_BIN=/usr/local/bin/holdfast {join} >log 2>&1 &"))?;
         let status = "holdfast status --endpoints 10.0.0.2:7480";
@@ -150,6 +145,12 @@ fn lines(machine: &Machine, command: &str) -> anyhow::Result<Vec<String>> {
         .collect())
 }
 
+/// Puts `scripts/cluster` into the home directory of a machine.
+fn copy_script(machine: &Machine) -> anyhow::Result<()> {
+    let script = include_str!("../../../scripts/cluster");
+    run(machine, &format!("cat >cluster <<'SCRIPT'\n{script}SCRIPT"))
+}
+
 /// Gives the machines the addresses of the page.
 fn settle_in(site: &Site) -> anyhow::Result<()> {
     site.machines().iter().try_for_each(|machine| {
@@ -197,19 +198,5 @@ fn unit_of(machine: &Machine, unit: &str) -> String {
 
 /// The blocks of the page in a language, under a heading.
 fn blocks(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
-    blocks_of("three-machines.md", heading, language)
-}
-
-/// The same for any page.
-pub(super) fn blocks_of(page: &str, heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
-    let page = std::fs::read_to_string(page)?;
-    let (_, section) = page.split_once(&format!("\n## {heading}\n")).context("the heading")?;
-    let section = section.split("\n## ").next().unwrap_or_default();
-    let mark = format!("```{language}\n");
-    let blocks = section.split(&mark).skip(1);
-    let blocks: Vec<String> =
-        blocks.filter_map(|block| block.split("```").next()).map(str::to_owned).collect();
-    ensure!(!blocks.is_empty(), "no block of {language} under {heading}");
-    Ok(blocks)
+    crate::docs::blocks_of("docs/three-machines.md", heading, language)
 }

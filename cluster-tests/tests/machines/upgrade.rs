@@ -12,8 +12,8 @@ use tokio::task::JoinHandle;
 
 use super::load::Load;
 use super::{
-    OBJECT, REFUSED_FOR, all_there, client_of, leader, one_leader_a_term, peer_addr, start,
-    status_of, voters, votes, write,
+    OBJECT, REFUSED_FOR, all_there, client_of, leader, one_leader_a_term, peer_addr, restart,
+    serve_unit, start, status_of, voters, votes, write,
 };
 use crate::named_locks::{enqueue, granted, lasting_lock};
 
@@ -36,16 +36,13 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
             // Older nodes could not read such an entry, so it is refused until the last of them is upgraded.
             let client = client_of(site, &[number]);
             if number < 3 {
-                let added = client.state().add(object, "sum", 1).await;
-                let refused = added.expect_err("an entry that older nodes cannot read");
-                let reason = refused.reason().unwrap_or_default();
-                ensure!(["UPGRADE_PENDING", "UNIMPLEMENTED"].contains(&reason), "{refused}");
-                let refused =
-                    client.locks().hold("job", &Default::default()).await.expect_err("the same");
-                ensure!(
-                    matches!(refused.reason(), Some("UPGRADE_PENDING" | "UNIMPLEMENTED")),
-                    "{refused}"
-                );
+                let added = client.state().add(object, "sum", 1).await.map(drop);
+                let held = client.locks().hold("job", &Default::default()).await.map(drop);
+                for answer in [added, held] {
+                    let refused = answer.expect_err("an entry that older nodes cannot read");
+                    let reason = refused.reason().unwrap_or_default();
+                    ensure!(["UPGRADE_PENDING", "UNIMPLEMENTED"].contains(&reason), "{refused}");
+                }
             }
         }
         let adds = async || state.add(object, "sum", 1).await.ok();
@@ -61,7 +58,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         let third = site.machine(3);
         third.stop().await?;
         third.install(&old);
-        third.serve(&["--peer-addr", &third.peer_endpoint()])?;
+        restart(third, &[])?;
         let ends = async || third.check().is_err().then_some(());
         wait_for("the old program ends", HANG, ends).await?;
         let said = third.said()?;
@@ -69,7 +66,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         // The directory is unchanged: the new program continues with it, and its vote counts.
         third.kill();
         third.install(&new);
-        third.serve(&["--peer-addr", &third.peer_endpoint()])?;
+        restart(third, &[])?;
         site.machine(2).kill();
         all_there(&client_of(site, &[1, 3]), &keys).await?;
         site.machine(2).serve(&[])?;
@@ -142,13 +139,13 @@ fn the_empty_nodes_of_a_false_quorum_elect_nobody() -> anyhow::Result<()> {
         let new = holdfast()?;
         for number in [2, 3] {
             site.machine(number).install(&new);
-            begin_again(site, site.machine(number))?;
+            serve_unit(site, site.machine(number), &[])?;
         }
         let without = client_of(site, &[2, 3]).with_timeout(REFUSED_FOR);
         let written = write(&without, "empty", 1).await;
         ensure!(written.is_err(), "two nodes without data acknowledged a write");
         site.machine(1).install(&new);
-        begin_again(site, site.machine(1))?;
+        serve_unit(site, site.machine(1), &[])?;
         all_there(&client_of(site, &[1, 2, 3]), &keys).await
     })
 }
@@ -220,8 +217,7 @@ async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
     ensure!(metrics.contains("holdfast_insecure_network 1"), "{metrics}");
     let file = second.data_dir().with_extension("credential");
     let secure = ["trust", "secure", "--endpoints", &endpoint, "--file", &file.to_string_lossy()];
-    let ended = second.holdfast(&secure)?;
-    ensure!(ended.code == Some(0), "{ended:?}");
+    second.holdfast(&secure)?.ok()?;
     ensure!(all_there(&client_of(site, &[2]), keys).await.is_err(), "plain text is served");
     let credential = Some(Credential::read(&file)?);
     let config = patient(vec![endpoint.clone()]);
@@ -248,7 +244,7 @@ async fn mend(site: &Site, old: &Path, order: &[u8]) -> anyhow::Result<bool> {
             let machine = site.machine(*number);
             machine.stop().await?;
             machine.install(&holdfast()?);
-            begin_again(site, machine)?;
+            serve_unit(site, machine, &[])?;
         }
         all_there(&client_of(site, &[1, 2, 3]), &keys).await?;
         votes(site, 3).await?;
@@ -262,21 +258,13 @@ async fn mend(site: &Site, old: &Path, order: &[u8]) -> anyhow::Result<bool> {
     Ok(said.iter().flat_map(|log| log.lines()).any(is_told))
 }
 
-/// Starts a node with the original flags from its unit file.
-fn begin_again(site: &Site, machine: &Machine) -> anyhow::Result<()> {
-    let first = site.machine(1).endpoint();
-    let is_first = machine.number() == 1;
-    let args = if is_first { vec!["--form"] } else { vec!["--join", &first] };
-    machine.serve(&args)
-}
-
 /// Stops a machine's node and starts another release. Returns when it has caught up.
 async fn replace(site: &Site, number: u8, program: &Path) -> anyhow::Result<()> {
     let machine = site.machine(number);
     let status = machine.stop().await?;
     ensure!(status.code() == Some(0), "it ended with {status}");
     machine.install(program);
-    machine.serve(&["--peer-addr", &machine.peer_endpoint()])?;
+    restart(machine, &[])?;
     wait_for("it is ready", HANG, async || machine.status().await.ok()?.ready.then_some(()))
         .await?;
     has_everything(site).await

@@ -1,13 +1,13 @@
 //! Nodes at the wrong address. An answer from a member's address counts only if it comes from that member.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use holdfast_client::Client;
 use holdfast_cluster_tests::machines::{self, Machine, PEER_PORT, Site, address};
 use holdfast_cluster_tests::{HANG, wait_for};
 
 use super::{
     REFUSED_FOR, all_there, begin, client_of, is_known, leader, one_leader_a_term, peer_addr,
-    start, steady, try_write, turned_away, voters, votes, write,
+    restart, start, steady, try_write, turned_away, voters, votes, write,
 };
 
 #[test]
@@ -65,7 +65,7 @@ fn two_nodes_with_each_others_addresses_do_not_both_lead() -> anyhow::Result<()>
         // They may or may not find each other, but every acknowledged write must be on both.
         one_leader_a_term(site, async {
             for number in [1, 2] {
-                again(site.machine(number), &[])?;
+                restart(site.machine(number), &[])?;
             }
             for number in [1, 2] {
                 let client = impatient(site, &[number]);
@@ -76,7 +76,7 @@ fn two_nodes_with_each_others_addresses_do_not_both_lead() -> anyhow::Result<()>
         .await?;
 
         site.machine(3).plug()?;
-        again(site.machine(3), &[])?;
+        restart(site.machine(3), &[])?;
         keys.extend(write(&client_of(site, &[1, 2, 3]), "after", 20).await?);
         site.machine(1).kill();
         all_there(&client_of(site, &[2, 3]), &keys).await?;
@@ -94,7 +94,7 @@ fn a_node_at_the_address_of_a_dead_member_has_one_vote() -> anyhow::Result<()> {
         dead.unplug()?;
         alive.kill();
         site.readdress(3, dead.address())?;
-        again(alive, &[])?;
+        restart(alive, &[])?;
         is_known(site, alive).await?;
         // All further writes are on these two nodes.
         let more = write(&client_of(site, &[1]), "with-two", 20).await?;
@@ -105,7 +105,7 @@ fn a_node_at_the_address_of_a_dead_member_has_one_vote() -> anyhow::Result<()> {
         // The dead node restarts at another address.
         site.readdress(2, address(12))?;
         dead.plug()?;
-        again(dead, &["--join", &alive.endpoint()])?;
+        restart(dead, &["--join", &alive.endpoint()])?;
         let client = client_of(site, &[2, 3]);
         all_there(&client, &keys).await?;
         all_there(&client, &more).await
@@ -119,17 +119,10 @@ fn one_address_in_front_of_all_peers_is_no_majority() -> anyhow::Result<()> {
         let front = site.forwarder(peers).await?;
         let front = front.endpoint();
         let [first, second, third] = site.machines() else { unreachable!("three were made") };
-        let behind = |machine: &Machine| {
-            let mut args = peer_addr(machine);
-            args.extend(["--advertise-peer".to_owned(), front.clone()]);
-            args
-        };
-        begin(site, first, &behind(first)).await?;
+        begin(site, first, &behind(first, front.clone())).await?;
         for machine in [second, third] {
-            let args = behind(machine);
-            let mut join = vec!["--join".to_owned(), first.endpoint()];
-            join.extend(args);
-            let join: Vec<&str> = join.iter().map(String::as_str).collect();
+            let (seed, own) = (first.endpoint(), machine.peer_endpoint());
+            let join = ["--join", &seed, "--peer-addr", &own, "--advertise-peer", &front];
             turned_away(machine, &join, &["n1", &front]).await?;
         }
         Ok(())
@@ -144,12 +137,7 @@ fn members_whose_addresses_all_lead_to_one_have_one_vote() -> anyhow::Result<()>
             names.push(site.forwarder(vec![machine.peer_socket()]).await?);
         }
         let name = |machine: &Machine| names[usize::from(machine.number()) - 1].endpoint();
-        start(site, |machine| {
-            let mut args = peer_addr(machine);
-            args.extend(["--advertise-peer".to_owned(), name(machine)]);
-            args
-        })
-        .await?;
+        start(site, |machine| behind(machine, name(machine))).await?;
         let keys = write(&client_of(site, &[1, 2, 3]), "before", 20).await?;
 
         // Two nodes are gone, and their names resolve to the third.
@@ -164,7 +152,7 @@ fn members_whose_addresses_all_lead_to_one_have_one_vote() -> anyhow::Result<()>
             name.aim(vec![machine.peer_socket()]);
         }
         for machine in rest {
-            again(machine, &["--advertise-peer", &name(machine)])?;
+            restart(machine, &["--advertise-peer", &name(machine)])?;
         }
         all_there(&client_of(site, &[1, 2, 3]), &keys).await
     })
@@ -180,7 +168,7 @@ fn a_node_that_is_given_another_name_is_no_copy() -> anyhow::Result<()> {
         let name = forwarder.endpoint();
         third.stop().await?;
         // It still listens at its old address.
-        again(third, &["--advertise-peer", &name])?;
+        restart(third, &["--advertise-peer", &name])?;
         wait_for("the cluster knows its new name", HANG, async || {
             if let Err(ended) = third.check() {
                 return Some(Err(ended));
@@ -194,12 +182,9 @@ fn a_node_that_is_given_another_name_is_no_copy() -> anyhow::Result<()> {
     })
 }
 
-/// Restarts a machine's node at the machine's current address.
-fn again(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
-    let addresses = peer_addr(machine);
-    let args: Vec<&str> =
-        addresses.iter().map(String::as_str).chain(more.iter().copied()).collect();
-    machine.serve(&args).context("start it again")
+/// As [`peer_addr`], for a node that advertises another address.
+fn behind(machine: &Machine, front: String) -> Vec<String> {
+    [peer_addr(machine), vec!["--advertise-peer".to_owned(), front]].concat()
 }
 
 /// A client of these machines with a short timeout.

@@ -5,21 +5,19 @@
 
 mod memory;
 mod requests;
-mod wire;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::Credential;
 use holdfast_cluster_tests::{Cluster, HANG, Options, Percentiles, bound, is_full, report, scale};
 use holdfast_proto::v1;
 use prost::Message as _;
 use tonic::Code;
 
 use crate::raw::refused;
+use crate::wire::{Answer, Wire};
 use memory::{Cgroup, Peak};
 use requests::{Call, Flaw};
-use wire::Wire;
 
 const MIB: usize = 1 << 20;
 const MEMORY_LIMIT_BYTES: usize = 256 * MIB;
@@ -49,16 +47,16 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
             let small = if matches!(flaw, Flaw::Items { .. }) { 2 * MIB } else { 32 << 10 };
             let request = call.request(flaw, scale(call.bytes_max(), small));
             let what = format!("{} with {flaw}", call.path);
-            figures.add(pid, flaw, &what, request.len(), wire.call(&call.path, request)).await?;
+            figures.add(pid, flaw, &what, request.len(), wire.send(&call.path, request)).await?;
             if call.may_be_piped() {
                 let request = call.request(flaw, scale(4 * MIB - 256, small));
                 let (what, bytes) = (format!("{what}, piped"), request.len());
-                figures.add(pid, flaw, &what, bytes, wire.piped(&call.path, request)).await?;
+                figures.add(pid, flaw, &what, bytes, wire.send_piped(&call.path, request)).await?;
             }
         }
     }
     let (flaw, request) = requests::forwarded(scale(1_390_000, 100_000))?;
-    let call = peer.call("/holdfast.peer.v1.Peer/Forward", request);
+    let call = peer.send("/holdfast.peer.v1.Peer/Forward", request);
     figures.add(pid, &flaw, "a forwarded commit", scale(16 * MIB, MIB), call).await?;
     let limit = match &cgroup {
         Some(Ok(_)) => "in a cgroup of 256 MiB".to_owned(),
@@ -126,7 +124,7 @@ async fn a_response_too_large_for_a_pipeline_is_refused_before_it_is_built() -> 
     let get = |times| {
         let names = vec!["a".to_owned(); times];
         let request = v1::GetStateManyRequest { object_id, names, ..Default::default() };
-        wire.piped("/holdfast.v1.State/GetStateMany", request.encode_to_vec())
+        wire.send_piped("/holdfast.v1.State/GetStateMany", request.encode_to_vec())
     };
     ensure!(get(3).await?);
     let peak = Peak::from_now(cluster.pid(0).context("it runs")?)?;
@@ -142,38 +140,35 @@ async fn a_response_too_large_for_a_pipeline_is_refused_before_it_is_built() -> 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(1).await?;
-    let file = cluster.dir().join("monitor.credential");
-    let path = file.to_str().context("a path of ours")?;
-    cluster.succeed(&["clients", "add", "monitor", "--role", "monitor", "--file", path])?;
-    let wire = Wire::secured(&cluster.endpoint(0), &Credential::read(&file)?).await?;
+    let monitor = crate::trust::add(&cluster, "monitor", &["--role", "monitor"])?;
+    let wire = Wire::of(&cluster, 0, &monitor).await?;
     let allowed =
         ["Status", "GetHealth", "ListMembers", "GetLastBackup", "GetSecurity", "Exchange"];
     for call in Call::all().iter().filter(|call| call.path.starts_with("/holdfast.v1.")) {
         let is_allowed = allowed.iter().any(|name| call.path.ends_with(&format!("/{name}")));
         let expected = if is_allowed { Code::Internal } else { Code::PermissionDenied };
         let request = call.request(&Flaw::Truncated, 64);
-        let mut answers = vec![wire.call(&call.path, request.clone()).await];
+        let mut answers = vec![wire.send(&call.path, request.clone()).await];
         if call.may_be_piped() {
-            answers.push(wire.piped(&call.path, request).await);
+            answers.push(wire.send_piped(&call.path, request).await);
         }
         for answer in answers {
             ensure!(answer.as_ref().is_err_and(|it| it.code() == expected), "{call:?}: {answer:?}");
         }
     }
     // The refusal arrives although the node reads none of the body.
-    let answer = wire.call("/holdfast.v1.Stm/Commit", vec![0; 16 * MIB]).await;
+    let answer = wire.send("/holdfast.v1.Stm/Commit", vec![0; 16 * MIB]).await;
     refused(answer, Code::PermissionDenied, "FORBIDDEN", &[])?;
 
     // This list exists only in a secured cluster, which has credentials.
-    let admin =
-        Wire::secured(&cluster.endpoint(0), &cluster.credential().context("secured")?).await?;
+    let admin = Wire::of(&cluster, 0, &cluster.credential().context("secured")?).await?;
     let add = |namespaces| {
         let (name, role) = (format!("of-{namespaces}"), v1::CredentialRole::Client.into());
         let credential =
             Some(v1::Credential { name, role, namespaces: vec!["a".into(); namespaces] });
         let request =
             v1::AddCredentialRequest { credential, token_hash: vec![namespaces as u8; 32] };
-        admin.call("/holdfast.v1.Trust/AddCredential", request.encode_to_vec())
+        admin.send("/holdfast.v1.Trust/AddCredential", request.encode_to_vec())
     };
     add(64).await?;
     refused(add(65).await, Code::InvalidArgument, "BAD_REQUEST", &[])?;
@@ -197,7 +192,7 @@ impl Figures {
         flaw: &Flaw,
         what: &str,
         bytes: usize,
-        call: impl Future<Output = wire::Answer>,
+        call: impl Future<Output = Answer>,
     ) -> anyhow::Result<()> {
         let (peak, began) = (Peak::from_now(pid)?, Instant::now());
         let answer = tokio::time::timeout(HANG, call).await;
@@ -248,9 +243,9 @@ async fn has_limit(
     let path = format!("/holdfast.v1.{call}");
     let (actual, allowed) = ((max + 1).to_string(), max.to_string());
     let at_limit =
-        wire.call(&path, request(max)).await.err().map(|it| it.message().replace(',', ""));
+        wire.send(&path, request(max)).await.err().map(|it| it.message().replace(',', ""));
     ensure!(!at_limit.as_ref().is_some_and(|text| text.contains(&allowed) && text.contains(field)));
-    let answer = wire.call(&path, request(max + 1)).await;
+    let answer = wire.send(&path, request(max + 1)).await;
     let fields = |limit| [("field", field), ("actual", &*actual), (limit, &*allowed)];
     match reason {
         "OUT_OF_BOUNDS" => refused(answer, Code::InvalidArgument, reason, &fields("max")),

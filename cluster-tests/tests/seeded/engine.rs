@@ -6,10 +6,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::machines::{Machine, Site};
-use holdfast_cluster_tests::{HANG, PATIENCE, holdfast, http, slow_elections, wait_for};
+use holdfast_cluster_tests::{Ended, HANG, PATIENCE, holdfast, http, slow_elections, wait_for};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -26,14 +27,6 @@ pub(super) struct Engine<'a> {
     site: &'a Site,
     pub(super) containers: Vec<Container>,
     dir: TempDir,
-}
-
-/// The result of some commands.
-#[derive(Debug)]
-pub(super) struct Said {
-    pub(super) code: Option<i32>,
-    pub(super) out: String,
-    pub(super) error: String,
 }
 
 impl<'a> Engine<'a> {
@@ -112,26 +105,24 @@ impl<'a> Engine<'a> {
         &self,
         node: usize,
         commands: &str,
-    ) -> anyhow::Result<impl Future<Output = anyhow::Result<Said>> + use<>> {
+    ) -> anyhow::Result<impl Future<Output = anyhow::Result<Ended>> + use<>> {
         let admin = files::block("Creating the cluster")?.lines().next().unwrap_or_default();
         let script = format!("inside() {{ sh ./{node}/enter \"$@\"; }}\n{admin}\n{commands}");
-        let mut shell = self.shell(&script);
+        let (mut shell, began) = (self.shell(&script), Instant::now());
         let child =
             self.machine(node).spawn(shell.stdout(Stdio::piped()).stderr(Stdio::piped()))?;
         let ended = tokio::task::spawn_blocking(|| child.wait_with_output());
-        Ok(async {
+        Ok(async move {
             let output = ended.await??;
-            let (out, error) =
+            let (stdout, stderr) =
                 (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
-            Ok(Said { code: output.status.code(), out, error })
+            Ok(Ended { code: output.status.code(), stdout, stderr, took: began.elapsed() })
         })
     }
 
     /// The output of commands that must succeed.
     pub(super) async fn succeed(&self, node: usize, commands: &str) -> anyhow::Result<String> {
-        let said = self.run(node, commands)?.await?;
-        ensure!(said.code == Some(0), "{commands}: {said:?}");
-        Ok(said.out)
+        self.run(node, commands)?.await?.ok().with_context(|| commands.to_owned())
     }
 
     /// Waits until all containers are ready and are the voters of one healthy cluster. Returns its id.
@@ -143,7 +134,7 @@ impl<'a> Engine<'a> {
         let healthy = wait_for("one healthy cluster", HANG, async || {
             let said = self.run(0, "admin status -o json").ok()?.await.ok()?;
             last.replace(format!("{said:?}"));
-            let status: Value = serde_json::from_str(&said.out).ok()?;
+            let status: Value = serde_json::from_str(&said.stdout).ok()?;
             let is_whole = status["voters"] == count && status["voters_answering"] == count;
             (status["verdict"] == "healthy" && is_whole).then_some(status)
         });

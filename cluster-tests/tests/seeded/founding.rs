@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{HANG, Percentiles, http, machines, millis, report, scale};
-use serde_json::Value;
+use holdfast_cluster_tests::{Ended, HANG, Percentiles, http, machines, millis, report, scale};
 
-use super::engine::{Engine, Said};
+use super::engine::Engine;
 use super::files::{compose, kubernetes};
 
 const ORDERS: [[usize; 3]; 6] = [[2, 0, 1], [0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 1, 0]];
@@ -93,7 +92,7 @@ async fn start_empty(engine: &Engine<'_>, nodes: &[usize]) -> anyhow::Result<()>
 /// Runs `init` on two nodes at once. Both must time out, and name the unreachable node.
 async fn inits_fail(engine: &Engine<'_>, nodes: [usize; 2], away: usize) -> anyhow::Result<()> {
     let names_it =
-        |said: &Said| said.code == Some(4) && said.error.contains(&engine.containers[away].name);
+        |said: &Ended| said.code == Some(4) && said.stderr.contains(&engine.containers[away].name);
     // On a loaded machine, a short time-out can end before the first answer.
     let mut timeout = Duration::from_secs(2);
     loop {
@@ -124,9 +123,9 @@ async fn keep_waiting(engine: &Engine<'_>, nodes: &[usize], time: Duration) -> a
 }
 
 /// The cluster's id, and whether this `init` has founded it.
-fn answer(said: &Said) -> anyhow::Result<(String, bool)> {
+fn answer(said: &Ended) -> anyhow::Result<(String, bool)> {
     ensure!(said.code == Some(0), "{said:?}");
-    let json: Value = serde_json::from_str(&said.out)?;
+    let json = said.json()?;
     let id = json["cluster_id"].as_str().context("no cluster id")?;
     Ok((id.to_owned(), json["founded"].as_bool().context("no founded")?))
 }

@@ -39,8 +39,7 @@ struct Told {
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
     let commits: usize = scale(10_000, timed(160, 60));
-    let options = Options { hide_endpoints: true, ..Options::default() };
-    let cluster = Cluster::start(3, options).await?;
+    let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let (mut losses, mut cuts) = (Vec::new(), Vec::new());
     for endpoint in cluster.endpoints() {
         let lossy = LossyCalls::start(&endpoint).await?;

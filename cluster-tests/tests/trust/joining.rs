@@ -6,8 +6,7 @@ use holdfast_proto::secrets::JoinLine;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::wire::key_of;
-use super::{add, audited, is_private, new_node, text};
+use super::{add, audited, is_private, key_of, new_node, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn used_expired_revoked_and_mistyped_lines_are_refused() -> anyhow::Result<()> {
@@ -121,11 +120,9 @@ async fn no_secret_is_in_logs_process_lists_errors_or_settings() -> anyhow::Resu
     for index in 0..2 {
         // Skip the lines in which the harness logs its own command lines.
         said.extend(cluster.log(index)?.lines().filter(|line| !line.starts_with("--- ")));
+        let pid = cluster.pid(index).context("it runs")?;
         for file in ["cmdline", "environ"] {
-            said += &String::from_utf8_lossy(&std::fs::read(format!(
-                "/proc/{}/{file}",
-                cluster.pid(index).context("it runs")?
-            ))?);
+            said += &String::from_utf8_lossy(&std::fs::read(format!("/proc/{pid}/{file}"))?);
         }
         secrets.push(hex::encode(key_of(&cluster, index)?.serialize_der()));
         is_private(&cluster.data_dir(index))?;

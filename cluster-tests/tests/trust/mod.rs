@@ -6,17 +6,17 @@ mod roles;
 mod rotation;
 mod seeds;
 mod strangers;
-mod wire;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Credential};
 use holdfast_cluster_tests::{Cluster, Ended, patient, ports, serve_args};
+use rcgen::KeyPair;
 
 /// Adds a credential with `holdfast clients add`.
-fn add(cluster: &Cluster, name: &str, flags: &[&str]) -> anyhow::Result<Credential> {
+pub(crate) fn add(cluster: &Cluster, name: &str, flags: &[&str]) -> anyhow::Result<Credential> {
     let file = cluster.dir().join(format!("{name}.credential"));
     cluster.succeed(&[&["clients", "add", name, "--file", text(&file)], flags].concat())?;
     is_private(&file)?;
@@ -42,6 +42,13 @@ async fn audited(cluster: &Cluster, text: &str) -> anyhow::Result<()> {
     let any =
         async || (0..cluster.size()).any(|index| cluster.log(index).is_ok_and(has)).then_some(());
     cluster.wait(&format!("an audit line says {text:?}"), any).await
+}
+
+/// The private key of node `index`.
+fn key_of(cluster: &Cluster, index: usize) -> anyhow::Result<KeyPair> {
+    let file = std::fs::read_to_string(cluster.data_dir(index).join("TRUST"))?;
+    let key = file.lines().find_map(|line| line.strip_prefix("key ")).context("a key")?;
+    Ok(KeyPair::try_from(hex::decode(key)?)?)
 }
 
 fn is_private(path: &Path) -> anyhow::Result<()> {

@@ -9,8 +9,8 @@ use holdfast_proto::v1;
 use prost::Message as _;
 use tonic::Code;
 
-use super::wire::Wire;
 use super::{add, audited, text};
+use crate::wire::Wire;
 
 const OF_ALL: &str = "Status GetHealth ListMembers GetLastBackup GetSecurity Exchange";
 const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
@@ -135,26 +135,16 @@ async fn numbers_belong_to_the_credential_that_opened_them() -> anyhow::Result<(
         bail!("{outcome:?}")
     };
 
+    let keep = v1::KeepSessionRequest { context: Some(ours) };
+    let close = v1::CloseSessionRequest { session_id: ours.session_id };
+    let attach = v1::AttachLeaseRequest { lease_id, ..Default::default() };
+    let upload = v1::UploadRequest { upload_id, ..Default::default() };
     let mut statuses = vec![
         other.status("v1.State/GetObjectId", first).await,
-        other
-            .status("v1.Cluster/KeepSession", v1::KeepSessionRequest { context: Some(ours) })
-            .await,
-        other
-            .status(
-                "v1.Cluster/CloseSession",
-                v1::CloseSessionRequest { session_id: ours.session_id },
-            )
-            .await,
-        other
-            .status(
-                "v1.Masters/AttachLease",
-                v1::AttachLeaseRequest { lease_id, ..Default::default() },
-            )
-            .await,
-        other
-            .status("v1.Objects/Upload", v1::UploadRequest { upload_id, ..Default::default() })
-            .await,
+        other.status("v1.Cluster/KeepSession", keep).await,
+        other.status("v1.Cluster/CloseSession", close).await,
+        other.status("v1.Masters/AttachLease", attach).await,
+        other.status("v1.Objects/Upload", upload).await,
     ];
     macro_rules! attempts {
         ($($method:literal $request:ident $fields:tt)*) => {
@@ -183,12 +173,8 @@ async fn numbers_belong_to_the_credential_that_opened_them() -> anyhow::Result<(
             "{nth}: {status}"
         );
     }
-    let guess = other
-        .status(
-            "v1.Masters/CloseLease",
-            request!(theirs, CloseLeaseRequest { lease_id: place.token + 1 }),
-        )
-        .await;
+    let guess = request!(theirs, CloseLeaseRequest { lease_id: place.token + 1 });
+    let guess = other.status("v1.Masters/CloseLease", guess).await;
     ensure!(guess.message().contains("has not issued"), "{guess}");
     let release = request!(ours, ReleaseLockRequest { name: name(), token: grant.token });
     ensure!(owner.call::<v1::ReleaseLockResponse>("v1.Locks/ReleaseLock", release).await?.released);

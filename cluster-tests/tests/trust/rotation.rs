@@ -10,8 +10,8 @@ use holdfast_cluster_tests::{
 };
 use holdfast_proto::v1;
 
-use super::wire::Wire;
 use super::{add, audited, client, is_private, text};
+use crate::wire::Wire;
 
 /// Runs a read with this file.
 fn read(cluster: &Cluster, file: &Path) -> anyhow::Result<Ended> {

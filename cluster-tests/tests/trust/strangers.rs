@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use super::wire::{Wire, key_of};
-use super::{add, audited, new_node, text};
+use super::{add, audited, key_of, new_node, text};
+use crate::wire::Wire;
 
 const PEER_CALLS: &str =
     "Hello StreamAppend Vote PreVote TransferLeader InstallSnapshot Forward ReadIndex Digest Space";
@@ -34,21 +34,16 @@ async fn the_peer_port_answers_only_the_key_of_the_member_that_calls() -> anyhow
     let call = async |key: Option<&KeyPair>, node| {
         anyhow::Ok(Wire::tls(&cluster, &port, key).await?.with("holdfast-node", node))
     };
-    all_refused(
-        &cluster,
-        Wire::plain(&port).await?.with("holdfast-node", "1"),
-        "speaks plain text",
-    )
-    .await?;
-    all_refused(&cluster, call(None, "1").await?, "no certificate").await?;
-    all_refused(
-        &cluster,
-        call(Some(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?), "1").await?,
-        "no member's",
-    )
-    .await?;
-    all_refused(&cluster, call(Some(&third), "1").await?, "certificate of another node, n3")
-        .await?;
+    let plain = Wire::plain(&port).await?.with("holdfast-node", "1");
+    all_refused(&cluster, plain, "speaks plain text").await?;
+    let stranger = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    for (key, why) in [
+        (None, "no certificate"),
+        (Some(&stranger), "no member's"),
+        (Some(&third), "certificate of another node, n3"),
+    ] {
+        all_refused(&cluster, call(key, "1").await?, why).await?;
+    }
 
     let member = call(Some(&third), "3").await?;
     member.call::<()>("peer.v1.Peer/Hello", ()).await?;

@@ -12,7 +12,7 @@ use holdfast_proto::v1::{InitRequest, InitResponse, InitStep};
 use tempfile::TempDir;
 
 use crate::trust::text;
-use crate::trust::wire::Wire;
+use crate::wire::Wire;
 
 /// Node 0 has the first name, so it is the founder.
 pub(super) struct Site {

@@ -1,0 +1,25 @@
+//! Reads the documentation, for tests that follow it. Paths are relative to the repository's root.
+
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+
+pub(crate) fn read(path: &str) -> anyhow::Result<String> {
+    Ok(std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path))?)
+}
+
+/// The code blocks of a text in one language.
+pub(crate) fn blocks(text: &str, language: &str) -> Vec<String> {
+    let mark = format!("```{language}\n");
+    let blocks = text.split(&mark).skip(1).filter_map(|block| block.split("```").next());
+    blocks.map(str::to_owned).collect()
+}
+
+/// The code blocks under one heading of a page. There must be at least one.
+pub(crate) fn blocks_of(path: &str, heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
+    let page = read(path)?;
+    let (_, section) = page.split_once(&format!("\n## {heading}\n")).context("the heading")?;
+    let blocks = blocks(section.split("\n## ").next().unwrap_or_default(), language);
+    ensure!(!blocks.is_empty(), "no block of {language} under {heading}");
+    Ok(blocks)
+}
