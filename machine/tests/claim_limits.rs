@@ -30,8 +30,8 @@ impl Cluster {
 
     fn source(&mut self, nth: u64) -> i64 {
         let (namespace, name) = (NAMESPACE.to_owned(), format!("source-{nth}"));
-        match self.run(Command::ChangeSources(changesources::Command::FindId { namespace, name })) {
-            Ok(Reply::ChangeSources(Claimed::Id(id))) => id,
+        match self.claims(changesources::Command::FindId { namespace, name }) {
+            Ok(Claimed::Id(id)) => id,
             other => panic!("{other:?}"),
         }
     }
@@ -69,10 +69,6 @@ impl Cluster {
 
     fn owned(&self) -> u64 {
         changesources::counts(&self.state).expect("no fault").owned
-    }
-
-    fn is_sound(&self) {
-        assert_eq!(self.state.audit(), Ok(vec![]));
     }
 }
 

@@ -3,46 +3,22 @@
 
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};
-use holdfast_machine::{
-    Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, sessions, values,
-};
+use holdfast_machine::{Command, Refusal, Reply, values};
 
-const NAMESPACE: &str = "default";
+use crate::support::{Cluster, NAMESPACE};
+
 const TTL_MS: u64 = 1000;
 const WAIT_MS: u64 = 5000;
 
-/// A state with one session, which makes all writes, and one object.
-struct Cluster {
-    state: State,
-    clock_ms: u64,
-    seq: u64,
-}
-
 impl Cluster {
-    fn new() -> Cluster {
-        let mut cluster = Cluster { state: State::new(), clock_ms: 0, seq: 0 };
-        let open = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
-        cluster.apply(vec![Request { origin: None, command: open }]);
+    /// As [`Cluster::new`], with object 1.
+    fn with_object() -> Cluster {
+        let mut cluster = Cluster::new();
         let (name, class_name) = ("builder".to_owned(), "Builder".to_owned());
         let namespace = NAMESPACE.to_owned();
         let object = values::Command::GetObjectId { namespace, name, class_name };
         cluster.run(Command::State(object)).expect("it is new");
         cluster
-    }
-
-    fn apply(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Refusal>> {
-        let entry = Entry { clock_ms: self.clock_ms, wall_ms: 0, requests };
-        let index = self.state.header().applied.map_or(0, |at| at.index + 1);
-        let at = LogPosition { term: 1, index };
-        let applied = self.state.apply(at, Payload::Batch(&entry)).expect("no fault");
-        applied.responses.into_iter().map(|response| response.outcome).collect()
-    }
-
-    fn run(&mut self, command: Command) -> Result<Reply, Refusal> {
-        self.seq += 1;
-        let seq = self.seq;
-        let origin = Some(Origin { session: 1, seq, first_incomplete: seq, resent: false });
-        self.apply(vec![Request { origin, command }]).remove(0)
     }
 
     fn ask(&mut self, name: &str) -> Result<Told, Refusal> {
@@ -77,15 +53,11 @@ impl Cluster {
     fn line(&self, name: &str) -> Vec<u64> {
         creators::callers(&self.state, NAMESPACE, 1, name).expect("no fault")
     }
-
-    fn is_sound(&self) {
-        assert_eq!(self.state.audit(), Ok(vec![]));
-    }
 }
 
 #[test]
 fn at_most_1_000_stand_in_line_and_a_value_sends_all_away() {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::with_object();
     let tokens = cluster.line_up("key", CREATORS_PER_ITEM_MAX);
     let (actual, allowed) = (1000, 1000);
     assert_eq!(cluster.ask("key"), Err(Refusal::TooManyCreators { actual, allowed }));
@@ -106,7 +78,7 @@ fn at_most_1_000_stand_in_line_and_a_value_sends_all_away() {
 fn places_that_are_over_together_go_in_bounded_steps_and_count_for_nothing() {
     const LINE: u64 = CREATORS_EXPIRED_PER_ENTRY_MAX / 2;
     let names = ["a", "b", "c", "d"];
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::with_object();
     let lines = names.map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
     // One entry removes only two queues.
@@ -126,7 +98,7 @@ fn places_that_are_over_together_go_in_bounded_steps_and_count_for_nothing() {
 #[test]
 fn who_comes_upon_places_that_are_over_is_first() {
     const LINE: u64 = CREATORS_EXPIRED_PER_ENTRY_MAX / 2;
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::with_object();
     let lines = ["a", "b", "c", "d", "e"].map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
     // Each entry removes two queues, and its request then meets a queue that still has all its rows.

@@ -62,7 +62,7 @@ fn a_lock_has_at_most_so_many_holders_and_waiters() {
         assert_eq!(next(SLOTS_MAX), Ok(nth < SLOTS_MAX));
     }
     assert_eq!(next(SLOTS_MAX), Err("TOO_MANY_AT_LOCK"));
-    assert_eq!(cluster.state.audit(), Ok(Vec::new()));
+    cluster.is_sound();
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_shared_lock_has_at_most_so_many_holders_and_waiters_and_fills_a_page() {
     cluster.run(Command::Locks(release)).unwrap();
     let lock = locks::get(&cluster.state, NAMESPACE, "a").unwrap().unwrap();
     assert_eq!((lock.holders.len() as u64, lock.holders[500].lease), (SLOTS_MAX, waiters[0]));
-    assert_eq!(cluster.state.audit(), Ok(Vec::new()));
+    cluster.is_sound();
 }
 
 /// One entry makes a limited number of grants, and later entries make the rest. No request overtakes in the meantime.
@@ -117,7 +117,7 @@ fn a_full_queue_of_shared_waiters_is_served_in_order() {
     let holders = holders(&cluster);
     assert!(holders.iter().map(|holder| holder.lease).eq(readers));
     assert!(holders.windows(2).all(|pair| pair[0].token < pair[1].token));
-    assert_eq!(cluster.state.audit(), Ok(Vec::new()));
+    cluster.is_sound();
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_waiter_keeps_its_turn_under_a_new_lease() {
     let waiting = locks::get(&cluster.state, NAMESPACE, "kit").unwrap().unwrap().waiters;
     let waiting: Vec<_> = waiting.iter().map(|waiter| waiter.lease).collect();
     assert_eq!(waiting, [first, again, lost, once_more, last, future]);
-    assert_eq!(cluster.state.audit(), Ok(Vec::new()));
+    cluster.is_sound();
 }
 
 /// Regression test: a waiter that held too many locks when its turn came silently left the queue, and waited forever.

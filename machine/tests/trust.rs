@@ -7,8 +7,7 @@ use holdfast_machine::limits::{CREDENTIALS_MAX, SEED_NAMES_MAX};
 use holdfast_machine::owners::Owned;
 use holdfast_machine::trust::{self, Authority, Command as Trust, Credential, Denial, Role};
 use holdfast_machine::{
-    Admission, Command, Entry, LogPosition, Origin, Payload, Reply, Request, State, Succession,
-    objects, sessions,
+    Admission, Command, Origin, Reply, Request, State, Succession, objects, sessions,
 };
 
 use crate::support::{Cluster, NAMESPACE};
@@ -19,6 +18,10 @@ fn hash(number: u64) -> trust::SecretHash {
 
 fn authority(bytes: usize) -> Authority {
     Authority { certificate: String::new(), key: vec![0; bytes] }
+}
+
+fn succession(floor: u64) -> Succession<'static> {
+    Succession { floor, random: 0, wall_ms: 0, members: b"" }
 }
 
 fn secured() -> Cluster {
@@ -124,7 +127,6 @@ fn a_seed_has_a_limit_of_names_and_ends_with_its_ca() {
 
 #[test]
 fn a_seeded_state_counts_from_its_floor_and_a_successor_keeps_the_seed() {
-    let succession = |floor| Succession { floor, random: 0, wall_ms: 0, members: b"" };
     let seeded = |names| {
         let secure = Trust::Secure { authority: authority(1), admin: hash(0) };
         State::seeded(succession(100), [secure, seed(Some(hash(1)), 0..names, 0..0)]).unwrap()
@@ -155,10 +157,7 @@ fn owners_are_inherited_and_end_with_what_they_own() {
     assert_eq!(run(&mut cluster, Trust::Remove { name: "ci".to_owned() }), Ok(()));
     assert!(matches!(cluster.state.admit(&mut upload), Admission::Refuse(_)));
 
-    let later = cluster
-        .state
-        .into_successor(Succession { floor: 100, random: 0, wall_ms: 0, members: b"" })
-        .unwrap();
+    let later = cluster.state.into_successor(succession(100)).unwrap();
     assert_eq!(
         [Owned::Session.owner(&later, 2), Owned::Upload.owner(&later, 3)],
         [Ok(None), Ok(None)]
@@ -175,9 +174,8 @@ fn the_clock_runs_until_the_last_invitation_expires() {
         assert_eq!(run(&mut cluster, Trust::Invite { hash: hash(number), ttl_ms }), Ok(()));
     }
     let mut tick = |clock_ms| {
-        let index = cluster.state.header().applied.expect("it has entries").index + 1;
-        let entry = Entry { clock_ms, wall_ms: 0, requests: Vec::new() };
-        cluster.state.apply(LogPosition { term: 1, index }, Payload::Batch(&entry)).unwrap();
+        cluster.clock_ms = clock_ms;
+        cluster.apply(vec![]);
         (cluster.state.next_deadline_ms(), cluster.state.has_lease())
     };
     assert_eq!(tick(3_599_999), (Some(3_600_000), true));

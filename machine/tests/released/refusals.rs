@@ -128,8 +128,7 @@ fn stored_bytes_never_change() {
     for (refusal, expected) in all().into_iter().zip(expected) {
         let response = Response { revision: 1, outcome: Err(refusal) };
         let bytes = response.encode().expect("it is short");
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, expected, "{response:?}");
+        assert_eq!(super::hex(&bytes), expected, "{response:?}");
         assert_eq!(Response::decode(&bytes), Ok(response));
     }
     assert_eq!(all().len(), expected.len());

@@ -123,7 +123,7 @@ impl Runner {
                 self.clients = before;
                 let (clock_ms, wall_ms) = (self.clock_ms, 1_000_000);
                 let entry = Entry { clock_ms, wall_ms, requests: vec![request] };
-                return Ok(show::hex(&entry.encode()?));
+                return Ok(crate::support::hex(&entry.encode()?));
             }
             if context.tags.contains("admit") {
                 self.clients = before;

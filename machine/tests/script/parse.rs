@@ -1,6 +1,7 @@
 //! Parses script lines into commands of the state machine.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::str::FromStr;
 
 use goldenscript::Argument;
@@ -56,8 +57,13 @@ impl Args {
         self.key("ns").unwrap_or("default").to_owned()
     }
 
-    fn parse<T: FromStr<Err: std::error::Error + 'static>>(&self, place: usize) -> Result<T> {
+    fn parse<T: FromStr<Err: Error + 'static>>(&self, place: usize) -> Result<T> {
         Ok(self.at(place)?.parse()?)
+    }
+
+    /// The word `none` stands for `None`.
+    fn optional<T: FromStr<Err: Error + 'static>>(&self, place: usize) -> Result<Option<T>> {
+        if self.at(place)? == "none" { Ok(None) } else { self.parse(place).map(Some) }
     }
 
     fn text(&self, place: usize) -> Result<String> {
@@ -112,40 +118,9 @@ pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> 
         "ask" | "keep_creating" | "abandon" => Command::Creators(creation(name, args)?),
         "master" | "set_active" | "lease" | "keep_alive" | "keep_within_grace" | "close_lease"
         | "shrink" => Command::Masters(master(name, args)?),
-        "source" => Command::ChangeSources(changesources::Command::FindId {
-            namespace,
-            name: args.text(0)?,
-        }),
-        "set_master" => Command::ChangeSources(changesources::Command::SetMaster {
-            namespace,
-            changesource: args.parse(0)?,
-            master: if args.at(1)? == "none" { None } else { Some(args.parse(1)?) },
-        }),
-        "claim" => Command::ChangeSources(changesources::Command::Claim {
-            namespace,
-            changesource: args.parse(0)?,
-            lease: args.parse(1)?,
-        }),
-        "release" => Command::ChangeSources(changesources::Command::Release {
-            namespace,
-            changesource: args.parse(0)?,
-            token: args.parse(1)?,
-        }),
-        "await" => Command::ChangeSources(changesources::Command::Await {
-            namespace,
-            changesource: args.parse(0)?,
-            lease: args.parse(1)?,
-        }),
-        "group" => Command::ChangeSources(changesources::Command::SetGroup {
-            namespace,
-            changesource: args.parse(0)?,
-            group: if args.at(1)? == "none" { None } else { Some(args.text(1)?) },
-        }),
-        "stop_awaiting" => Command::ChangeSources(changesources::Command::StopAwaiting {
-            namespace,
-            changesource: args.parse(0)?,
-            lease: args.parse(1)?,
-        }),
+        "source" | "set_master" | "claim" | "release" | "await" | "group" | "stop_awaiting" => {
+            Command::ChangeSources(change_source(name, args)?)
+        }
         _ => return Err(format!("there is no command {name}").into()),
     })
 }
@@ -163,11 +138,10 @@ fn fenced(fence: &str, name: &str, args: &Args) -> Result<fenced::Command> {
 /// `acquire NAME LEASE`, with `slots=3` or `slots=a/b`, `waits=false` and `first_lease=7`. `ask_lock` also takes
 /// `capacity=8`, `weight=2`, `host=h` and `label=l`.
 fn lock(name: &str, args: &Args) -> Result<locks::Command> {
+    use locks::Command as C;
     let namespace = args.namespace();
     Ok(match name {
-        "lock_lease" => {
-            locks::Command::OpenLease { namespace, ttl_ms: args.parse(0)?, grace_ms: 0 }
-        }
+        "lock_lease" => C::OpenLease { namespace, ttl_ms: args.parse(0)?, grace_ms: 0 },
         "acquire" | "ask_lock" => {
             let slots = match args.key("slots") {
                 None => Slots::Count(1),
@@ -180,14 +154,7 @@ fn lock(name: &str, args: &Args) -> Result<locks::Command> {
             let first_lease = args.number("first_lease")?.unwrap_or(0);
             let (is_old, name, lease) = (name == "acquire", args.text(0)?, args.parse(1)?);
             if is_old {
-                return Ok(locks::Command::Acquire {
-                    namespace,
-                    name,
-                    slots,
-                    lease,
-                    waits,
-                    first_lease,
-                });
+                return Ok(C::Acquire { namespace, name, slots, lease, waits, first_lease });
             }
             let want = match args.number("capacity")? {
                 None => Want::Slots(slots),
@@ -198,75 +165,80 @@ fn lock(name: &str, args: &Args) -> Result<locks::Command> {
             let label = args.key("label").unwrap_or_default().to_owned();
             let requester =
                 args.key("host").map(|host| Requester { host: host.to_owned(), pid: 7, label });
-            locks::Command::Ask { namespace, name, want, lease, waits, first_lease, requester }
+            C::Ask { namespace, name, want, lease, waits, first_lease, requester }
         }
-        "unlock" => {
-            locks::Command::Release { namespace, name: args.text(0)?, token: args.parse(1)? }
-        }
-        _ => locks::Command::StopWaiting { namespace, name: args.text(0)?, lease: args.parse(1)? },
+        "unlock" => C::Release { namespace, name: args.text(0)?, token: args.parse(1)? },
+        _ => C::StopWaiting { namespace, name: args.text(0)?, lease: args.parse(1)? },
     })
 }
 
 fn master(name: &str, args: &Args) -> Result<masters::Command> {
+    use masters::Command as C;
     let namespace = args.namespace();
     Ok(match name {
-        "master" => masters::Command::FindId { namespace, name: args.text(0)? },
-        "set_active" => {
-            masters::Command::SetState { namespace, master: args.parse(0)?, active: args.parse(1)? }
-        }
-        "lease" => masters::Command::OpenLease {
+        "master" => C::FindId { namespace, name: args.text(0)? },
+        "set_active" => C::SetState { namespace, master: args.parse(0)?, active: args.parse(1)? },
+        "lease" => C::OpenLease {
             namespace,
             name: args.text(0)?,
             instance: instance(args.at(1)?),
             ttl_ms: args.parse(2)?,
             grace_ms: args.number("grace")?.unwrap_or(0),
         },
-        "keep_alive" => masters::Command::KeepAlive { namespace, lease: args.parse(0)? },
-        "keep_within_grace" => {
-            masters::Command::KeepWithinGrace { namespace, lease: args.parse(0)? }
-        }
-        "close_lease" => masters::Command::CloseLease { namespace, lease: args.parse(0)? },
+        "keep_alive" => C::KeepAlive { namespace, lease: args.parse(0)? },
+        "keep_within_grace" => C::KeepWithinGrace { namespace, lease: args.parse(0)? },
+        "close_lease" => C::CloseLease { namespace, lease: args.parse(0)? },
         "shrink" => {
             let (lease, renewal) = (args.parse(0)?, args.parse(1)?);
-            masters::Command::ShrinkLease { namespace, lease, renewal }
+            C::ShrinkLease { namespace, lease, renewal }
         }
         _ => return Err(format!("there is no command {name}").into()),
     })
 }
 
+fn change_source(name: &str, args: &Args) -> Result<changesources::Command> {
+    use changesources::Command as C;
+    let namespace = args.namespace();
+    if name == "source" {
+        return Ok(C::FindId { namespace, name: args.text(0)? });
+    }
+    let changesource = args.parse(0)?;
+    Ok(match name {
+        "set_master" => C::SetMaster { namespace, changesource, master: args.optional(1)? },
+        "claim" => C::Claim { namespace, changesource, lease: args.parse(1)? },
+        "release" => C::Release { namespace, changesource, token: args.parse(1)? },
+        "await" => C::Await { namespace, changesource, lease: args.parse(1)? },
+        "group" => C::SetGroup { namespace, changesource, group: args.optional(1)? },
+        _ => C::StopAwaiting { namespace, changesource, lease: args.parse(1)? },
+    })
+}
+
 fn object_state(name: &str, args: &Args) -> Result<values::Command> {
+    use values::Command as C;
     let namespace = args.namespace();
     if name == "object" {
         let (name, class_name) = (args.text(0)?, args.text(1)?);
-        return Ok(values::Command::GetObjectId { namespace, name, class_name });
+        return Ok(C::GetObjectId { namespace, name, class_name });
     }
     let (object, key, fence) = (args.parse(0)?, args.text(1)?, args.fence()?);
     if name == "delete" {
-        return Ok(values::Command::Delete { namespace, object, name: key, fence });
+        return Ok(C::Delete { namespace, object, name: key, fence });
     }
     if name == "add" {
         let edit = Edit::Add(args.parse(2)?);
-        return Ok(values::Command::Edit { namespace, object, name: key, edit, fence });
+        return Ok(C::Edit { namespace, object, name: key, edit, fence });
     }
     let value = args.at(2)?.as_bytes().into();
     if name == "append" {
         let edit = Edit::Append(value);
-        return Ok(values::Command::Edit { namespace, object, name: key, edit, fence });
+        return Ok(C::Edit { namespace, object, name: key, edit, fence });
     }
     if name == "create" {
         let token = args.number("token")?;
-        return Ok(values::Command::Create { namespace, object, name: key, value, fence, token });
+        return Ok(C::Create { namespace, object, name: key, value, fence, token });
     }
     let (if_revision, noted_revision) = (args.number("if")?, args.number("note")?);
-    Ok(values::Command::Set {
-        namespace,
-        object,
-        name: key,
-        value,
-        if_revision,
-        fence,
-        noted_revision,
-    })
+    Ok(C::Set { namespace, object, name: key, value, if_revision, fence, noted_revision })
 }
 
 fn rows(args: &Args) -> Result<Vec<import::Row>> {
@@ -300,16 +272,11 @@ fn transaction(args: &Args) -> Result<stm::Command> {
         let key = expand(parts.get(1).ok_or("a part of a transaction names a key")?, 1);
         let key = key.into_bytes().into();
         match parts[..] {
-            ["if", _, version] => command.comparisons.push(stm::Comparison {
-                key,
-                version: version.parse()?,
-                mod_revision: None,
-            }),
-            ["if", _, version, revision] => command.comparisons.push(stm::Comparison {
-                key,
-                version: version.parse()?,
-                mod_revision: Some(revision.parse()?),
-            }),
+            ["if", _, version, ref revision @ ..] if revision.len() <= 1 => {
+                let mod_revision = revision.first().map(|text| text.parse()).transpose()?;
+                let version = version.parse()?;
+                command.comparisons.push(stm::Comparison { key, version, mod_revision });
+            }
             ["put", _, value, ref codec @ ..] => command.writes.push(stm::Write::Put {
                 key,
                 codec: match codec {

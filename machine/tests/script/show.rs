@@ -8,10 +8,7 @@ use holdfast_machine::{
 };
 
 use super::{Result, parse};
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
+use crate::support::hex;
 
 /// Whether a change affects a session's own rows, which most scripts do not show.
 pub(super) fn is_bookkeeping(change: &Change) -> bool {

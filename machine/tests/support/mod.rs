@@ -1,4 +1,4 @@
-//! Helpers shared by the tests of limits.
+//! Helpers that several tests share.
 
 use holdfast_machine::{
     Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, sessions,
@@ -9,20 +9,27 @@ pub(crate) const NAMESPACE: &str = "default";
 /// A state with one session, which makes all writes.
 pub(crate) struct Cluster {
     pub(crate) state: State,
+    /// The cluster clock of the next entry.
+    pub(crate) clock_ms: u64,
     index: u64,
     seq: u64,
 }
 
 impl Cluster {
+    /// A state without entries, and so without that session.
+    pub(crate) fn empty() -> Cluster {
+        Cluster { state: State::new(), clock_ms: 0, index: 0, seq: 0 }
+    }
+
     pub(crate) fn new() -> Cluster {
-        let mut cluster = Cluster { state: State::new(), index: 0, seq: 0 };
+        let mut cluster = Cluster::empty();
         let open = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
         cluster.apply(vec![Request { origin: None, command: open }]);
         cluster
     }
 
     pub(crate) fn apply(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Refusal>> {
-        let entry = Entry { clock_ms: 0, wall_ms: 0, requests };
+        let entry = Entry { clock_ms: self.clock_ms, wall_ms: 0, requests };
         let at = LogPosition { term: 1, index: self.index };
         self.index += 1;
         let applied = self.state.apply(at, Payload::Batch(&entry)).expect("no fault");
@@ -35,4 +42,13 @@ impl Cluster {
         let origin = Some(Origin { session: 1, seq, first_incomplete: seq, resent: false });
         self.apply(vec![Request { origin, command }]).remove(0)
     }
+
+    #[track_caller]
+    pub(crate) fn is_sound(&self) {
+        assert_eq!(self.state.audit(), Ok(vec![]));
+    }
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

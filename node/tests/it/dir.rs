@@ -21,6 +21,14 @@ fn identity() -> Identity {
     }
 }
 
+/// Creates the directory `to` if it is missing.
+fn copy_files(from: &Path, to: &Path, names: &[&str]) {
+    fs::create_dir_all(to).expect("create");
+    for name in names {
+        fs::copy(from.join(name), to.join(name)).expect("copy");
+    }
+}
+
 #[test]
 fn a_new_directory_is_made_with_all_above_it() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -56,10 +64,7 @@ fn a_copy_is_refused_unless_the_operator_says_that_it_was_moved() {
     let temp = tempfile::tempdir().expect("a directory");
     let (original, copy) = (temp.path().join("original"), temp.path().join("copy"));
     open(&original).expect("open").write_identity(identity()).expect("write");
-    fs::create_dir(&copy).expect("create");
-    for file in ["IDENTITY", "CURRENT", "LOCK"] {
-        fs::copy(original.join(file), copy.join(file)).expect("copy");
-    }
+    copy_files(&original, &copy, &["IDENTITY", "CURRENT", "LOCK"]);
     let dir = open(&copy).expect("open");
     let error = dir.check_place(false).expect_err("refused");
     assert_eq!(error.code(), "copied-directory");
@@ -82,16 +87,10 @@ fn a_copy_in_the_place_of_its_removed_original_is_refused() {
     let (path, aside) = (temp.path().join("node"), temp.path().join("aside"));
     let files = ["IDENTITY", "CURRENT"];
     open(&path).expect("open").write_identity(identity()).expect("write");
-    fs::create_dir(&aside).expect("create");
-    for file in files {
-        fs::copy(path.join(file), aside.join(file)).expect("copy");
-    }
+    copy_files(&path, &aside, &files);
     for _ in 0..20 {
         fs::remove_dir_all(&path).expect("remove");
-        fs::create_dir(&path).expect("create");
-        for file in files {
-            fs::copy(aside.join(file), path.join(file)).expect("copy");
-        }
+        copy_files(&aside, &path, &files);
         let error = open(&path).expect("open").check_place(false).expect_err("refused");
         assert_eq!(error.code(), "copied-directory");
     }
@@ -142,17 +141,11 @@ fn files_that_were_put_back_in_place_are_refused() {
     dir.write_identity(identity()).expect("write");
     dir.begin_life().expect("begin");
     drop(dir);
-    fs::create_dir(&backup).expect("create");
-    let copy = |from: &Path, to: &Path, names: &[&str]| {
-        for name in names {
-            fs::copy(from.join(name), to.join(name)).expect("copy");
-        }
-    };
-    copy(&path, &backup, &["IDENTITY", "CURRENT", "LIFE", "LOCK"]);
+    copy_files(&path, &backup, &["IDENTITY", "CURRENT", "LIFE", "LOCK"]);
     open(&path).expect("open").check_place(false).expect("nothing was put back yet");
 
     fs::remove_file(path.join("IDENTITY")).expect("remove");
-    copy(&backup, &path, &["IDENTITY"]);
+    copy_files(&backup, &path, &["IDENTITY"]);
     let dir = open(&path).expect("open");
     let error = dir.check_place(false).expect_err("refused");
     assert_eq!(error.code(), "copied-directory");
@@ -163,7 +156,7 @@ fn files_that_were_put_back_in_place_are_refused() {
     open(&path).expect("open").check_place(false).expect("from now on it is here");
 
     // IDENTITY keeps its place when it is overwritten, but LIFE is a new file after each start.
-    copy(&backup, &path, &["LIFE"]);
+    copy_files(&backup, &path, &["LIFE"]);
     for _ in 0..2 {
         let dir = open(&path).expect("open");
         let error = dir.check_place(false).expect_err("refused");

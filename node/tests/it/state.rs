@@ -44,6 +44,15 @@ fn snapshot(count: u32) -> Vec<Row> {
     (0..count).map(|number| row(&format!("row {number:06}"), &number.to_be_bytes())).collect()
 }
 
+#[track_caller]
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let started = std::time::Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < SOON, "{what}: not within {SOON:?}");
+        std::thread::yield_now();
+    }
+}
+
 fn names(path: &Path) -> Vec<String> {
     let mut names: Vec<String> = fs::read_dir(path)
         .expect("list")
@@ -82,11 +91,7 @@ fn writes_become_durable_by_themselves_so_that_the_log_can_be_purged() {
     let temp = tempfile::tempdir().expect("a directory");
     let (state, _) = open(temp.path());
     write(&state, &[row("key", b"value")], 9);
-    let started = std::time::Instant::now();
-    while state.synced_index() < 9 {
-        assert!(started.elapsed() < SOON, "never synced");
-        std::thread::yield_now();
-    }
+    wait_until("it is synced", || state.synced_index() >= 9);
 }
 
 #[test]
@@ -164,11 +169,7 @@ fn survives_a_crash(path: &Path, number: u64) -> bool {
 
 /// Waits until an unreferenced body has been removed.
 fn wait_until_gone(state: &StateStore, number: u64) {
-    let started = std::time::Instant::now();
-    while state.body(&body(number).0).is_ok() {
-        assert!(started.elapsed() < SOON, "body {number} is still there");
-        std::thread::yield_now();
-    }
+    wait_until(&format!("body {number} is gone"), || state.body(&body(number).0).is_err());
 }
 
 // P2
@@ -261,11 +262,7 @@ fn a_snapshot_brings_its_bodies_and_the_old_ones_stay_for_whoever_reads_them() {
     write_bodies(&state, vec![goes(2), comes(4)], 71);
     drop(pin);
     wait(|done| state.sync(done)).expect("sync");
-    let started = std::time::Instant::now();
-    while names(temp.path()) != ["CURRENT", "LOCK", "state-3"] {
-        assert!(started.elapsed() < SOON, "{:?}", names(temp.path()));
-        std::thread::yield_now();
-    }
+    wait_until("only state-3 is left", || names(temp.path()) == ["CURRENT", "LOCK", "state-3"]);
     assert!(survives_a_crash(temp.path(), 3) && survives_a_crash(temp.path(), 4));
     wait_until_gone(&state, 2);
 }
