@@ -136,15 +136,12 @@ fn check_rise(tenures: &[&Tenure]) -> Result<(), Error> {
     Ok(())
 }
 
+/// Compares only neighbours, because a tenure that overlaps any later one also overlaps the next one to start.
 fn check_apart(mut tenures: Vec<&Tenure>) -> Result<(), Error> {
     tenures.sort_by_key(|tenure| tenure.from_us);
-    let mut last: Option<&Tenure> = None;
-    for tenure in tenures {
-        if let Some(last) = last.filter(|last| tenure.from_us < last.until_us) {
-            return Err(Error::broken(Rule::Exclusive, format!("{last:?} and {tenure:?}")));
-        }
-        if last.is_none_or(|last| tenure.until_us > last.until_us) {
-            last = Some(tenure);
+    for (last, next) in tenures.iter().zip(tenures.iter().skip(1)) {
+        if next.from_us < last.until_us {
+            return Err(Error::broken(Rule::Exclusive, format!("{last:?} and {next:?}")));
         }
     }
     Ok(())
@@ -177,6 +174,9 @@ mod tests {
     #[test]
     fn two_owners_at_a_time_are_caught() {
         let tenures = [tenure(1, 10, 100, 200), tenure(2, 20, 199, 300)];
+        assert_eq!(rule(check_tenures(&tenures)), Some(Rule::Exclusive));
+        // The second tenure lies wholly within the earlier, longer one.
+        let tenures = [tenure(1, 10, 100, 900), tenure(2, 20, 200, 300)];
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::Exclusive));
         // The third tenure lies within the second.
         let tenures = [tenure(1, 10, 100, 900), tenure(2, 20, 950, 960), tenure(3, 30, 955, 957)];
