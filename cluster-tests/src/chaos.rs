@@ -17,7 +17,7 @@ pub struct Kill {
     pub node: usize,
     /// When the signal was sent.
     pub at: Instant,
-    /// When the first write that began after it was acknowledged.
+    /// When the first write that began after the kill was acknowledged.
     pub recovered: Instant,
 }
 

@@ -47,7 +47,7 @@ impl Child {
         let _ = self.process.wait();
     }
 
-    /// As [`Child::kill`]; returns the lines that have not been read.
+    /// Kills the process like [`Child::kill`], and returns the output lines that have not been read.
     pub(crate) async fn kill_and_hear(&mut self) -> Vec<String> {
         self.kill();
         futures::stream::poll_fn(|context| self.lines.poll_recv(context)).collect().await
@@ -60,7 +60,7 @@ impl Drop for Child {
     }
 }
 
-/// For the program of a child: ends it when its input is closed, as it is when the test has gone.
+/// Called in a child program: exits when standard input is closed, which happens when the test has ended.
 pub fn end_with_parent() {
     std::thread::spawn(|| {
         let _closed = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
@@ -68,7 +68,7 @@ pub fn end_with_parent() {
     });
 }
 
-/// For the program of a child: prints a line, and ends if the test no longer reads.
+/// Called in a child program: prints a line, and exits if the test has stopped reading.
 pub fn report_to_parent(line: &str) {
     if writeln!(std::io::stdout(), "{line}").is_err() {
         std::process::exit(0);

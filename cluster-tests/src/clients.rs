@@ -1,4 +1,4 @@
-//! What many tests need as clients: connections, stores, leases and bodies.
+//! Client-side helpers for many tests: connections, stores, leases and bodies.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub async fn lease(client: &Client, name: &str, ttl: Duration) -> anyhow::Result
     }
 }
 
-/// As [`lease`], with a holder that renews it.
+/// Opens a lease like [`lease`], and returns a holder that renews the lease.
 pub async fn holder(client: &Client, name: &str, ttl: Duration) -> anyhow::Result<LeaseHolder> {
     match LeaseHolder::open(client, name, &Instance::random(), ttl).await? {
         Opened::Granted(holder) => Ok(holder),

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::programs;
 
-/// How often a process is checked for its end.
+/// How often to check whether a process has exited.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
 /// The result of a command.
@@ -65,7 +65,7 @@ impl Ended {
         Ok(())
     }
 
-    /// As [`Ended::fails`], for the error with this code and reason.
+    /// Checks like [`Ended::fails`] that the command failed with this error code and reason.
     pub fn refused(&self, exit: i32, code: &str, why: &str) -> anyhow::Result<()> {
         self.fails(exit, &[&format!("error[{code}]: "), why])
     }
@@ -80,7 +80,7 @@ pub fn run_holdfast(
     Ended::of(isolated(programs::holdfast()?).args(args).envs(env.iter().copied()), within)
 }
 
-/// A command without input and colours, which inherits no `HOLDFAST_*` variable.
+/// Builds a command that has no standard input, prints no colours, and inherits no `HOLDFAST_*` variable.
 pub(crate) fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {

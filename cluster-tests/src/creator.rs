@@ -16,7 +16,7 @@ pub struct CreatorProcess {
 }
 
 impl CreatorProcess {
-    /// Starts a creator. A stubborn one continues after it has lost its right.
+    /// Starts a creator. A stubborn creator continues after it has lost the right to create.
     ///
     /// # Errors
     /// If the program has not been built.
@@ -61,18 +61,18 @@ impl CreatorProcess {
         self.child.kill_and_hear().await
     }
 
-    /// SIGSTOP.
+    /// Freezes the process with SIGSTOP.
     ///
     /// # Errors
-    /// If it is gone.
+    /// If the process is gone.
     pub fn pause(&self) -> anyhow::Result<()> {
         self.child.signal(Signal::STOP)
     }
 
-    /// SIGCONT.
+    /// Resumes the process with SIGCONT.
     ///
     /// # Errors
-    /// If it is gone.
+    /// If the process is gone.
     pub fn resume(&self) -> anyhow::Result<()> {
         self.child.signal(Signal::CONT)
     }

@@ -5,7 +5,7 @@ use crate::scale::is_timed;
 /// The environment for nodes that never start an election by themselves, however loaded the machine is.
 ///
 /// Leadership still moves when a test moves it or stops the leader with SIGTERM. A timed run has a machine to itself,
-/// so it keeps the production timeouts, and shows that they cause no election either.
+/// so it keeps the production timeouts. Such a run shows that the production timeouts cause no election either.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
     timers("20000", "21000")
@@ -31,7 +31,7 @@ fn timers(election_min_ms: &str, election_max_ms: &str) -> Vec<(String, String)>
     timers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// One of these environments as flags of `holdfast serve`, which override the variables.
+/// Converts timer variables into flags of `holdfast serve`. Flags override variables.
 #[must_use]
 pub fn as_flags(timers: Vec<(String, String)>) -> Vec<String> {
     let flag = |name: &str| name.trim_start_matches("HOLDFAST_").to_lowercase().replace('_', "-");

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::proxy::{Flow, Proxy};
 
-/// How long a fault lasts: from less than an election to longer than a silent connection stays open.
+/// How long a fault lasts. It can be shorter than an election, or longer than a silent connection stays open.
 const LASTS_MS: std::ops::Range<u64> = 200..4000;
 /// The pause between two faults, which is sometimes too short for an election.
 const PAUSE_MS: std::ops::Range<u64> = 100..1500;
@@ -29,15 +29,15 @@ enum Kind {
     Kill,
     /// SIGSTOP, and SIGCONT when the fault ends.
     Pause,
-    /// Nothing passes between it and the other nodes.
+    /// Nothing passes between the node and the other nodes.
     CutOff,
-    /// Nothing that it sends reaches the other nodes.
+    /// Nothing that the node sends reaches the other nodes.
     Mute,
-    /// Nothing that the other nodes send reaches it.
+    /// Nothing that the other nodes send reaches the node.
     Deaf,
-    /// Client requests to it are held until the fault ends, after the clients have retried elsewhere.
+    /// Client requests to the node are held until the fault ends, after the clients have retried elsewhere.
     LateCalls,
-    /// Its answers to clients are delayed.
+    /// The node's answers to clients are delayed.
     LateAnswers,
 }
 
@@ -109,7 +109,7 @@ impl Faults {
         Ok(())
     }
 
-    /// Starts a fault on a node other than the one that already has one.
+    /// Starts a fault on a node that has no fault yet.
     async fn begin(&mut self, besides: Option<(Kind, usize)>) -> anyhow::Result<(Kind, usize)> {
         let kind = KINDS[self.random.random_range(0..KINDS.len())];
         let any = self.random.random_range(0..self.cluster.size());

@@ -27,7 +27,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 const UNMOUNT_WITHIN: Duration = crate::HANG;
 /// Enough for a trial run: ext4 with a journal of 16 MiB.
 const TRIAL_BYTES: u64 = 64 << 20;
-/// How many cuts an unsynced file may survive by chance.
+/// How many power cuts an unsynced file may survive by chance.
 const TRIALS_MAX: usize = 5;
 /// `f_type` of tmpfs, statfs(2).
 const TMPFS_MAGIC: u64 = 0x0102_1994;
@@ -40,13 +40,13 @@ const OVERLAY: &str = "overlay";
 const INODES: u32 = 32_768;
 
 /// Shuts down the file systems at the given mount points: `_IOR('X', 125, u32)` with `EXT4_GOING_FLAGS_NOLOGFLUSH`
-/// (linux/fs/ext4/ext4.h). XFS uses the same numbers. One process handles all, so that they stop within microseconds of
-/// each other. It is a script because the tree has no `unsafe` code for an ioctl.
+/// (linux/fs/ext4/ext4.h). XFS uses the same numbers. One process handles all file systems, so that they stop within
+/// microseconds of each other. A script makes the ioctl because the repository has no `unsafe` code.
 const SHUTDOWN_PYTHON: &str = "\
 import fcntl, os, struct, sys
 fds = [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]
 for fd in fds: fcntl.ioctl(fd, 0x8004587D, struct.pack('I', 2))";
-/// The same script for machines that have only perl.
+/// The shutdown script in Perl, for machines without Python.
 const SHUTDOWN_PERL: &str = "\
 my @fs = map { open(my $f, '<', $_) or die \"open $_: $!\"; $f } @ARGV;
 foreach my $f (@fs) { my $flag = pack('I', 2); ioctl($f, 0x8004587D, $flag) or die \"ioctl: $!\" }";
@@ -60,8 +60,8 @@ pub struct LoopFs {
     is_mounted: bool,
 }
 
-/// Tries to make, mount and cut a file system below `base`, and returns `base` if that works. Otherwise it
-/// [`skip`](crate::skip())s the test and returns `None`.
+/// Tries to create and mount a file system below `base` and to cut its power. Returns `base` if that works. Otherwise
+/// it [`skip`](crate::skip())s the test and returns `None`.
 pub fn usable(base: &str) -> Result<Option<&Path>> {
     match trial(Path::new(base)) {
         Ok(()) => Ok(Some(Path::new(base))),
@@ -200,7 +200,7 @@ impl LoopFs {
     /// As [`LoopFs::keep`].
     pub fn put_back(&mut self) -> Result<()> {
         self.unmount()?;
-        // Use a new file, because another mount namespace may keep the old one mounted.
+        // Use a new file, because another mount namespace may keep the old image mounted.
         std::fs::remove_file(self.image())?;
         copy(&self.kept(), &self.image())?;
         self.mount()
@@ -343,7 +343,7 @@ fn remove(dir: &Path) {
 }
 
 /// Detaches the copies of a mount in other mount namespaces, by removing and recreating the mount point. Such a copy
-/// keeps the file system alive, so the next mount would see its caches instead of its disk.
+/// keeps the file system alive, so the next mount would see cached data instead of what is on disk.
 fn forget_mounts(point: &Path) -> Result<()> {
     let renewed = fs::remove_dir(point).and_then(|()| fs::create_dir(point));
     renewed.with_context(|| format!("renew {}", point.display()))

@@ -25,8 +25,8 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Prepares a `holdfast` process with these arguments and variables, without starting it. Its output is appended to
-    /// `log`. It sees only the `HOLDFAST_*` variables in `env`.
+    /// Prepares a `holdfast` process with these arguments and variables, without starting it. The output is appended to
+    /// `log`. The only `HOLDFAST_*` variables that the process sees are those in `env`.
     ///
     /// # Errors
     /// If the program is missing.
@@ -40,7 +40,7 @@ impl NodeProcess {
         Ok(NodeProcess { program, args, env, descriptors_max: None, log, child: None })
     }
 
-    /// Starts a node with [`serve_args`]. Its log is the file beside its directory that ends in `.log`.
+    /// Starts a node with [`serve_args`]. The node logs to a `.log` file beside its data directory.
     pub fn serve(
         dir: &Path,
         ports: &[Port],
@@ -52,7 +52,7 @@ impl NodeProcess {
         node.start().map(|()| node)
     }
 
-    /// Starts it, with these arguments after its usual ones.
+    /// Starts the process, with these arguments appended to the usual ones.
     ///
     /// # Errors
     /// If it is already running, or cannot be started.
@@ -111,10 +111,10 @@ impl NodeProcess {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Whether it was started and has not been seen to exit.
+    /// Whether the process was started and has not been seen to exit.
     ///
     /// # Errors
-    /// If it has exited unexpectedly, with its status and the end of its log.
+    /// If the process has exited unexpectedly. The error has the exit status and the end of the log.
     pub fn check(&mut self) -> anyhow::Result<bool> {
         let Some(child) = &mut self.child else { return Ok(false) };
         match child.try_wait()? {

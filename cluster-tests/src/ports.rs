@@ -13,11 +13,11 @@ use rustix::fs::{FlockOperation, flock};
 
 /// The first port that is tried.
 const FIRST: u16 = 2_000;
-/// The end of the range. It is below the default ports, and below those of `holdfast up --base-port 0`, which takes no
-/// locks.
+/// The end of the range. The range lies below the default ports. It also lies below the ports of `holdfast up
+/// --base-port 0`, because that command does not lock its ports.
 const END: u16 = 7_400;
 
-/// A port that no other test uses while this lives.
+/// A port that no other test uses while this value lives.
 #[derive(Debug)]
 pub struct Port {
     number: u16,

@@ -59,7 +59,7 @@ pub fn saver() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-saver")
 }
 
-/// Finds a program built by cargo. Test executables are in the `deps` subdirectory of its directory.
+/// Finds a program built by cargo. Test executables are in the `deps` subdirectory of the program's directory.
 fn beside_the_tests(name: &str) -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("find our own program")?;
     let dirs = own.ancestors().skip(1).take(2);

@@ -27,8 +27,8 @@ impl Prometheus {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/deploy/alerts.yml")
     }
 
-    /// Where `prometheus` or `promtool` is. If it is missing, this [`skip`](crate::skip())s the test and returns
-    /// `None`.
+    /// The path of `prometheus` or `promtool`. If the program is missing, this function [`skip`](crate::skip())s the
+    /// test and returns `None`.
     pub fn program(name: &str) -> anyhow::Result<Option<PathBuf>> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let found = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|it| it.is_file());
@@ -38,10 +38,10 @@ impl Prometheus {
         Ok(found)
     }
 
-    /// Starts the program, and waits until it has scraped all these endpoints.
+    /// Starts Prometheus, and waits until it has scraped all these endpoints.
     ///
     /// # Errors
-    /// With the end of its log, if that does not happen within [`HANG`].
+    /// If the endpoints are not scraped within [`HANG`]. The error has the end of the Prometheus log.
     pub async fn start(program: &Path, endpoints: &[String]) -> anyhow::Result<Prometheus> {
         let dir = tempfile::tempdir()?;
         let shorten = |line: &str| match line.split_once("for: ") {

@@ -28,7 +28,7 @@ pub fn leaves(round: usize) -> usize {
     if round % WIDE_EVERY == WIDE_EVERY - 1 { 20 } else { 3 }
 }
 
-/// The roots of a listing, which must have exactly the leaves that they refer to.
+/// Returns the roots in a listing. The listing must contain exactly the leaves that those roots refer to.
 pub fn roots(listing: &[Listed]) -> anyhow::Result<BTreeSet<Id>> {
     let (roots, others): (Vec<_>, Vec<_>) = listing.iter().partition(|it| it.class_name == ROOT);
     let mut expected = 0;

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The common timeout against hangs. It is far above anything that a loaded machine needs.
 pub const HANG: Duration = Duration::from_secs(60);
 
-/// The variable that lets a command wait for the cluster as long as [`HANG`], unless it has a `--timeout`.
+/// The variable that lets a command without `--timeout` wait up to [`HANG`] for the cluster.
 pub const PATIENCE: (&str, &str) = ("HOLDFAST_TIMEOUT", "60s");
 
 /// Whether the full counts are asked for.
@@ -53,8 +53,8 @@ pub fn timed<T>(timed: T, ci: T) -> T {
     if is_timed() { timed } else { ci }
 }
 
-/// A ttl, grace period or timeout that must first hold and that the test then waits out. It is `promised` in a timed
-/// run, and otherwise long enough for a starved process to renew it.
+/// A ttl, grace period or timeout that must not expire at first, but whose expiry the test later waits for. Returns
+/// `promised` in a timed run. In other runs the result is long enough for a starved process to renew in time.
 #[must_use]
 pub fn lasting(promised: Duration) -> Duration {
     timed(promised, promised.max(Duration::from_secs(4)))

@@ -29,7 +29,7 @@ pub struct StandInOptions {
     pub sources: Vec<i64>,
     /// How often it retries the claims that it has not got yet.
     pub claim_every: Duration,
-    /// If set, it writes to this object continuously under its first claim's fence, and reports each write.
+    /// If set, the stand-in keeps writing to this object under its first claim's fence, and reports each write.
     pub write_object: Option<i64>,
 }
 
@@ -59,9 +59,9 @@ pub enum Event {
         /// Its id as a master.
         master: i64,
     },
-    /// Its lease has a grace period, and the node that it is attached to has answered.
+    /// The lease has a grace period, and the node to which the lease is attached has answered.
     Attached,
-    /// It saw a renewal succeed. Opening the lease counts as one.
+    /// The stand-in saw a renewal succeed. Opening the lease counts as a renewal.
     Renewed {
         /// When that renewal was sent for the first time.
         sent_us: u64,
@@ -86,7 +86,7 @@ pub enum Event {
     Lost {
         /// How: `Expired`, `Ended` or `Closed`.
         loss: String,
-        /// When its owner was told.
+        /// When the stand-in was told of the loss.
         at_us: u64,
     },
     /// A write through the holder, under the fence, has ended.
@@ -196,18 +196,18 @@ impl StandIn {
         self.seen.extend(rest.iter().map(|line| parse(line)));
     }
 
-    /// SIGSTOP.
+    /// Freezes the process with SIGSTOP.
     ///
     /// # Errors
-    /// If it is gone.
+    /// If the process is gone.
     pub fn pause(&self) -> anyhow::Result<()> {
         self.child.signal(Signal::STOP)
     }
 
-    /// SIGCONT.
+    /// Resumes the process with SIGCONT.
     ///
     /// # Errors
-    /// If it is gone.
+    /// If the process is gone.
     pub fn resume(&self) -> anyhow::Result<()> {
         self.child.signal(Signal::CONT)
     }

@@ -16,7 +16,7 @@ use crate::{HANG, PATIENCE, holdfast, without_elections};
 pub struct User {
     home: TempDir,
     path: String,
-    /// More variables for its commands. At first they set the timers of [`without_elections`].
+    /// More variables for the user's commands. Initially they set the timers of [`without_elections`].
     pub env: Vec<(String, String)>,
 }
 
@@ -32,7 +32,7 @@ impl User {
         Ok(User { home, path, env: without_elections() })
     }
 
-    /// The directory that has a directory for each local cluster.
+    /// The directory with one subdirectory for each local cluster.
     pub fn local_clusters(&self) -> PathBuf {
         self.home.path().join("state/holdfast/local")
     }

@@ -10,7 +10,7 @@ use crate::scale::timed;
 
 /// The initial pause between polls.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Unless the run is timed, pauses grow up to this, because each poll takes CPU time from other tests.
+/// The longest pause between polls. In untimed runs the pause grows, because polls take CPU from other tests.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Polls a condition until it returns a value. Each poll may itself wait.

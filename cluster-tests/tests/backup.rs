@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::metrics::Exposition;
 use crate::million::load;
 
-/// The age of a backup that was just taken, at most.
+/// The maximum age of a backup that was just taken.
 const AGE_MAX: Duration = Duration::from_secs(240);
 
 fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
@@ -59,7 +59,7 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
     cluster.json("stm put alice 100")?;
     let body = noise(0, 3 << 20);
     let id = store_at(client.endpoints()).save(&Object::new("Job", body.clone())).await?;
-    // It cannot run out, so only the restore can end it.
+    // The lease cannot expire during the test, so only the restore can end it.
     let options = LockOptions { ttl: LONG_TTL, ..Default::default() };
     let held = client.locks().hold("nightly", &options).await?;
     ensure!(cluster.json("status")?["last_backup_unix_ms"].is_null());
@@ -95,7 +95,7 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         ensure!(have_risen && now.1 > before.1, "{now:?} after {before:?}");
         before = now;
     }
-    // Its next renewal is far off, so a call under the lease must reveal the loss.
+    // The next renewal is far off, so a call under the lease must reveal the loss.
     let refused = held.lease().acquire("another", &Slots::Count(1)).await;
     ensure!(refused.is_err(), "a lease of the first cluster got a lock: {refused:?}");
     tokio::time::timeout(HANG, held.lost()).await?;
@@ -124,7 +124,7 @@ async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
     }
     // Most of what a killed node has acknowledged is only in its log.
     cluster.json("backup @/file --data-dir @/n2")?;
-    // A second recovery would replace the first, even if the first is unreachable.
+    // A second recovery would replace the first recovered cluster, even if that cluster is unreachable.
     cluster.json("recover @/n2 --into @/first")?;
     cluster.refused("recover @/n3 @/n2 --into @/second", 8, "replaced", "")?;
     cluster.json("recover @/n2 --into @/second --again")?;
@@ -191,7 +191,7 @@ async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     for seed in 0..bodies_mib / 8 {
         store.save(&Object::new("Job", noise(seed, 8 << 20))).await?;
     }
-    // Settles the last upload.
+    // This write lets the last upload settle.
     cluster.written_everywhere().await?;
     let (node, file) = (cluster.pid(0).context("it runs")?, cluster.dir().join("file"));
     let digest = cluster.status(0).await?.state_digest;

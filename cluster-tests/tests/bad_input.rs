@@ -26,7 +26,7 @@ async fn leader_and_follower_refuse_it_and_change_nothing() -> anyhow::Result<()
         values_are_at_most_1_mib(&mut raw).await.context("values")?;
         ids_are_positive_and_known(&mut raw).await.context("ids")?;
         a_fence_that_has_moved_on_is_refused(&mut raw).await.context("fences")?;
-        // This one numbers its writes itself.
+        // The next check numbers its writes itself.
         raw.open_session(0).await?;
         sessions_are_named_numbered_and_alive(&mut raw).await.context("sessions")?;
     }
@@ -99,7 +99,7 @@ async fn the_library_refuses_what_no_node_would_take() -> anyhow::Result<()> {
     }
     ensure!(state.get(object, "key").await?.is_none(), "there is a value");
 
-    // Many values of the largest size can be read at once all the same.
+    // Many values of the maximum size can still be read at once.
     let names: Vec<String> = (0..12).map(|i| format!("key-{i}")).collect();
     for name in &names {
         state.set(object, name, vec![b'7'; MIB]).await?;
@@ -165,7 +165,7 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
         first_incomplete,
         resent: false,
     };
-    // Make two writes. The second reports that the first was answered.
+    // Make two writes. The second write reports that the first was answered.
     raw.set_in(Some(context(100, 100)), object, "key", b"0").await?;
     raw.set_in(Some(context(101, 101)), object, "key", b"1").await?;
     let before = raw.revision().await?;
@@ -200,8 +200,8 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
     Ok(())
 }
 
-/// A session that is idle for too long expires, and writes sent in it change nothing. The library had no write in
-/// doubt, so it continues in a new session.
+/// A session that is idle for too long expires, and writes sent in that session change nothing. The library had no
+/// write with an unknown outcome, so it continues in a new session.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_session_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;

@@ -72,7 +72,7 @@ fn figures_of_a_cluster_of_its_own_add_up() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// In an open loop, calls stay due while a node stalls. Each waits, and is measured from its due time.
+/// In an open loop, calls keep coming due while a node stalls. Each call's latency counts from its due time.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -84,7 +84,7 @@ async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()
         let window = ["--warm-up", "0ms", "--duration", "8s", "-o", "json"];
         bench(&path, &[&args[..], &window[..]].concat())
     });
-    // Wait until it is making calls: its clients have sessions, and its first writes have arrived.
+    // Wait until the benchmark is making calls: its clients have sessions, and its first writes have arrived.
     let state = cluster.client_with(|config| config.namespace = "_bench".to_owned()).state();
     cluster.wait("the first calls", || has_written(&state, 2)).await?;
     cluster.pause(0)?;
@@ -97,8 +97,8 @@ async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()
     let (ops, unfinished) = (number(&run["ops"])?, number(&run["unfinished"])?);
     ensure!(ops + unfinished == 200.0, "{run}: 8 s at 25 calls/s");
     ensure!(unfinished == 0.0 || !is_timed(), "{run}");
-    // A fifth of the calls were due during the stall, and waited for its end. A closed loop would show only two slow
-    // calls, above its p90.
+    // A fifth of the calls were due during the stall, and waited for the stall to end. A closed loop would show only
+    // two slow calls, too few to affect the p90.
     let (p50, p90) = (number(&run["latency_us"]["p50"])?, number(&run["latency_us"]["p90"])?);
     ensure!(p90 > 400_000.0, "{run}");
     ensure!(p50 < p90, "{run}");

@@ -59,7 +59,7 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     let leader = cluster.leader().await?;
     let is_sent = async || (cluster.status(leader).await.ok()?.snapshots_sent > 0).then_some(());
     cluster.wait("the leader has counted it", is_sent).await?;
-    // Regression: the leader logged each of its ten attempts a second while the node was down.
+    // Regression: while the node was down, the leader logged every attempt to reach it, ten times a second.
     let log = cluster.log(leader)?;
     let [sent, installed] =
         ["a snapshot", "has installed the snapshot"].map(|it| log.matches(it).count());
@@ -99,7 +99,7 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     report("a fourth node joins: start to voter", format!("{:.2} s", took.as_secs_f64()));
     writer.stop("a fourth node joined").await?;
 
-    // Its vote counts: with another node down, the quorum of three needs it.
+    // The new node's vote counts: with another node down, the quorum of three needs that vote.
     let leader = cluster.leader().await?;
     let old = cluster.running().into_iter().find(|node| *node != leader && *node != joined);
     cluster.kill(old.context("four nodes run")?);

@@ -165,7 +165,7 @@ async fn store_buildbot_records(client: &Client) -> anyhow::Result<()> {
         ("Master", "status", "broken", "{".to_owned()),
         ("Poll", "poll", "own", hung("alone").to_string()),
         ("Poll", "poll", "git", hung("heir").to_string()),
-        // Its master has given it up because the poll hangs, and no heir has taken it.
+        // The master has given up this change source because the poll hangs, and no heir has taken it.
         ("Poll", "poll", "unlisted", hung("heir").to_string()),
         ("Poll", "poll", "docs-0", "[".to_owned()),
     ] {

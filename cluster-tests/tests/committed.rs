@@ -1,7 +1,7 @@
-//! A node stops if its leader lacks entries that the node has committed. It keeps its data, and suggests a remedy that
-//! works. // N12
+//! A node stops if its leader lacks entries that the node has committed. The node keeps its data, and suggests a remedy
+//! that works. // N12
 //!
-//! At commit 1cde42b it continued with a mixture of both histories, or lost its own to a snapshot.
+//! At commit 1cde42b such a node continued with a mixture of both histories, or a snapshot replaced its own history.
 
 use std::fs;
 use std::path::Path;
@@ -31,7 +31,8 @@ async fn a_node_keeps_committed_entries_from_a_leader_that_lacks_them() -> anyho
     for index in FORGETFUL {
         put_back(&snapshot(index), &cluster.data_dir(index))?;
     }
-    // Once they start in a later term than the witness knows, it cannot detect their rollback from what it has heard.
+    // Restart the rolled-back nodes until their term exceeds the one that the witness knows. The witness then cannot
+    // detect the rollback from what it has heard.
     while restart(&cluster, &[]).await? <= known_term {}
     restart(&cluster, &[]).await?;
     is_refused(&cluster).await?;
@@ -84,8 +85,8 @@ async fn create(cluster: &Cluster, prefix: &str, count: usize) -> anyhow::Result
     Ok(())
 }
 
-/// Saves a directory as a disk snapshot would. The small files are only ever replaced, so a hard link preserves them
-/// along with the inode that the node uses to detect a copy.
+/// Saves a directory as a disk snapshot would. The small files are only ever replaced, so a hard link preserves their
+/// content. The link also preserves the inode, which the node uses to detect a copy.
 fn keep(dir: &Path, snapshot: &Path) -> anyhow::Result<()> {
     fs::create_dir(snapshot)?;
     for entry in fs::read_dir(dir)? {

@@ -24,7 +24,7 @@ const SILENT: usize = 1100;
 const OPENING_MAX: Duration = Duration::from_secs(10 + 2);
 /// Maximum share of one core for a leader with silent connections. A spinning accept loop takes a whole core.
 const SHARE_MAX: f64 = 0.05;
-/// The same for an unoptimised node. Other load can only lower the share.
+/// Maximum share of one core for an unoptimised leader. Other load can only lower the share.
 const SHARE_UNOPTIMISED_MAX: f64 = 0.25;
 /// Large enough to be stored in its own file.
 const LARGE_BYTES: usize = 200 << 10;
@@ -148,7 +148,7 @@ async fn without_a_free_descriptor_accepting_pauses() -> anyhow::Result<()> {
     let cluster = start(1).await?;
     let (endpoint, pid) = (cluster.endpoint(0), cluster.pid(0).context("it runs")?);
     let process = Pid::from_raw(i32::try_from(pid)?);
-    // Set the limit below the number of open descriptors. The lowest numbers are all in use.
+    // Set the limit below the number of open descriptors. The lowest descriptor numbers are all in use.
     let few = Rlimit { current: Some(8), maximum: Some(DESCRIPTORS) };
     let before = prlimit(process, Resource::Nofile, few)?;
     let greeting = tokio::spawn(async move { greet(&endpoint).await });

@@ -31,7 +31,7 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
         copy_dir(&cluster.data_dir(index), &cluster.dir().join(format!("copy-{index}")))?;
     }
 
-    // Two of them wait for the third, and say so.
+    // Two copies wait for the third, and say so.
     copies.nodes[1..].iter_mut().try_for_each(NodeProcess::start)?;
     let says_so = async || {
         let ended = cluster.command(&["status", "--endpoints", &copies.endpoints[1]]).ok()?;

@@ -98,8 +98,8 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
     let all = count * each;
     let value = cluster.client().state().get(object, "number").await?.context("no number")?;
     ensure!(value.bytes == all.to_string().into_bytes(), "{value:?} after {all} changes");
-    // Without turns, an update takes as many runs as there are callers. The leader reserves a turn for only 5 ms, so
-    // this bound depends on timing.
+    // Without turns, an update is computed as many times as there are callers. The leader reserves a turn for only 5
+    // ms, so this bound depends on timing.
     if is_timed() {
         ensure!(runs < all * count / 4, "{runs} runs for {all} changes");
     }

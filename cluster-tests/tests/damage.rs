@@ -84,7 +84,7 @@ impl Node {
         Ok(Kept { object, values, bodies, revision })
     }
 
-    /// Checks that the node has all acknowledged data, and continues after it.
+    /// Checks that the node has all acknowledged data, and that a new write gets a higher revision.
     async fn has(&self, kept: &Kept) -> anyhow::Result<()> {
         let state = self.client.state();
         let found = state.list(kept.object).await?.into_iter().map(|item| (item.name, item.bytes));
@@ -123,7 +123,7 @@ pub(crate) fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 /// Damages a used part of a file, and returns a description of the damage.
 pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String> {
     let mut bytes = std::fs::read(file)?;
-    // The last block of a log file has only a mark, and no records.
+    // The last block of a log file holds only a marker, and no records.
     let is_log = file.extension().is_some_and(|extension| extension == "log");
     let records = if is_log { bytes.len().saturating_sub(4096) } else { bytes.len() };
     let used = bytes[..records].iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1);
@@ -156,7 +156,7 @@ pub(crate) fn names(log: &str, file: &Path) -> bool {
     error.contains(&*name) && error.contains("join a new")
 }
 
-/// Starts a node on a damaged copy; returns whether it refused.
+/// Starts a node on a damaged copy; returns whether the node refused to start.
 async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
     let temp = tempfile::tempdir()?;
     let data = temp.path().join("data");

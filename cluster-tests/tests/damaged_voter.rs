@@ -1,5 +1,5 @@
-//! One of three stopped nodes is damaged while another lags. Any state that those two agree on, and later all three,
-//! contains every acknowledged write. // N1, N3
+//! One of three stopped nodes is damaged while another lags. If the damaged node and the lagging node agree on a state,
+//! that state contains every acknowledged write. So does the state that all three later agree on. // N1, N3
 //!
 //! Regression: the damaged node and the lagging one elected each other, and the good copy was truncated to 141 of 200
 //! values.
@@ -24,7 +24,7 @@ const ALONE_MAX: Duration = Duration::from_secs(1);
 
 /// Three nodes on one disk, in the state in which they stopped.
 struct Bed {
-    // Declared before the disk, because its processes must exit before the unmount.
+    // Declared before the disk, because the cluster's processes must exit before the unmount.
     cluster: Cluster,
     disk: LoopFs,
     late: usize,
@@ -135,7 +135,7 @@ impl Bed {
         let alone =
             wait_for("they lead", timed(ALONE_MAX, 5 * ALONE_MAX), || self.is_led(file, &refused))
                 .await;
-        // Usually they wait for the third node.
+        // Usually the two nodes wait for the third.
         if let Ok(led) = alone {
             led?;
             self.compare().await.context("with the damaged and the late node alone")?;

@@ -123,7 +123,7 @@ int fdatasync(int fd) {
     return syscall(SYS_fdatasync, fd);
 }";
 
-/// Writes and reads with a new client, with each write taking at least `slow`, and counts its hedged attempts.
+/// Writes and reads with a new client, and counts the client's hedged attempts. Each write takes at least `slow`.
 async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> anyhow::Result<()> {
     let (leader, pairs) = (cluster.leader().await?, timed(40, 1));
     let state = cluster.client_on(leader + 1).state();
@@ -167,8 +167,8 @@ async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// Regression: a starting node waited only 300 ms to learn what its peers had heard from it, which is less than
-// connecting takes.
+// Regression: a starting node waited only 300 ms to learn what its peers had heard from it. Connecting to a distant
+// peer takes longer than that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> anyhow::Result<()> {
     // TLS adds a round trip to each connection.

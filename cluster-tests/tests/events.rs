@@ -42,7 +42,7 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
         sources.unset_master(source).await?;
         sources.set_master(source, masters.find_id(name).await?).await?;
     }
-    // Only the leader may have seen it so far.
+    // So far, only the leader may have seen the join.
     agreed(&cluster, "a node has joined", |it| matches!(it, What::Joined(_))).await?;
     let leader = cluster.leader().await?;
     let (id, term) = (leader as u64 + 1, cluster.status(leader).await?.header.term);
@@ -59,7 +59,7 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
     ensure!(moves.len() == 1 && moves[0].namespace == "default", "{before:#?}");
     ensure!(before.iter().any(|it| matches!(it.what, Some(What::Joined(_)))), "{before:#?}");
 
-    // It gets the events from the others.
+    // The node with the damaged file gets the events from the other nodes.
     std::fs::write(cluster.data_dir(leader).join("EVENTS"), "damaged")?;
     cluster.start_node(leader)?;
     let after =
@@ -69,7 +69,7 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
     let of_members = |it: &&Event| matches!(it.what, Some(What::Joined(_) | What::Left(_)));
     ensure!(after.iter().filter(of_members).eq(before.iter().filter(of_members)), "{after:#?}");
 
-    // Running alone, it reads them from its file.
+    // Running alone, the node reads the events from its own file.
     cluster.kill_all();
     cluster.start_node(leader)?;
     let shows_them = async || {

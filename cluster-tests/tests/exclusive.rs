@@ -1,4 +1,5 @@
-//! Exclusive create: only one caller in the cluster runs the callback at a time, and it takes effect once per value.
+//! Exclusive create: only one caller in the cluster runs the callback at a time, and the callback takes effect once per
+//! value.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -97,7 +98,7 @@ async fn call(
     let state = client.state();
     let created = state.create_exclusive(object, &key, options, async |creator| {
         lock().began.push((Instant::now(), creator.token()));
-        // Longer than the right lasts without a renewal.
+        // Wait longer than the right to create lasts without a renewal.
         let lost = tokio::time::timeout(options.ttl * 3 / 2, creator.lost()).await;
         if let Ok(loss) = lost {
             anyhow::bail!("{loss:?}");
@@ -147,7 +148,8 @@ async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<(
     cluster.finish().await
 }
 
-// S5 S4: a failed creator passes the right on at once, a plain write wins, and a wait that is too long fails.
+// S5 S4: a failed creator passes the right to create on at once. A plain write wins over a creator. A caller that waits
+// too long fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;

@@ -34,7 +34,7 @@ async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()>
     ensure!(keys == 2 * kills, "{keys} of {} acknowledged writes are there", 2 * kills);
     let took = Percentiles::of(took);
     report("leader kill -9: kill to first acknowledged write", &took);
-    // Less than the shortest election time-out, because the others notice that its process has exited.
+    // The bound is below the shortest election timeout, because the followers notice that the leader has exited.
     ensure!(took.median() < bound(millis(100)), "{took}");
     ensure!(took.worst() < bound(Duration::from_secs(1)), "{took}");
     cluster.finish().await
@@ -50,7 +50,7 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
     for round in 0..scale(10, timed(6, 2)) {
         let leader = cluster.leader().await?;
         state.set(object, "before", round.to_string()).await?;
-        // Its first endpoint is the frozen node, or a follower.
+        // The new client's first endpoint is either the frozen node or a follower.
         let newcomer = cluster.client_on(leader + round % 2);
         let frozen = Instant::now();
         cluster.pause(leader)?;
@@ -66,13 +66,13 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
         took.push(connected);
         lags.push(connected.saturating_sub(elected - frozen));
         new.push(first);
-        // It still believes that it leads, but must not answer from its old state.
+        // The resumed node still believes that it leads, but must not answer from its old state.
         cluster.resume(leader)?;
         let read = cluster.client_only(leader).state().get(object, "after").await?;
         let read = read.context("an acknowledged write is gone")?.bytes;
         ensure!(read == round.to_string().into_bytes(), "a stale read from the old leader");
         cluster.settled().await?;
-        // A freeze counts as one long round trip, and two among the last three round trips would delay elections.
+        // A freeze counts as one long round trip. Two long round trips among the last three would delay elections.
         tokio::time::sleep(millis(timed(3000, 0))).await;
     }
     let [took, lags, new] = [took, lags, new].map(Percentiles::of);

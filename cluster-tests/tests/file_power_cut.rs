@@ -41,7 +41,7 @@ async fn acknowledged_trees_survive_power_cuts() -> anyhow::Result<()> {
             ensure!(given_out.insert(*id), "cut {cut}: {id} was given out twice");
         }
         (acknowledged, others) = (acknowledged + saved.len(), others + roots.len() - saved.len());
-        // Roots go before their leaves.
+        // Remove the roots before their leaves.
         for id in roots.iter().chain(all.iter().map(|it| &it.id).filter(|id| !roots.contains(id))) {
             store.remove(*id).await?;
         }

@@ -13,8 +13,8 @@ use holdfast_cluster_tests::{
 
 const MOUNTED: &str = "is the disk mounted?";
 
-/// Starts node `index` as its unit does: without its id, and with these flags. The start must be refused, without
-/// notifying the service manager of success.
+/// Starts node `index` as its systemd unit would: without its id, and with these flags. The start must be refused, and
+/// the node must not report success to the service manager.
 fn refused(
     cluster: &Cluster,
     index: usize,
@@ -43,7 +43,7 @@ fn ends_with(ended: &Ended, code: &str, says: &str) -> anyhow::Result<()> {
     let mut lines = page.lines().filter_map(|line| line.strip_prefix("RestartPreventExitStatus="));
     let mut finals = lines.next().context("the unit restarts after every refusal")?.split(' ');
     let is_final = finals.any(|exit| exit.parse().ok() == ended.code);
-    // `--form` is not for units.
+    // `--form` is not meant for systemd units.
     ensure!(is_final || code == "already-a-member", "the unit restarts after {ended:?}");
     Ok(())
 }
@@ -53,8 +53,8 @@ fn wipe(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(cluster.data_dir(index))?)
 }
 
-/// Removes the disk of node `index`, and tries each way to start it. `unit` is the error code expected from its usual
-/// start.
+/// Removes the disk of node `index`, and tries each way to start the node. `unit` is the error code expected when the
+/// node starts as usual.
 fn without_its_disk(cluster: &Cluster, index: usize, unit: &str) -> anyhow::Result<()> {
     let (dir, others) = (cluster.data_dir(index), cluster.endpoints().join(","));
     let join = ["--join", &others];
@@ -66,7 +66,7 @@ fn without_its_disk(cluster: &Cluster, index: usize, unit: &str) -> anyhow::Resu
     wipe(cluster, index)?;
     cluster.succeed(&["form", "--data-dir", &dir.to_string_lossy()])?;
     let flags = [&join[..], cluster.credential().map(|_| "--secure").as_slice()].concat();
-    // A unit is started more than once.
+    // A systemd unit is started more than once.
     for _ in 0..2 {
         refused(cluster, index, &flags, "foreign-cluster", MOUNTED)?;
     }

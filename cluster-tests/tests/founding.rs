@@ -36,7 +36,7 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
         node.kill();
     }
 
-    // A directory with the remains of a node cannot be used for another.
+    // A directory with the remains of a node cannot be used for another node.
     fs::remove_file(dir.join("IDENTITY"))?;
     serve()?.refused(8, "bad-identity", "restore IDENTITY")?;
     form()?.refused(8, "bad-identity", "restore IDENTITY")?;

@@ -65,7 +65,7 @@ async fn heir_of_a_killed_holder_waits_for_the_grace_alone() -> anyhow::Result<(
 // M6 N4
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Result<()> {
-    // It must outlast an election.
+    // The grace period must outlast an election.
     let grace = Duration::from_secs(timed(4, 10));
     let cluster = Cluster::start(3, Options::electing()).await?;
     let client = cluster.client();
@@ -139,8 +139,8 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
             match round % 3 {
                 0 => proxy.cut().await?,
                 1 => proxy.stall(),
-                // Stall only this direction. With the other one stalled, its renewals would still arrive without its
-                // knowledge.
+                // Stall only this direction. If only the answers were stalled, the renewals would still arrive without
+                // the holder knowing.
                 _ => proxy.up(holdfast_cluster_tests::Flow::Stall),
             }
         }
@@ -158,7 +158,7 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
             lost_at.since(granted_at)
         );
         // A node shortens the lease only after a stalled connection has been silent for the grace period. A renewal in
-        // flight can add a third of another grace period.
+        // flight can add a further third of the grace period.
         let took = granted_at.since(cut);
         ensure!(took <= bound(grace * 5 / 2), "round {round}: granted {took:?} after the last cut");
         leads.push(granted_at.since(lost_at));
@@ -221,7 +221,7 @@ struct Kept {
     /// A client that no fault affects.
     client: Client,
     source: i64,
-    /// The token rises with every grant, so it reveals an interruption.
+    /// The token rises with every grant, so a changed token reveals an interruption.
     token: u64,
 }
 

@@ -144,7 +144,7 @@ async fn groups(client: &Client) -> anyhow::Result<BTreeMap<String, BTreeSet<i64
 fn stand_in(cluster: &Cluster, round: usize, sources: &[i64]) -> anyhow::Result<StandIn> {
     let name = format!("owner-{round}");
     StandIn::start(&StandInOptions {
-        // On a loaded machine an election can outlast any short ttl, so there the test ends each lease.
+        // On a loaded machine an election can outlast any short ttl, so an untimed run ends each lease explicitly.
         ttl: timed(Duration::from_secs(3), 10 * HANG),
         claim_every: millis(timed(50, 500)),
         sources: sources.to_vec(),

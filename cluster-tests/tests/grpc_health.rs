@@ -1,8 +1,8 @@
 //! The gRPC health service agrees with `/readyz`, for the node and for each service by name. Reflection describes all
 //! services.
 //!
-//! Regression: it said SERVING where `/readyz` answered 503, and knew no service by name. Reflection did not support
-//! v1alpha, and did not list the health service.
+//! Regression: the health service said SERVING when `/readyz` answered 503, and knew no service by name. Reflection did
+//! not support v1alpha, and did not list the health service.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ const SERVICES: [&str; 12] = [
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
 ];
-/// The longest election time-out, after which `/readyz` answers 503, and two heartbeats.
+/// The longest election timeout (after which `/readyz` answers 503), plus two heartbeats.
 const NOT_SERVING_WITHIN: Duration = millis(300 + 2 * 50);
 
 fn of(service: &str) -> HealthCheckRequest {

@@ -1,9 +1,9 @@
 //! A leader that is told to stop hands over leadership. Linearizable reads continue, both on the other nodes and for
 //! clients of the leader.
 //!
-//! Regression: a stopping node closed its peer port first, so the next leader could not tell it what was committed. Its
-//! pending reads then waited for a second, longer than after `kill -9`. Also, a just-restarted node got its entries up
-//! to two seconds late, which delayed its reads.
+//! Regression: a stopping node closed its peer port first, so the next leader could not tell it what was committed. The
+//! stopping node's pending reads then waited for one second, longer than after `kill -9`. Also, a just-restarted node
+//! got its entries up to two seconds late, which delayed its reads.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn read_on(
 // N4
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_go_on_while_the_leader_stops() -> anyhow::Result<()> {
-    // Each client stays with its node for as long as that answers.
+    // Each client stays with its node for as long as that node answers.
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let state = cluster.client().state();
     let object = state.get_object_id("hand-over", "Test").await?;

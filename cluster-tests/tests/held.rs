@@ -49,7 +49,7 @@ impl Left {
         let session = sessions.pop().context("there are two")?;
         let away = cluster.leave_alone(node).await?;
         if !is_timed() {
-            // A restart makes it forget the leader without waiting for the long election timeout.
+            // A restart makes the node forget the leader without waiting for the long election timeout.
             cluster.restart(node)?;
         }
         cluster
@@ -62,7 +62,7 @@ impl Left {
         Ok(Left { cluster, node, away, channel, session, object })
     }
 
-    /// Makes a write that will be held. It reports all earlier writes of its session as undecided.
+    /// Makes a write that the node will hold. The request reports all earlier writes of its session as undecided.
     fn write(
         &mut self,
         value_bytes: usize,
@@ -230,7 +230,7 @@ async fn at_the_limit_of_calls_of_one_connection_and_one_beyond() -> anyhow::Res
     let mut beyond = tokio::spawn(async move { same.status(v1::StatusRequest {}).await });
     let early = tokio::time::timeout(NO_ANSWER_WITHIN, &mut beyond).await;
     ensure!(early.is_err(), "one beyond the limit was answered: {early:?}");
-    // It blocks only its own connection.
+    // The limit blocks only this connection.
     let mut other = ClusterClient::new(connect(&left.cluster.endpoint(left.node)).await?);
     other.status(v1::StatusRequest {}).await?;
 

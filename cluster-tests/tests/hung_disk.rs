@@ -23,11 +23,11 @@ const DISK: u64 = 1 << 30;
 const MOVED_WITHIN: Duration = millis(2_000);
 /// Ten seconds without a hung write, plus one poll.
 const ALARM_OVER_WITHIN: Duration = millis(11_500);
-/// The time for which a node with a hung disk holds a read, plus an answer from another node.
+/// The time for which a node with a hung disk holds a read, plus the time for another node to answer.
 const READ_MAX: Duration = millis(300);
 /// Longer than a leader takes to hand over.
 const STAYS_FOR: Duration = millis(3_000);
-/// How many inodes are kept free by default: one for each 128 KiB of 256 MiB, and 64.
+/// How many inodes are kept free by default: 256 MiB divided by 128 KiB, plus 64.
 const FLOOR_INODES: u64 = 2048 + 64;
 const INODES: u32 = 8_192;
 
@@ -47,8 +47,8 @@ async fn start(disks: &[LoopFs]) -> anyhow::Result<(Cluster, TempDir)> {
     Ok((cluster, others))
 }
 
-/// Waits until `holdfast status` exits with 6 and prints all these texts. It must be polled, because it omits a node
-/// that answers late.
+/// Waits until `holdfast status` exits with 6 and prints all these texts. The command must be polled, because it omits
+/// a node that answers late.
 async fn status_says(cluster: &Cluster, texts: &[&str]) -> anyhow::Result<()> {
     let says = async || {
         let ended = cluster.command(&["status"]).ok()?;
@@ -145,7 +145,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
     ensure!(shown.value("holdfast_disk_wait_seconds").is_some_and(|waits| waits >= 1.0));
     ensure!(shown.value(r#"holdfast_alarm{name="disk-slow"}"#) == Some(1.0));
 
-    // It does not lead again while its disk hangs, and reads go to other nodes.
+    // The old leader does not lead again while its disk hangs, and reads go to other nodes.
     let until = Instant::now() + scale(2 * STAYS_FOR, STAYS_FOR);
     while Instant::now() < until {
         let leader = cluster.leader_now().await;
@@ -261,7 +261,7 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
         "{refused}"
     );
     status_says(&cluster, &["disk-low: ", "inodes are free on the disk"]).await?;
-    // At full scale, write more large values than there are free inodes. Each is a log file for a while.
+    // At full scale, write more large values than there are free inodes. Each value takes a log file for a while.
     for round in 0..scale(2_500_u32, 40) {
         // Setting an unchanged value would never reach the log.
         let (key, mut value) = (format!("value-{}", round % 20), large.clone());

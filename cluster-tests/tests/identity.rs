@@ -20,11 +20,11 @@ async fn a_wiped_directory_under_an_old_id_is_refused() -> anyhow::Result<()> {
     cluster.kill(follower);
     std::fs::remove_dir_all(cluster.data_dir(follower))?;
 
-    // Restart it as a supervisor would. The node itself sees that it has no cluster.
+    // Restart the node as a supervisor would. The node itself sees that it has no cluster.
     let ended = cluster.serve_until_end(follower, &[])?;
     refused(&ended, "no-cluster-here", 2, &["--join", "remove it from the cluster"])?;
 
-    // Start it as if for the first time. The leader sees that this is a different directory.
+    // Start the node as if for the first time. The leader sees that the node has a different directory.
     let join = || cluster.serve_until_end(follower, &["--join", &cluster.endpoints().join(",")]);
     let remove = format!("holdfast members remove n{}", follower + 1);
     refused(&join()?, "wiped-directory", 8, &[&remove, "--node-id"])?;
@@ -72,7 +72,7 @@ async fn a_directory_of_another_cluster_is_refused() -> anyhow::Result<()> {
     let members = other.client().cluster().members().await?.members.len();
     ensure!(members == 1, "the other cluster has {members} members");
 
-    // It still works with its own cluster.
+    // The node still works with its own cluster.
     cluster.start_node(follower)?;
     cluster.settled().await?;
     other.finish().await?;
@@ -87,7 +87,7 @@ async fn a_second_process_on_one_directory_is_refused() -> anyhow::Result<()> {
         let pid = cluster.pid(index).context("it runs")?.to_string();
         let ended = cluster.serve_until_end(index, &[])?;
         refused(&ended, "data-dir-in-use", 9, &[&pid, "--data-dir"])?;
-        // It is refused even with other ports, or as a new cluster.
+        // The start is refused even with other ports, or as a new cluster.
         let ended =
             run_holdfast(&serve_args(&cluster.data_dir(index), &ports, &["--form"]), &[], HANG)?;
         refused(&ended, "data-dir-in-use", 9, &[&pid])?;
@@ -126,7 +126,7 @@ async fn a_copy_started_as_moved_beside_its_original_is_refused() -> anyhow::Res
     {
         let copy = cluster.dir().join(name);
         copy_node(&cluster, index, &copy)?;
-        // It is refused with any flags, and on every try.
+        // The copy is refused with any flags, and on every try.
         for more in [&["--moved"][..], &[], &["--moved"]] {
             let ended = run_holdfast(&serve_args(&copy, &ports, more), &[], HANG)?;
             // Either the copy is already outdated, or its original is found alive.
@@ -164,13 +164,13 @@ async fn a_moved_directory_goes_on_when_told_so() -> anyhow::Result<()> {
     cluster.start_node_with(follower, &["--moved".to_owned()])?;
     cluster.settled().await?;
     cluster.logged(follower, "this node votes again").await?;
-    // Once is enough.
+    // `--moved` is needed for only one start.
     cluster.restart(follower)?;
     cluster.settled().await?;
     cluster.finish().await
 }
 
-// Regression: it asked only the members listed in its directory for the leader, and waited forever.
+// Regression: to find the leader, the node asked only the members listed in its directory, and waited forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_moved_directory_goes_on_after_all_other_members_were_replaced() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -198,7 +198,7 @@ async fn a_node_without_others_goes_on_in_a_moved_directory() -> anyhow::Result<
     cluster.start_node_with(0, &["--moved".to_owned()])?;
     cluster.written_everywhere().await?;
     cluster.logged(0, "this node votes again").await?;
-    // Once is enough.
+    // `--moved` is needed for only one start.
     cluster.restart(0)?;
     cluster.written_everywhere().await?;
     cluster.finish().await
@@ -286,7 +286,8 @@ fn argument<'a>(args: &'a mut [String], flag: &str) -> &'a mut String {
     &mut args[at + 1]
 }
 
-/// Checks that the command failed with this code and exit code, in three parts, and mentions `names`.
+/// Checks that the command failed with this error code and exit code. The message must have three parts and mention
+/// `names`.
 fn refused(ended: &Ended, code: &str, exit: i32, names: &[&str]) -> anyhow::Result<()> {
     ended.refused(exit, code, "\n  cause: ")?;
     ensure!(ended.stdout.is_empty(), "it said on stdout: {}", ended.stdout);

@@ -1,6 +1,6 @@
-//! No import runs up between the rooms of a crate, and at most three files import each other in a circle.
+//! No top-level module of a crate imports a higher one, and no import cycle has more than three files.
 //!
-//! A room is a top-level module. The crate's root lists them in a numbered list, the highest first:
+//! A top-level module is called a room here. The crate's root lists the rooms in a numbered list, the highest first:
 //! ``//! 2. `grpc`, `web`: what they are for``. A room may import only the rooms of later lines.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ const EXCEPTIONS: &[(&str, &str, &str, &str)] = &[
     ("node", "crate::raft::network", "crate::sim", "the feature `sim` replaces sockets"),
 ];
 
-/// A path of modules and items. Those of modules begin with `crate`.
+/// A path of modules and items. The path of a module begins with `crate`.
 type Name = Vec<String>;
 
 /// The paths that one file names, outside its tests.
@@ -22,7 +22,7 @@ struct Source {
     paths: Vec<Name>,
     /// Within a room, a re-export counts only for the files that use it.
     exports: Vec<Name>,
-    /// What its `use` lines bring into scope.
+    /// What the file's `use` lines bring into scope.
     aliases: BTreeMap<String, Name>,
 }
 
@@ -127,7 +127,8 @@ impl Crate {
         Ok(())
     }
 
-    /// The module that defines what `path` names in `module`. For another crate's path, the last module on the way.
+    /// The module that defines the item that `path` names inside `module`. If the path leads into another crate,
+    /// returns the last module on the way.
     fn resolve(&self, module: &[String], path: &[String]) -> Name {
         let Some((first, rest)) = path.split_first() else { return module.to_vec() };
         let child = [module, &path[..1]].concat();

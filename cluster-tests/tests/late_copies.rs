@@ -6,8 +6,8 @@ use holdfast_cluster_tests::{Cluster, Flow, HANG, Options, Proxy, millis, wait_f
 /// Large enough that a proxy holding this many bytes must hold the whole request.
 const VALUE: [u8; 8192] = [7; 8192];
 
-/// A set of an unchanged value is answered without a log entry, so no outcome is stored. Its second attempt, sent
-/// because the first answer was slow, is delayed meanwhile.
+/// A write of an unchanged value is answered without a log entry, so no outcome is stored. The client sends a second
+/// attempt because the first answer is slow, and the test delays that attempt.
 // G4 S3
 #[tokio::test(flavor = "multi_thread")]
 async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! A listing of stored objects whose node is killed. It restarts, resumes at its revision, or reports how far it got.
-//! It never mixes two revisions.
+//! A node is killed while it lists stored objects. The listing restarts, resumes at its revision, or reports how far it
+//! got. A listing never mixes two revisions.
 
 use std::sync::Arc;
 
@@ -94,7 +94,7 @@ async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::R
     cluster.finish().await
 }
 
-// P2 P6: returned records cannot be taken back, and the rest no longer exists at their revision.
+// P2 P6: returned records cannot be taken back, and the remaining records no longer exist at the listing's revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_says_how_far_it_came_if_the_store_has_changed() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;

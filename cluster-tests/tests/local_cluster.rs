@@ -54,7 +54,7 @@ async fn a_local_cluster_is_cut_and_healed() -> anyhow::Result<()> {
     ensure!(local.json("local heal")?["cuts"] == json!([]), "cuts");
     healthy(&local).await?;
 
-    // The same through the script, and the one-line fail-over demonstration.
+    // Partition through the script too, and run the one-line fail-over demonstration.
     let cut = script(&local, "partition n1/n2,n3")?;
     ensure!(cut.contains("cut: n1 | n2, n1 | n3"), "{cut}");
     let whole = script(&local, "heal")?;

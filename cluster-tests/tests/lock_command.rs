@@ -1,4 +1,4 @@
-//! `holdfast lock` with the keys of a terminal, and beside other holders. See also `transcripts/node/lock.txt`.
+//! Tests `holdfast lock` with terminal keystrokes, and beside other holders. See also `transcripts/node/lock.txt`.
 
 use std::process::Stdio;
 

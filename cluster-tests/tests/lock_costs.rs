@@ -136,7 +136,7 @@ async fn waiter_is_sent_only_its_own_grant(cluster: &Cluster) -> anyhow::Result<
     Ok(())
 }
 
-/// Regression: it took five writes, because each lease opened and closed a session.
+/// Regression: locking and unlocking took five writes, because each lease opened and closed a session.
 async fn lock_and_unlock_are_three_writes(client: &Client) -> anyhow::Result<()> {
     let (lock, mut tokens) = (lasting_lock(client, "alone"), Vec::new());
     for _ in 0..5 {

@@ -92,7 +92,7 @@ async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Resul
     cluster.finish().await
 }
 
-/// Holds the lock repeatedly. Occasionally it abandons the lock, and relies on it until its lease expires.
+/// Holds the lock repeatedly. Occasionally the worker abandons the lock, but relies on it until the lease expires.
 async fn work(lock: NamedLock, worker: usize, storm: Arc<Storm>) -> Result<(), Error> {
     let (lock, weight) = match WEIGHTS[worker % WEIGHTS.len()] {
         Some(weight) => (lock.capacity(CAPACITY).weight(weight), weight),
@@ -113,7 +113,7 @@ async fn work(lock: NamedLock, worker: usize, storm: Arc<Storm>) -> Result<(), E
             held.abandon();
             lost_at
         } else {
-            // If that fails, the lease expires.
+            // If the release fails, the lease expires.
             let _ = held.release().await;
             lost_at.min(now)
         };

@@ -27,7 +27,7 @@ while [ "$n" -lt "$1" ]; do
   n=$((n + 1))
 done"#;
 
-/// A running `holdfast lock`. Dropping it kills it, and the guard then ends its command.
+/// A running `holdfast lock`. Dropping this value kills the process, and the guard then ends the command.
 struct Holder(Child);
 
 impl Holder {
@@ -166,7 +166,7 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
 async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let locks = cluster.client().locks();
-    // The outage lasts until this lease is lost, which is longer than the waiter's ttl and timeout.
+    // The outage lasts until this lease is lost. That takes longer than the waiter's ttl and timeout.
     let short = lasting(TTL / 2);
     let held =
         locks.hold("job", &LockOptions { ttl: short * timed(4, 2), ..Default::default() }).await?;
@@ -200,7 +200,7 @@ async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// L1 regression: the command closed the lease, and so freed its other locks.
+// L1 regression: the command closed the lease, and so freed the lease's other locks.
 #[tokio::test(flavor = "multi_thread")]
 async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -269,7 +269,7 @@ enum Fate {
     GuardKilled,
     /// `pkill -9 -f holdfast`.
     BothKilled,
-    /// Killed with a long ttl, and a grace period as short as the others' ttl.
+    /// The killed holder has a long ttl, and a grace period as short as the other holders' ttl.
     KilledWithGrace,
 }
 
@@ -297,7 +297,7 @@ async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Resu
         &format!("holder of a lock killed, frozen or cut off, {ttl} s ttl: to the next command"),
         &took,
     );
-    // A quarter of a second, as for change sources, plus the start of a process.
+    // A quarter of a second, as for change sources, plus the time to start a process.
     ensure!(took.worst() <= lasting(TTL) + bound(millis(500)), "{took}");
     cluster.finish().await
 }
@@ -323,7 +323,7 @@ async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Durat
     })
     .await?;
     if let Fate::KilledWithGrace = fate {
-        // Allow time to attach the lease. A holder that dies before that keeps its whole ttl.
+        // Allow time to attach the lease. If the holder dies before attaching, the lease keeps its whole ttl.
         tokio::time::sleep(lasting(TTL)).await;
     }
     // Pick a random time between two renewals.
@@ -420,7 +420,7 @@ async fn work(
 ) -> anyhow::Result<(usize, Duration)> {
     let (name, slots) = (format!("storm-{slots}"), slots.to_string());
     let options = [&name, "--ttl", "2s", "--slots", &slots];
-    // The command signals the holder, its guard's parent, as soon as it has the lock.
+    // As soon as the command has the lock, it signals the holder, which is the parent of the command's guard.
     let to_holder = |signal| {
         format!(
             "read -r _ _ _ holder _ </proc/$PPID/stat\nkill -{signal} $holder\n: >\"$0.{worker}\"\n"
@@ -458,7 +458,7 @@ async fn work(
             }
             _ => {}
         }
-        // A holder that has lost the lock reports that, and another may then hold it.
+        // A holder that has lost the lock reports the loss, and another holder may then have the lock.
         let (began, within) =
             (Instant::now(), until.saturating_duration_since(Instant::now()) + 2 * HANG);
         done += usize::from(holder.code(within).await? == Some(0));

@@ -1,7 +1,7 @@
 //! A node serves and exits normally when its output is not read.
 //!
-//! Regression: a closed pipe ended a node with exit code 70, or with 0 if it was stdout. A full pipe made it hang even
-//! after SIGTERM.
+//! Regression: a closed pipe ended a node with exit code 70, or with 0 if the pipe was stdout. A full pipe made the
+//! node hang even after SIGTERM.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -15,7 +15,7 @@ use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// A node waits two seconds for its last lines.
+/// A node waits two seconds for its last log lines to be written.
 const ENDS_WITHIN: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,7 +54,7 @@ async fn a_node_stops_at_sigterm_while_both_outputs_are_full() -> anyhow::Result
     wait_for("it has an admin", HANG, async || credential.exists().then_some(())).await?;
     let credential = holdfast_client::Credential::read(credential)?;
     let client = Client::connect_with(node.config(), Some(credential));
-    // It prints them after the second invitation.
+    // The node prints the join lines after creating the second invitation.
     let invited = async || (client.trust().list().await.ok()?.invitations.len() == 2).then_some(());
     wait_for("it has invited two nodes", HANG, invited).await?;
     client.state().get_object_id("log", "test").await?;

@@ -150,7 +150,8 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
     let status = cluster.status(leader).await?;
     let now = |name: &str| after.known(name);
     let rose = |name: &str| after.since(&before, name);
-    // An object, ten values, a master twice, a source, a claim, a place in its queue and an upload.
+    // The writes were: an object, ten values, a master twice, a source, a claim, a place in the claim's queue and an
+    // upload.
     for (name, count) in [
         (r#"writes_total{outcome="applied"}"#, 17.0),
         (r#"writes_total{outcome="refused"}"#, 1.0),

@@ -24,8 +24,8 @@ const STALL_MAX: Duration = Duration::from_millis(50);
 #[tokio::test(flavor = "multi_thread")]
 async fn a_million_keys() -> anyhow::Result<()> {
     let keys = scale(1_000_000, 1_000);
-    // A joining or returning node needs a snapshot. While it installs that, several times more entries are written than
-    // are normally kept.
+    // A joining or returning node needs a snapshot. While the node installs the snapshot, the writers add several times
+    // more entries than the log normally keeps.
     let options = Options::default().with_short_log(scale((500, 50), (50, 5)));
     let cluster = Cluster::start(3, options).await?;
     let probe = Probe::start(&cluster, "loads").await?;

@@ -16,12 +16,12 @@ use holdfast_cluster_tests::{Cluster, HANG, Options, millis, wait_for};
 use tokio::runtime::Builder;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// A lock that no test outlasts.
+/// A lock whose ttl outlasts every test.
 pub(crate) fn lasting_lock(client: &Client, name: &str) -> NamedLock {
     client.locks().lock(name).options(&LockOptions { ttl: 10 * HANG, ..LockOptions::default() })
 }
 
-/// Spawns a task that waits for a lock. Returns once it is last in the queue.
+/// Spawns a task that waits for a lock. Returns once the task is last in the queue.
 pub(crate) async fn enqueue(
     client: &Client,
     lock: NamedLock,
@@ -34,7 +34,7 @@ pub(crate) async fn enqueue(
     Ok(task)
 }
 
-/// The lock that such a task gets.
+/// Waits for a task spawned by `enqueue`, and returns the lock that the task got.
 pub(crate) async fn granted(task: JoinHandle<Result<HeldLock, Error>>) -> anyhow::Result<HeldLock> {
     Ok(tokio::time::timeout(HANG, task).await.context("the grant")???)
 }
@@ -175,7 +175,7 @@ async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
             tokio::task::spawn_blocking(program).await.ok()?.ok()?;
             cluster.client().locks().get(&name).await.ok()?.is_none().then_some(())
         };
-        // An exit waits for 2 s only, which a loaded machine may exceed.
+        // An exiting program waits only 2 s for the release, and a loaded machine may need longer.
         wait_for("an exit frees its lock", HANG, frees).await?;
     }
     Ok(())

@@ -16,8 +16,8 @@ async fn long_transfer_has_a_bar_on_a_terminal() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { network: true, ..Options::default() }).await?;
     let leader = cluster.leader().await?;
     std::fs::write(cluster.dir().join("quick"), "soon there")?;
-    // At most 2 MiB are in flight to the followers, so both settings take more than half a second. Production election
-    // timeouts do not allow the longer delay.
+    // At most 2 MiB are in flight to the followers, so the transfer takes over half a second with either setting.
+    // Production election timeouts do not allow the longer of the two delays.
     let (mib, by) = if is_timed() { (64, millis(30)) } else { (8, millis(75)) };
     std::fs::write(cluster.dir().join("long"), noise(0, mib << 20))?;
     let endpoints = format!("--endpoints {}", cluster.endpoint(leader));

@@ -75,7 +75,7 @@ async fn tree_is_one_step_and_a_level_one_round_trip() -> anyhow::Result<()> {
     let ((id, saving), looks) = tokio::try_join!(save, look)?;
     ensure!(store.list(&Filter::default()).await?.len() == all, "not all of them are there");
 
-    // A client resends a read if the answer is late, so count only a load without such a delay.
+    // A client resends a read if the answer is late, so count the reads only for a load that was not delayed.
     let first = Instant::now();
     let (tree, loading, round_trips) = loop {
         let (before, began) = (reads(&cluster).await?, Instant::now());
@@ -305,7 +305,7 @@ async fn upload_outlives_its_node() -> anyhow::Result<()> {
 async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::default().with_short_log((50, 10))).await?;
     let mut last: Option<Id> = None;
-    // Each store leases its own block, which lies above all earlier ones.
+    // Each store leases its own block of ids, which lies above all earlier blocks.
     let mut check = async |when: &str| -> anyhow::Result<()> {
         let store = store(&cluster, when);
         for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! Two clusters issue the same numbers, so a client of one must have no effect in the other. // G4, G5
+//! Two clusters issue the same numbers, so a client of one cluster must have no effect in the other. // G4, G5
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

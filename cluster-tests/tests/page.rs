@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::Cluster;
 
-/// The status and the document.
+/// Returns the HTTP status and the document.
 fn curl(args: &[&str]) -> anyhow::Result<(u16, String)> {
     let flags = ["-sS", "--noproxy", "*", "-H", "Accept: text/html", "-w", "%{http_code}"];
     let output = Command::new("curl").args(flags).args(args).output()?;

@@ -90,7 +90,8 @@ async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {
 async fn follower_that_is_not_heard_disturbs_nobody() -> anyhow::Result<()> {
     let cluster = start(Options::default()).await?;
     let object = cluster.client().state().get_object_id("partition", "Test").await?;
-    // It hears its leader, so it starts no election. Its answers are lost, so the other two continue without it.
+    // The follower hears its leader, so it starts no election. The follower's answers are lost, so the other two nodes
+    // continue without it.
     let leader = cluster.leader().await?;
     let term = cluster.status(leader).await?.header.term;
     let mute = (0..3).find(|index| *index != leader).context("three nodes")?;

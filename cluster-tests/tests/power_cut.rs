@@ -30,7 +30,7 @@ const CLIENTS: u64 = 6;
 /// Larger values rotate through a few keys per writer. Smaller ones each get a new key.
 const KEPT_BYTES_MAX: usize = 4096;
 const LARGE_KEYS: u64 = 3;
-/// At full scale the state exceeds 1 GB, and its snapshot yields to writers that saturate all CPUs.
+/// At full scale the state exceeds 1 GB, and its snapshot has lower priority than writers that saturate all CPUs.
 const LARGE_SNAPSHOT_MAX: Duration = Duration::from_secs(600);
 
 /// What the writers know about a key: the number of the last acknowledged write, and of any later unanswered one.
@@ -126,7 +126,7 @@ impl std::fmt::Display for Totals {
 
 /// A cluster on disks that can lose their power.
 struct Bed {
-    // Declared before the disks, because its processes must exit before the unmount.
+    // Declared before the disks, because the cluster's processes must exit before the unmount.
     cluster: Cluster,
     disks: Vec<LoopFs>,
     object: i64,
@@ -371,7 +371,7 @@ impl Writer {
                     self.note(&key, |known| *known = Known { acked: Some(number), maybe: None });
                 }
                 Ok(lost) => panic!("nobody else writes {key}, and it lost to {lost:?}"),
-                // Stop: the outcome is unknown, and another write to the key would make two unknown.
+                // Stop here: the outcome is unknown, and another write could leave the key with two unknown outcomes.
                 Err(_) => return,
             }
         }
@@ -403,7 +403,7 @@ async fn keep(
     }
 }
 
-/// The body of an object: one value or, for one object in eight, several values that exceed the size of a single save.
+/// The body of an object, usually one value. One object in eight has several values, too large for a single save.
 fn body_of(number: u64) -> Vec<u8> {
     let value = value_of(number);
     match number % 8 {

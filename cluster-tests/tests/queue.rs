@@ -108,14 +108,14 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A new leader loses the cluster time that is not yet in a log entry. Regression: ticks came a second apart, so more
-/// frequent leader changes kept a dead owner's claims forever.
+/// A new leader loses the cluster time that is not yet in a log entry. Regression: ticks came a second apart. If the
+/// leader changed more often than that, a dead owner kept its claims forever.
 // M4 M7
 #[tokio::test(flavor = "multi_thread")]
 async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()> {
     const TTL: Duration = Duration::from_secs(3);
     const MOVES_EVERY: Duration = millis(900);
-    /// The bound of M7, plus its allowance for leader changes, excluding the elections themselves.
+    /// The bound of rule M7, plus that rule's allowance for leader changes. The elections themselves are excluded.
     const LATE_MAX: Duration = millis(250 + 100 + 1000);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();

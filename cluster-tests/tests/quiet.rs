@@ -1,7 +1,7 @@
 //! An idle cluster uses little CPU, even with one follower down.
 //!
 //! Regression: openraft 0.10 awaits its back-off inside the request stream. A transport that fails before reading from
-//! that stream is thus retried at once, forever. That took 0.8 of a core with one follower down.
+//! that stream is thus retried at once, forever. The retries took 0.8 of a core with one follower down.
 
 use std::process::Command;
 use std::time::Duration;

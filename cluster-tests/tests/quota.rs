@@ -22,7 +22,7 @@ use crate::status::verdict;
 const QUOTA: u64 = 4 << 20;
 /// A twentieth of the quota.
 const VALUE_BYTES: usize = 200 << 10;
-/// Short in a timed run, so that a master whose keep-alives are held up is lost within the test.
+/// Short in a timed run, so that a master with delayed keep-alives would lose its lease during the test.
 const TTL: Duration = Duration::from_secs(2);
 /// Disk space kept free for three nodes, 128 MiB each. When growth is refused, each node may still have up to 32 MiB of
 /// rows waiting for a checkpoint.
@@ -101,7 +101,7 @@ impl Pile {
         Ok(())
     }
 
-    /// Adds values until that is refused for this reason, and returns the refusal.
+    /// Adds values until a write is refused for this reason, and returns the refusal.
     async fn grow_until(&mut self, reason: &str, most: u32) -> anyhow::Result<Error> {
         while self.values < most {
             match self.grow().await {
@@ -121,7 +121,7 @@ impl Pile {
     }
 }
 
-/// Lets the master work while growth is refused, in a timed run for `lasts`. Returns the number of rounds.
+/// Lets the master work while growth is refused. A timed run keeps going for `lasts`. Returns the number of rounds.
 async fn stays_full(
     at_work: &AtWork,
     pile: &mut Pile,
@@ -366,7 +366,7 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
         pile.grow().await.context("the other two have room")?;
         at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
     }
-    // If it is made leader again, it hands over again.
+    // If the node is made leader again, it hands over again.
     admin.move_lead(Some(1)).await?;
     cluster.leader_other_than(0, bound(NOTICED_WITHIN)).await?;
     std::fs::remove_file(filler)?;

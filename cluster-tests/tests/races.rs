@@ -149,7 +149,7 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// How many finished races overlapped an outage, judged by one client's span each.
+/// How many finished races overlapped an outage. Each race is judged by one client's start and end time.
 fn overlapping(races: &[Arc<Race>], kills: &[Kill]) -> usize {
     let spans = races.iter().filter_map(|race| race.span.get());
     spans.filter(|(began, ended)| kills.iter().any(|kill| kill.overlaps(*began, *ended))).count()
@@ -181,7 +181,7 @@ async fn run(
     let mut all = Vec::new();
     let mut next = 0;
     loop {
-        // Read this first, so that no race can start unnoticed before the end.
+        // Read the flag first, so that no race can start unnoticed before the end.
         let is_over = over.load(Ordering::SeqCst);
         let races: Vec<Arc<Race>> = opened.borrow_and_update()[next..].to_vec();
         next += races.len();

@@ -45,7 +45,7 @@ impl Scratch {
             return self.status(&command);
         }
         let output = self.run(&command)?;
-        // A create that loses exits with 1.
+        // If the value already exists, a create exits with 1.
         let expected = i32::from(prints.is_some_and(|prints| prints.contains("exists")));
         ensure!(output.status.code() == Some(expected), "{command}: {output:?}");
         if let Some(prints) = prints {
@@ -62,7 +62,7 @@ impl Scratch {
         Ok(listed["members"][0]["address"].as_str().context("an address")?.to_owned())
     }
 
-    /// Waits until the status is what the comment on its line says: degraded, or else healthy.
+    /// Waits until the status is degraded if the comment on the command's line says so, and healthy otherwise.
     fn status(&self, command: &str) -> anyhow::Result<()> {
         let (began, exit) = (Instant::now(), if command.contains("degraded") { 6 } else { 0 });
         loop {
@@ -98,7 +98,7 @@ fn block(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
     Ok(lines)
 }
 
-// UX.md, README: its blocks are run by a test, so it cannot drift.
+// UX.md, README: a test runs the README's code blocks, so the README cannot go out of date.
 #[test]
 fn its_commands_do_what_it_says() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;

@@ -1,5 +1,5 @@
-//! A node that cannot reach a leader reports that, and why, at `/readyz` within one election time-out. `/livez` covers
-//! only the process. // N5, G3
+//! A node that cannot reach a leader reports the problem and its cause at `/readyz` within one election timeout.
+//! `/livez` covers only the process. // N5, G3
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -78,7 +78,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     })
     .await?;
     report("not ready after the leader was killed", format!("{} ms", lost.elapsed().as_millis()));
-    // With long election timeouts, its calls fail before the leader's silence times out.
+    // With long election timeouts, the node's calls fail before the leader's silence causes a timeout.
     let reasons = [
         "no contact with the leader, n",
         "no leader is known in term ",

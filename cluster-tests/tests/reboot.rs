@@ -46,7 +46,7 @@ fn swap(disks: &mut [LoopFs]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that a node still runs on that directory after a reboot has changed its device number.
+/// Checks that a node still runs on its directory after a reboot has changed the disk's device number.
 async fn survives(
     dir: PathBuf,
     mut reboot: impl FnMut() -> anyhow::Result<()>,

@@ -1,4 +1,4 @@
-//! With `--salvage`, and only with it, minor damage in the only directory costs just the damaged data. // N6, N12
+//! Minor damage in the only data directory loses just the damaged data, but only if `--salvage` is given. // N6, N12
 //!
 //! Regressions: one bit in an old log entry blocked the start, `recover` and `backup --data-dir`. One bad body made
 //! `recover` refuse the whole state.

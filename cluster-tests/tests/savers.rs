@@ -76,7 +76,7 @@ async fn savers(uri: &str) -> anyhow::Result<String> {
         let said = (&tree.root().metadata["saver"], &tree.root().metadata["round"]);
         ensure!(said == (name, &round.to_string()), "{id} is {said:?} and not {name} {round}");
     }
-    // An unacknowledged tree may exist, but only completely.
+    // An unacknowledged tree may exist, but then it must be complete.
     for id in &roots {
         saver::check(&store.load(*id).await?)?;
     }

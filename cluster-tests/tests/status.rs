@@ -30,7 +30,7 @@ pub(crate) fn verdict(
     }
 }
 
-/// A caller that is 300 ms away needs 900 ms for TCP, TLS and its first call. The proxy delays only the last two.
+/// A caller that is 300 ms away needs 900 ms for TCP, TLS and its first call. The proxy delays only TLS and the call.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_is_complete_through_a_slow_proxy() -> anyhow::Result<()> {
     let options = Options { hide_endpoints: true, secured: true, ..Options::default() };
@@ -58,7 +58,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
 
     // The leader and a follower are down, so there is no leader.
     local.ok(&format!("local kill {}", followers[0]))?;
-    // This write needs the other follower, and tells it that the first one is committed.
+    // This write needs the other follower, and tells that follower that the first write is committed.
     local.ok("state set demo other 1")?;
     local.ok("local kill leader")?;
     let mut slowest = Duration::ZERO;
@@ -105,7 +105,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     ensure!(status_json(&local, 3)?["verdict"] == "unreachable", "not unreachable");
     ensure!(local.run("state get demo key --timeout 1s")?.code == Some(3), "a read reached nobody");
 
-    // Bringing one back is enough, as the help says.
+    // Bringing one node back is enough, as the help says.
     local.env = slow_elections();
     local.ok(&format!("local start {leader}"))?;
     local.ok(&format!("local start {}", followers[0]))?;

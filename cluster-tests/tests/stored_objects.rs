@@ -234,7 +234,7 @@ async fn an_upload_is_seen_whole_or_not_at_all() -> anyhow::Result<()> {
         .collect();
     let sent = messages.len() as u64;
     ensure!(callers[1].stage(upload, messages.clone()).await.0 == sent);
-    // Stage it again on the other node, as after a broken stream.
+    // Stage the upload again on the other node, as after a broken stream.
     ensure!(callers[0].stage(upload, messages).await.0 == sent);
     ensure!(callers[0].load(ids.clone()).await?.1.is_empty(), "something is seen");
     refused(callers[1].commit(upload, u64::from(count) - 1).await, "INCOMPLETE_UPLOAD")?;
@@ -441,7 +441,7 @@ async fn a_large_store_is_listed_at_one_revision_while_it_changes() -> anyhow::R
         |r: &v1::ObjectRecord| r.class_name == "Job" && r.id.is_multiple_of(2) && r.id > ids[0];
     ensure!(passed.iter().all(is_asked));
     let expected = count / 4 - u64::from(ids[0].is_multiple_of(2));
-    // The constantly rewritten object no longer has its class and metadata, so one fewer may match.
+    // The constantly rewritten object no longer has its class and metadata, so one object fewer may match.
     ensure!((expected - 1..=expected).contains(&(passed.len() as u64)), "{} pass", passed.len());
     stop.send_replace(true);
     writing.await??;

@@ -1,7 +1,7 @@
 //! The streams of one connection do not block each other. // G9
 //!
-//! Regression: the unread requests of calls waiting at a node used up the connection's window. So did the answers of
-//! four streams that a Rust client did not read.
+//! Regression: the unread requests of calls waiting at a node used up the connection's window. The answers of four
+//! streams that a Rust client did not read also used up the window.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +54,7 @@ async fn begin(
     Ok(end)
 }
 
-/// The settings that a port announces, and the window of the connection under the key 0 (RFC 9113, section 6.5).
+/// The settings that a port announces (RFC 9113, section 6.5). Key 0 holds the connection's window.
 async fn announced(endpoint: &str) -> anyhow::Result<BTreeMap<u16, u32>> {
     const SETTINGS: u8 = 4;
     const WINDOW_UPDATE: u8 = 8;
@@ -131,7 +131,7 @@ async fn calls_above_256_wait_and_their_requests_have_a_limit() -> anyhow::Resul
     wait_for("call 257 waits", HANG, async || status(Duration::from_millis(300)).await.err())
         .await?;
 
-    // 129 of these fit into 128 MiB.
+    // 129 of these requests fit into 128 MiB.
     let mut waiting = JoinSet::new();
     for _ in 0..130 {
         let (mut state, name) = (raw.state.clone(), "n".repeat(1_040_000));

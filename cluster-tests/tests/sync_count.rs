@@ -14,7 +14,8 @@ const CLIENTS: usize = 8;
 const VALUE_BYTES: usize = 200;
 /// Minimum number of acknowledged writes per sync.
 const WRITES_PER_SYNC_MIN: u64 = 20;
-/// The same without optimisation, where fewer writes arrive during a sync. It still shows that syncs are shared.
+/// Minimum writes per sync without optimisation, where fewer writes arrive during a sync. Even this minimum shows that
+/// syncs are shared.
 const WRITES_PER_SYNC_UNTIMED_MIN: u64 = 2;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -35,7 +35,7 @@ impl Ui {
         Ok(Ui { _process: process, lines, address: String::new() })
     }
 
-    /// The path of the next link that it prints.
+    /// The path of the next link that `holdfast ui` prints.
     async fn link(&mut self) -> anyhow::Result<String> {
         let line =
             tokio::time::timeout(HANG, self.lines.next_line()).await??.context("it has ended")?;

@@ -136,7 +136,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
     let object = client.state().get_object_id("watched", "Test").await?;
     let mut streams = Vec::new();
     for _ in 0..readers {
-        // Use one connection each, or they would share one window.
+        // Give each reader its own connection. Otherwise the readers would share one flow-control window.
         streams.push(open(&connect(&cluster.endpoint(0)).await?, from(object, 0)).await?);
     }
     let pid = cluster.pid(0).context("it runs")?;
@@ -265,7 +265,7 @@ async fn connection_has_1024_watches_and_no_more() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// An ending lease frees everything in one step, which arrives as one response.
+/// A lease that ends frees everything in one step, and those changes arrive in one response.
 // W1 M4 C4
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_one_revision_come_together() -> anyhow::Result<()> {

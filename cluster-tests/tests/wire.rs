@@ -110,7 +110,7 @@ impl Wire {
             .await
     }
 
-    /// The first answer of such a call.
+    /// Makes a call with one message, and returns the first answer.
     pub(super) async fn call<A: Message + Default + 'static>(
         &self,
         method: &str,
@@ -119,7 +119,7 @@ impl Wire {
         Ok(self.open(method, message).await?.message().await?.unwrap_or_default())
     }
 
-    /// The status of such a call.
+    /// Makes a call with one message, and returns its status.
     pub(super) async fn status(&self, method: &str, message: impl Message + 'static) -> Status {
         self.call::<()>(method, message).await.err().unwrap_or_else(|| Status::ok(""))
     }

@@ -67,8 +67,8 @@ impl Writers {
         wait_for("writes go on", HANG, is_there).await
     }
 
-    /// Ends the writers. No call may have failed, and every write must be there with its acknowledged revision.
-    /// Returns the number of writes, and the time of the slowest.
+    /// Ends the writers. No call may have failed, and every write must exist with its acknowledged revision. Returns
+    /// the number of writes, and the latency of the slowest write.
     pub(crate) async fn end(self) -> anyhow::Result<(usize, Duration)> {
         self.is_over.send_replace(true);
         let mut all = Vec::new();

@@ -1,6 +1,6 @@
-//! C6, C7, G9: tests the limits on waiters per change source, on change sources that one lease waits for, and on claims
-//! per master including whole groups. Change sources that are freed together are granted to their waiters in bounded
-//! steps.
+//! C6, C7, G9: tests three limits: waiters per change source, change sources that one lease waits for, and claims per
+//! master (counting whole groups). Also tests that change sources that are freed together are granted to their waiters
+//! in bounded steps.
 
 use holdfast_machine::changesources::{self, Reply as Claimed};
 use holdfast_machine::limits::{
@@ -108,7 +108,7 @@ fn one_lease_waits_for_at_most_4_096_and_gets_them_in_bounded_steps() {
     let full = Refusal::TooManyPlaces { lease: waiter, actual, allowed };
     assert_eq!(cluster.wait(one_more, waiter), Err(full));
 
-    // All are freed in one step, and each entry grants some of them to the waiters.
+    // One step frees all the change sources, and each entry then grants some of them to the waiters.
     cluster.close(owner);
     let mut entries = 1;
     while cluster.state.next_deadline_ms() == Some(0) {
@@ -160,7 +160,7 @@ fn groups_are_granted_whole_and_one_entry_grants_no_more_than_one_full_group() {
     for nth in 0..GROUPS {
         let members = cluster.group(nth * GROUP_MEMBERS_MAX);
         assert!(matches!(cluster.wait(members[1], owner), Ok(Claimed::Granted { .. })));
-        // Waiting for any member means waiting for the whole group, with one place.
+        // A lease that waits for any member waits for the whole group, and takes only one place in the queue.
         for member in members {
             assert_eq!(cluster.wait(member, waiter), Ok(Claimed::Waiting { ahead: 0 }));
         }

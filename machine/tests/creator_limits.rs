@@ -1,5 +1,5 @@
 //! S5, G9: tests the limit on the queue to create one value, and that writing the value empties the queue in one step.
-//! Places that expire together are removed in bounded steps, and are ignored in the meantime.
+//! Places that expire together are removed in bounded steps, and are ignored until they are removed.
 
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};
@@ -11,7 +11,7 @@ const TTL_MS: u64 = 1000;
 const WAIT_MS: u64 = 5000;
 
 impl Cluster {
-    /// As [`Cluster::new`], with object 1.
+    /// Creates a cluster like [`Cluster::new`], and adds object 1.
     fn with_object() -> Cluster {
         let mut cluster = Cluster::new();
         let (name, class_name) = ("builder".to_owned(), "Builder".to_owned());
@@ -68,7 +68,7 @@ fn at_most_1_000_stand_in_line_and_a_value_sends_all_away() {
     let created = cluster.create("key", tokens[0]);
     assert!(matches!(created, Ok(Reply::State(values::Reply::Created { created: true, .. }))));
     assert_eq!(cluster.line("key"), []);
-    // Two rows per place and one for the creator were removed, and the value was added.
+    // The write removed two rows per place and one row for the creator, and added the value's row.
     assert_eq!(cluster.state.len(), rows - 2 * 1000 - 1 + 1);
     assert!(matches!(cluster.ask("key"), Ok(Told::Exists { .. })));
     cluster.is_sound();
@@ -101,7 +101,7 @@ fn who_comes_upon_places_that_are_over_is_first() {
     let mut cluster = Cluster::with_object();
     let lines = ["a", "b", "c", "d", "e"].map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
-    // Each entry removes two queues, and its request then meets a queue that still has all its rows.
+    // Each entry removes two queues. The entry's request then touches an expired queue that still has all its rows.
     let token = lines[2][0];
     assert_eq!(cluster.create("c", token), Err(Refusal::CreationLost { token }));
     assert!(matches!(cluster.ask("e"), Ok(Told::Creating { .. })));

@@ -28,7 +28,8 @@ impl Cluster {
         Ok(matches!(reply, Reply::Locks(locks::Reply::Granted { .. })))
     }
 
-    /// Asks for one unit of many, with the longest description. Returns how many are ahead, or `None` for a grant.
+    /// Asks for one unit of a large capacity, with the longest requester description. Returns how many leases are
+    /// ahead, or `None` if the lock was granted.
     fn share(&mut self, lease: u64, name: &str) -> Result<Option<u64>, &'static str> {
         let text = |bytes| (0..bytes).map(|_| 'x').collect();
         let (host, label) = (text(HOST_BYTES_MAX), text(LABEL_BYTES_MAX));
@@ -95,7 +96,8 @@ fn a_shared_lock_has_at_most_so_many_holders_and_waiters_and_fills_a_page() {
     cluster.is_sound();
 }
 
-/// One entry makes a limited number of grants, and later entries make the rest. No request overtakes in the meantime.
+/// One entry makes a limited number of grants, and later entries make the rest. Meanwhile no request overtakes a
+/// waiter.
 #[test]
 fn a_full_queue_of_shared_waiters_is_served_in_order() {
     let mut cluster = Cluster::new();
@@ -152,8 +154,8 @@ fn a_lease_holds_at_most_so_many_locks_and_all_are_listed() {
     assert_eq!(((first.len() + rest.len()) as u64, more), (LOCKS_PER_LEASE_MAX, false));
 }
 
-/// Regression test: waiters that lost their leases moved to the back each time, and never reached the front of a long
-/// queue.
+/// Regression test: a waiter moved to the back of the queue each time it lost its lease, and so never reached the front
+/// of a long queue.
 #[test]
 fn a_waiter_keeps_its_turn_under_a_new_lease() {
     let mut cluster = Cluster::new();
@@ -179,7 +181,7 @@ fn a_waiter_keeps_its_turn_under_a_new_lease() {
     cluster.is_sound();
 }
 
-/// Regression test: a waiter that held too many locks when its turn came silently left the queue, and waited forever.
+/// Regression test: if a waiter held too many locks when its turn came, it silently left the queue and waited forever.
 #[test]
 fn places_count_as_locks_of_a_lease() {
     let mut cluster = Cluster::new();

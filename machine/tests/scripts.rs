@@ -1,16 +1,16 @@
 //! Golden scripts. Each file under `tests/scripts` is one scenario for the state machine, with its commands and the
 //! resulting replies and changed rows.
 //!
-//! A command's prefix names a client (`a: set 1 key value`). Its writes get the next number in that client's session,
-//! and declare all earlier writes as answered. Every command is a separate entry, unless it is between `begin` and
+//! A command's prefix names a client (`a: set 1 key value`). Each write gets the next number in that client's session,
+//! and declares all earlier writes as answered. Every command is a separate entry, unless it is between `begin` and
 //! `commit`. `x.1025` stands for a string of that many letters. With `times=3` a command runs three times, and `_n`
-//! stands for the number of the run. After each script the state must be consistent, and identical when it is rebuilt
-//! from its rows.
+//! stands for the number of the run. After each script the state must be consistent, and rebuilding the state from its
+//! rows must give an identical state.
 //!
-//! The tag `[admit]` shows what the leader would do with a write, and `[bytes]` shows the bytes of an entry with it.
-//! Neither applies the write.
+//! The tag `[admit]` shows what the leader would do with a write, and `[bytes]` shows the bytes of an entry that
+//! contains the write. Neither tag applies the write.
 //!
-//! `UPDATE_GOLDENFILES=1` re-records the output. Read the diff before you keep it.
+//! `UPDATE_GOLDENFILES=1` re-records the output. Read the diff before you keep the new output.
 
 #![expect(clippy::disallowed_methods, reason = "the scripts are files")]
 

@@ -1,4 +1,4 @@
-//! Tests transactions at their size limits, and one key or byte beyond. // G9
+//! Tests transactions at their size limits, and with one key or byte too many. // G9
 
 use holdfast_machine::limits::{
     CONFLICTS_NAMED_MAX, ENTRY_BYTES_MAX, NAME_BYTES_MAX, OUTCOME_BYTES_MAX, TRANSACTION_BYTES_MAX,
@@ -24,7 +24,7 @@ impl Fixture {
         fixture
     }
 
-    /// Applies a request from the bytes of its entry, which must be within the entry size limit.
+    /// Applies a request after encoding and decoding its entry. The entry must be within the entry size limit.
     fn apply(&mut self, request: Request) -> Response {
         let entry = Entry { clock_ms: 1, wall_ms: 1, requests: vec![request] };
         let bytes = entry.encode().expect("peers decode it");
@@ -86,7 +86,7 @@ fn as_many_keys_as_there_may_be_and_one_more() {
     assert_eq!(fixture.commit(vec![], written(0..keys + 1)), refusal);
     assert_eq!(fixture.commit(compared(1..keys + 1), written(0..keys)), refusal);
 
-    // Now all these comparisons fail, and the outcome that the session stores lists as many as fit.
+    // Now all these comparisons fail. The session's stored outcome lists as many failures as fit.
     let conflict = fixture.commit(compared(0..keys), vec![]).expect("a conflict is no refusal");
     let stm::Reply::Conflict { failed, total } = &conflict else { panic!("{conflict:?}") };
     assert_eq!(*total as usize, keys);
@@ -119,7 +119,7 @@ fn as_many_bytes_as_there_may_be_and_one_more() {
     assert!(fixture.state.bytes() > TRANSACTION_BYTES_MAX as u64 - bytes_of_keys as u64);
 }
 
-/// The longest keys with the smallest values, which maximises the overhead of the numbers.
+/// Uses the longest keys with the smallest values, to maximise the overhead of the numeric fields.
 #[test]
 fn a_transaction_of_keys_alone_fits_into_an_entry() {
     let mut fixture = Fixture::new();

@@ -34,7 +34,7 @@ fn secured() -> Cluster {
     cluster
 }
 
-/// Runs a command twice, because each must be safe to repeat.
+/// Runs a command twice, because every trust command must be safe to repeat.
 fn run(cluster: &mut Cluster, command: Trust) -> trust::Reply {
     let first = cluster.run(Command::Trust(command.clone()));
     assert_eq!(cluster.run(Command::Trust(command)), first);

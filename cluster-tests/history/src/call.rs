@@ -12,7 +12,7 @@ pub struct Call {
     pub client: usize,
     /// The key: object and name, in any notation.
     pub key: Arc<str>,
-    /// The time just before it was first sent, in microseconds on the history's clock.
+    /// The time just before the call was first sent, in microseconds on the history's clock.
     pub invoked_us: u64,
     /// The operation.
     pub op: Op,
@@ -30,7 +30,7 @@ pub enum Op {
         /// The new value.
         value: Value,
     },
-    /// Overwrite if the key's revision is this one.
+    /// Overwrite only if the key has the expected revision.
     SetIf {
         /// The new value.
         value: Value,
@@ -67,7 +67,7 @@ pub enum Outcome {
 pub struct Held {
     /// The value.
     pub value: Value,
-    /// The revision that wrote it.
+    /// The revision that wrote the value.
     pub mod_revision: u64,
 }
 
@@ -85,16 +85,16 @@ pub enum Answer {
     },
     /// For [`Op::Set`], [`Op::SetIf`] and [`Op::Create`]: the key now has the given value.
     Written {
-        /// The revision that wrote the value. It is an earlier one if the key already had that value.
+        /// The revision that wrote the value. If the key already had that value, this is the earlier write's revision.
         mod_revision: u64,
-        /// The revision at which this was decided.
+        /// The revision at which the outcome was decided.
         revision: u64,
     },
-    /// For the same operations: nothing changed.
+    /// For `Set`, `SetIf` and `Create`: the write was not made, so nothing changed.
     Lost {
         /// The current value, or `None` if the key is absent.
         held: Option<Held>,
-        /// The revision at which this was decided.
+        /// The revision at which the outcome was decided.
         revision: u64,
     },
     /// For [`Op::Delete`]: whether there was a value.
@@ -102,7 +102,7 @@ pub enum Answer {
 }
 
 impl Call {
-    /// When its answer arrived, or `u64::MAX` if it never did.
+    /// When the call's answer arrived, or `u64::MAX` if no answer arrived.
     #[must_use]
     pub fn returned_us(&self) -> u64 {
         match &self.outcome {
@@ -111,7 +111,7 @@ impl Call {
         }
     }
 
-    /// Its answer, if there was one.
+    /// The call's answer, if there was one.
     #[must_use]
     pub fn answer(&self) -> Option<&Answer> {
         match &self.outcome {
@@ -120,7 +120,7 @@ impl Call {
         }
     }
 
-    /// Whether it may have changed its key, as far as its client knows.
+    /// Whether the call may have changed its key, as far as the client knows.
     #[must_use]
     pub fn may_have_written(&self) -> bool {
         match (&self.op, &self.outcome) {
@@ -134,7 +134,7 @@ impl Call {
         }
     }
 
-    /// The value that it tried to write.
+    /// The value that the call tried to write.
     #[must_use]
     pub fn value(&self) -> Option<&Value> {
         match &self.op {
@@ -145,7 +145,7 @@ impl Call {
 }
 
 impl Answer {
-    /// The revision of its answer, or `None` if the API reports no revision.
+    /// The revision of the call's answer, or `None` if the API reports no revision.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         match self {

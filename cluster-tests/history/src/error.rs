@@ -10,7 +10,7 @@ pub enum Error {
     Broken {
         /// The rule.
         rule: Rule,
-        /// The calls that show it.
+        /// The calls that show the violation.
         what: String,
     },
     /// The step budget ran out before a valid order was found or ruled out.
@@ -43,16 +43,16 @@ impl Error {
 pub enum Rule {
     /// G2, G4, S3, S4: the calls on a key fit into one order.
     Linearizable,
-    /// G6: an answer's revision is at least every revision seen before the call began, and a change's revision is
-    /// higher.
+    /// G6: an answer's revision is at least as high as every revision seen before the call began. A change's revision
+    /// is strictly higher.
     RealTime,
     /// One revision writes one value under one key.
     OneWrite,
     /// C4, M5: no two owners believe that they own the same change source at the same time.
     Exclusive,
-    /// C5: each grant's token is above all earlier ones of its change source.
+    /// C5: each grant's token is higher than all earlier tokens of the same change source.
     FenceRises,
-    /// M5: no client sees a change source reassigned while its owner rightly believes that it holds it.
+    /// M5: no client sees a change source reassigned while the owner is still entitled to rely on its claim.
     Held,
     /// S8: nothing is written under a fence after the next grant.
     Fenced,

@@ -1,14 +1,15 @@
 //! The sequential specification of the calls on one key (S2–S4).
 //!
 //! # The model
-//! A key is either absent, or has a value with the revision and the call that wrote it. All answers carry revisions,
-//! which rise with every change in the cluster. So revisions never fall along a valid order of calls, and a change's
-//! revision exceeds all seen before it. If an unanswered call wrote the value, its revision is unknown until a later
-//! answer reveals it.
+//! A key is either absent or has a value. The model also keeps the revision and the call that wrote the value. All
+//! answers carry revisions, which rise with every change in the cluster. So revisions never fall along a valid order of
+//! calls, and a change's revision exceeds all earlier revisions. If an unanswered call wrote the value, the value's
+//! revision is unknown until a later answer reveals it.
 //!
 //! # What it leaves out
-//! Whether a set rightly lost is judged by which session wrote the current value. If that is the loser's own session,
-//! the check only requires that another session wrote at about the same time.
+//! A `Set` may lose a race against another session's write. The check judges such a loss by which session wrote the
+//! current value. If the losing call's own session wrote that value, the check only requires that another session wrote
+//! at about the same time.
 
 use crate::call::{Answer, Call, Held, Op, Value};
 
@@ -16,14 +17,14 @@ use crate::call::{Answer, Call, Held, Op, Value};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Key {
     present: Option<Present>,
-    /// The highest revision reported so far. Later changes have higher ones.
+    /// The highest revision reported so far. Later changes have higher revisions.
     floor: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Present {
     value: Value,
-    /// `None` if it is above the floor but not yet reported.
+    /// `None` if the revision is above `floor` but no answer has reported it yet.
     mod_revision: Option<u64>,
     writer: Writer,
 }
@@ -110,7 +111,7 @@ impl Key {
         }
     }
 
-    /// Returns the state if the key can hold this value at this revision, or else `None`.
+    /// Returns the key's state, or `None` if the key cannot hold this value at this revision.
     fn holds(&self, held: &Held, revision: u64) -> Option<Key> {
         let present = self.present.as_ref().filter(|present| present.value == held.value)?;
         let is_it = match present.mod_revision {
@@ -127,7 +128,7 @@ impl Key {
         self.present.is_none().then_some(Key { present: None, floor })
     }
 
-    /// Returns the state after an applied set, which changes nothing if the key already has that value.
+    /// Returns the state after an applied `Set`. The `Set` changes nothing if the key already has that value.
     fn overwritten(
         &self,
         call: &Call,
@@ -148,7 +149,7 @@ impl Key {
         is_change.then_some(Key { present: Some(present), floor: revision })
     }
 
-    /// Returns the state if the key can be at this revision (0 means absent), or else `None`.
+    /// Returns the key's state, or `None` if the key cannot be at this revision. Revision 0 means absent.
     fn compared(&self, if_revision: u64) -> Option<Key> {
         let Some(present) = &self.present else {
             return (if_revision == 0).then(|| self.clone());
@@ -162,8 +163,9 @@ impl Key {
         }
     }
 
-    /// Returns the state if a set may lose to the current value (S3). It never loses to a value acknowledged before it
-    /// began. For its own session's value, another session's write must overlap it.
+    /// Returns the state if a `Set` may lose a race against the current value (S3). A `Set` never loses to another
+    /// session's value that was acknowledged before the `Set` began. It loses to its own session's value only if
+    /// another session's write overlaps the `Set`.
     fn lost_race(&self, call: &Call, raced: bool) -> Option<&Key> {
         let writer = self.present.as_ref()?.writer;
         let is_race = match writer.client == call.client {

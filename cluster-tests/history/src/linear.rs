@@ -6,15 +6,16 @@
 //! from Lowe, *Testing for linearizability* (2017). Each step takes a call that began before the earliest return among
 //! the remaining calls. A state that led nowhere is never tried again.
 //!
-//! An unanswered call may be taken at any time after it began, or never. It is taken only if it is *needed*, meaning
-//! that it changes the result of the next call. Otherwise, skipping it leads to the same state with more calls to
-//! choose from, so no order is missed. This keeps hundreds of unanswered calls cheap.
+//! An unanswered call may be taken at any time after it began, or never. The search takes such a call only if it is
+//! *needed*, meaning that it changes the result of the next call. No order is missed, because skipping an unneeded call
+//! leads to the same state with more calls to choose from. This keeps the search cheap even with hundreds of unanswered
+//! calls.
 //!
 //! # Invariants
 //! - Equal timestamps count as overlapping.
 //! - Calls are tried in the order of their answers' revisions. This affects the search's speed, never its result.
-//! - The search stays within its step budget, and caches at most [`DEAD_BYTES_MAX`] of dead ends. Beyond that, it may
-//!   revisit a dead end.
+//! - The search stays within its step budget, and caches at most [`DEAD_BYTES_MAX`] of dead ends. Once the cache is
+//!   full, the search may revisit a dead end.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -22,8 +23,8 @@ use crate::call::{Answer, Call, Outcome};
 use crate::error::{Error, Rule};
 use crate::key::Key;
 
-/// Step budget for checking one key in a test, which takes a few seconds. A valid history needs about one step per
-/// call.
+/// Step budget for checking one key in a test. This many steps take a few seconds. A valid history needs about one step
+/// per call.
 pub const STEPS_MAX: u64 = 5_000_000;
 /// Memory limit for the dead ends of one search (256 MiB). It is far more than a valid history needs, and still
 /// affordable on a test machine.
@@ -78,7 +79,7 @@ struct Candidate<'a> {
     call: &'a Call,
     answer: &'a Answer,
     returned_us: u64,
-    /// Another client's write overlaps it.
+    /// Whether another client's write overlaps this call.
     raced: bool,
 }
 
@@ -116,7 +117,7 @@ struct DeadEnd {
 }
 
 impl DeadEnd {
-    /// Its approximate size in memory. Values are shared.
+    /// The approximate size of this dead end in memory. Values are shared.
     fn bytes(&self) -> usize {
         let places = self.answered.len() + self.unanswered.len();
         size_of::<DeadEnd>() + places * size_of::<usize>()
@@ -212,8 +213,8 @@ impl<'a> Search<'a> {
         Frame { key, before, step, options, is_widened: false }
     }
 
-    /// Returns the state after a step, and also the previous state if the step must still prove to be needed. Returns
-    /// `None` if the step is impossible or redundant.
+    /// Returns the state after a step, or `None` if the step is impossible or redundant. Also returns the previous
+    /// state if it is not yet known whether the step is needed.
     fn take(&self, frame: &Frame, step: Step) -> Option<(Key, Option<Key>)> {
         let after = |key: &Key| match step {
             Step::Answered(index) => {
@@ -257,8 +258,8 @@ impl<'a> Search<'a> {
         options
     }
 
-    /// The unanswered calls that may come next. If the last step was also unanswered, `before` is the state before it,
-    /// and only calls that may depend on that step qualify.
+    /// The unanswered calls that may come next. If the last step also took an unanswered call, `before` is the state
+    /// before that step. Then only calls that may depend on that step qualify.
     fn unanswered_options(&self, before: Option<&Key>) -> Vec<Step> {
         let left = self.answered[self.first..].iter().zip(&self.is_taken.answered[self.first..]);
         let returns = left.filter(|(_, is_taken)| !**is_taken).map(|(left, _)| left.returned_us);

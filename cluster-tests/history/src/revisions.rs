@@ -1,15 +1,14 @@
 //! Checks revisions against real time, across all keys (G6).
 //!
-//! An answer describes the state at its revision. That revision must be at least every revision seen before the call
-//! began, and a change's revision must be higher.
+//! An answer describes the state at its revision. That revision must be at least as high as every revision seen before
+//! the call began. A change's revision must be strictly higher.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::call::{Answer, Call, Held, Outcome};
 use crate::error::{Error, Rule};
 
-/// Checks that revisions agree with the order of calls in time, and that each wrote one value under
-/// one key.
+/// Checks that revisions agree with the order of calls in time, and that each revision wrote one value under one key.
 ///
 /// # Errors
 /// [`Rule::RealTime`] or [`Rule::OneWrite`].
@@ -24,8 +23,8 @@ pub fn check_revisions(calls: &[Call]) -> Result<(), Error> {
     check_writes(&answers)
 }
 
-/// Tracks which calls may have written which values. A set that finds its value already present is answered like a
-/// write, but with the original writer's revision.
+/// Tracks which calls may have written which values. A `Set` that finds its value already present is answered as if it
+/// had written, but the answer has the original writer's revision.
 struct Writers<'a> {
     /// How many calls were told that a key's value was written at a given revision.
     told: BTreeMap<(&'a str, u64), usize>,
@@ -51,7 +50,7 @@ impl<'a> Writers<'a> {
         writers
     }
 
-    /// Whether it was certainly this call that changed its key, at the revision of its answer.
+    /// Whether this call certainly changed its key at the revision of its answer.
     fn is_change(&self, call: &Call) -> bool {
         let (Some(Answer::Written { mod_revision, revision }), Some(value)) =
             (call.answer(), call.value())
@@ -144,7 +143,7 @@ mod tests {
         let calls = [
             set("a", (0, 10), 5, 5),
             found("a", (11, 20), 5, 5),
-            // The same value again: nothing changed.
+            // This call writes the same value again, so nothing changes.
             set("a", (11, 20), 5, 5),
             set("b", (5, 30), 4, 4),
             set("c", (15, 40), 6, 6),
@@ -170,8 +169,8 @@ mod tests {
         assert_eq!(rule(&[read, set("b", (11, 20), 5, 5)]), Some(Rule::RealTime));
     }
 
-    /// Regression, found by a seven-minute run: the last set found its value already present, and was mistaken for
-    /// another call's change.
+    /// Regression, found by a seven-minute run: the last `Set` found its value already present, and was mistaken for
+    /// the call that made the change.
     // G6 S3
     #[test]
     fn set_that_changed_nothing_has_the_revision_of_the_change() {

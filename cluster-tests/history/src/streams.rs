@@ -18,7 +18,7 @@ use crate::revisions::held;
 /// A change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// The revision that made it.
+    /// The revision that made the change.
     pub revision: u64,
     /// The key.
     pub key: Arc<str>,
@@ -145,7 +145,7 @@ fn check_answers(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that every watched value was written by some call: either at that revision, or by an unanswered call.
+/// Checks that some call wrote every watched value: either a call answered with that revision, or an unanswered call.
 fn check_origins(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     let mut acknowledged: BTreeMap<(&str, u64), &[u8]> = BTreeMap::new();
     let mut open: BTreeMap<(&str, &[u8]), usize> = BTreeMap::new();
@@ -272,7 +272,7 @@ mod tests {
         call(Op::Get, returned(Answer::Found { held, revision }))
     }
 
-    /// Two sets, a delete, and an unanswered set.
+    /// Two `Set` calls, a delete, and an unanswered `Set`.
     fn calls() -> Vec<Call> {
         vec![
             set("a", 5),

@@ -1,10 +1,10 @@
 //! Checks leases and fences: which client believed that it owned which change source, and when (C4, C5, M5, S8).
 //!
 //! # The model
-//! A *tenure* is one grant as its owner saw it. It starts with the granting answer. It ends just before the owner sent
-//! the release, or when the lease expired by the owner's clock, which includes a safety margin (M5). The cluster is
-//! correct if owners are never mistaken: tenures of one change source do not overlap, and no client sees another owner
-//! during a tenure.
+//! A *tenure* is one grant as its owner saw it. A tenure starts with the granting answer. It ends just before the owner
+//! sent the release, or when the lease expired by the owner's clock. That expiry includes a safety margin (M5). The
+//! cluster is correct if owners are never mistaken: tenures of one change source do not overlap, and no client sees
+//! another owner during a tenure.
 
 use std::collections::BTreeMap;
 
@@ -32,12 +32,12 @@ pub struct Tenure {
 pub struct Sighting {
     /// The change source.
     pub source: i64,
-    /// The token of its grant, or `None` if it was unowned.
+    /// The token of the observed grant, or `None` if the change source was unowned.
     pub token: Option<u64>,
-    /// The revision of that change of ownership, if reported.
+    /// The revision at which the ownership changed, if reported.
     pub revision: Option<u64>,
-    /// The earliest time that the observation can describe, in microseconds on the history's clock. 0 if it may be
-    /// arbitrarily old.
+    /// The earliest time that the observation can describe, in microseconds on the history's clock. 0 if the
+    /// observation may be arbitrarily old.
     pub since_us: u64,
     /// When the client received the observation.
     pub by_us: u64,
@@ -50,7 +50,7 @@ pub struct FencedWrite {
     pub source: i64,
     /// The token of the fence.
     pub token: u64,
-    /// The revision at which it was accepted.
+    /// The revision at which the write was accepted.
     pub revision: u64,
 }
 
@@ -66,7 +66,7 @@ pub fn check_tenures(tenures: &[Tenure]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that no client saw a change source as free or reassigned while its owner still relied on it.
+/// Checks that no client saw a change source as free or reassigned while the owner still relied on its grant.
 ///
 /// # Errors
 /// [`Rule::Held`].
@@ -116,7 +116,8 @@ fn by_source(tenures: &[Tenure]) -> BTreeMap<i64, Vec<&Tenure>> {
     by_source
 }
 
-/// Checks that tokens are unique, and that a grant known before another was requested has the lower token.
+/// Checks that tokens are unique. If one grant was known before another was requested, the first grant must have the
+/// lower token.
 fn check_rise(tenures: &[&Tenure]) -> Result<(), Error> {
     let mut by_token = tenures.to_vec();
     by_token.sort_by_key(|tenure| std::cmp::Reverse(tenure.token));
@@ -136,7 +137,8 @@ fn check_rise(tenures: &[&Tenure]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Compares only neighbours, because a tenure that overlaps any later one also overlaps the next one to start.
+/// Checks that no tenures overlap. Comparing neighbours is enough: a tenure that overlaps any later tenure also
+/// overlaps the next one to start.
 fn check_apart(mut tenures: Vec<&Tenure>) -> Result<(), Error> {
     tenures.sort_by_key(|tenure| tenure.from_us);
     for (last, next) in tenures.iter().zip(tenures.iter().skip(1)) {
@@ -190,7 +192,7 @@ mod tests {
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::FenceRises));
         let tenures = [tenure(1, 20, 100, 200), tenure(2, 20, 300, 400)];
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::FenceRises));
-        // Requested before the other grant was known, so either may have been first.
+        // This grant was requested before the other grant was known, so either may have been first.
         let early = Tenure { asked_us: 90, ..tenure(2, 10, 300, 400) };
         assert_eq!(check_tenures(&[tenure(1, 20, 100, 200), early]), Ok(()));
     }

@@ -89,7 +89,7 @@ async fn write_after_loss(
     say(&Event::StaleWrite { result: text_of(written) });
 }
 
-/// Reports renewals. The holder counts from a renewal's first transmission, so the expiry reveals when that was.
+/// Reports renewals. The holder counts the ttl from when a renewal was first sent, so the expiry reveals that time.
 async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     let counted = ttl - ttl / 100 - Duration::from_millis(10);
     let mut last = Duration::ZERO;

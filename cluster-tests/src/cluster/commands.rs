@@ -20,31 +20,31 @@ impl Cluster {
         run_holdfast(args, &env, scale(4 * HANG, HANG))
     }
 
-    /// As [`Cluster::command`], for one that must succeed.
+    /// Runs a command like [`Cluster::command`], and requires it to succeed.
     pub fn succeed(&self, args: &[&str]) -> anyhow::Result<Ended> {
         let ended = self.command(args)?;
         ensure!(ended.code == Some(0), "{args:?}: {ended:?}");
         Ok(ended)
     }
 
-    /// As [`Cluster::command`], for words with blanks between them. `@` stands for [`Cluster::dir`].
+    /// Like [`Cluster::command`], but takes space-separated arguments. `@` stands for [`Cluster::dir`].
     pub fn run(&self, line: &str) -> anyhow::Result<Ended> {
         let dir = self.dir().display().to_string();
         let words: Vec<String> = line.split(' ').map(|word| word.replace('@', &dir)).collect();
         self.command(&words.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// The output of a line that must succeed.
+    /// Runs a command line that must succeed, and returns its output.
     pub fn ok(&self, line: &str) -> anyhow::Result<String> {
         self.run(line)?.ok().with_context(|| line.to_owned())
     }
 
-    /// As [`Cluster::ok`], with `-o json`.
+    /// Runs a command line like [`Cluster::ok`], with `-o json`, and parses the output.
     pub fn json(&self, line: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_str(&self.ok(&format!("{line} -o json"))?)?)
     }
 
-    /// Runs a line that must fail; see [`Ended::refused`].
+    /// Runs a command line that must fail; see [`Ended::refused`].
     pub fn refused(&self, line: &str, exit: i32, code: &str, why: &str) -> anyhow::Result<()> {
         self.run(line)?.refused(exit, code, why).with_context(|| line.to_owned())
     }

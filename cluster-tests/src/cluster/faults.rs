@@ -57,7 +57,7 @@ impl Cluster {
         .await?
     }
 
-    /// Stops node `index` with SIGTERM. It must exit with 0; its stored state then has its whole log.
+    /// Stops node `index` with SIGTERM, and requires exit code 0. The stored state then reflects the node's whole log.
     pub async fn stop(&self, index: usize) -> anyhow::Result<()> {
         self.term(index)?;
         let status = self.wait_end(index, HANG).await?;
@@ -73,15 +73,15 @@ impl Cluster {
         self.node(index).lock().signal(Signal::STOP)
     }
 
-    /// SIGCONT.
+    /// Resumes a frozen node with SIGCONT.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If the node is not running.
     pub fn resume(&self, index: usize) -> anyhow::Result<()> {
         self.node(index).lock().signal(Signal::CONT)
     }
 
-    /// The network between the nodes. It knows node `index` as `index + 1`.
+    /// The network between the nodes. In that network, node `index` has the id `index + 1`.
     ///
     /// # Panics
     /// Without [`Options::network`](super::Options::network).

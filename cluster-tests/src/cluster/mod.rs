@@ -24,7 +24,7 @@ use crate::wait::wait_for;
 
 /// How long a leader lookup waits for one node, which may be paused.
 const LOOK_MAX: Duration = Duration::from_secs(1);
-/// How many times to try a start whose ports turn out to be taken.
+/// The maximum number of attempts to start, when the chosen ports turn out to be taken.
 const STARTS_MAX: usize = 3;
 /// How much of each log a failed test prints.
 const TAIL_LINES: usize = 60;
@@ -45,13 +45,13 @@ pub struct Options {
     /// Nodes advertise closed ports instead of their own, so that a client knows only the endpoints it was given. Use
     /// it for clients behind a [`Proxy`](crate::Proxy), and for clients that must stay with one node.
     pub hide_endpoints: bool,
-    /// The nodes reach each other through a [`Network`] that cuts and slows on command: see
+    /// The nodes reach each other through a [`Network`] that cuts and delays traffic on command: see
     /// [`Cluster::network`], [`Cluster::partition`] and [`Cluster::heal`].
     pub network: bool,
     /// The cluster is secured, and its clients are admins.
     pub secured: bool,
-    /// The nodes have [`slow_elections`], for tests that kill, pause or isolate a leader, or
-    /// restart a majority. Such a test must expect an election at any time. Otherwise see [`without_elections`].
+    /// The nodes have [`slow_elections`], for tests that kill, pause or isolate a leader, or restart a majority. Such a
+    /// test must expect an election at any time. If this is false, the nodes use [`without_elections`].
     pub elections: bool,
     /// The nodes use production timers at every scale. For benchmarks.
     pub default_timers: bool,
@@ -64,7 +64,7 @@ impl Options {
         Options { elections: true, ..Options::default() }
     }
 
-    /// These options, with a snapshot after `every` entries and a log that keeps `keep` entries behind it.
+    /// Returns these options with a snapshot every `every` entries. The log keeps `keep` entries before the snapshot.
     #[must_use]
     pub fn with_short_log(mut self, (every, keep): (u64, u64)) -> Options {
         self.args.push(format!("--snapshot-every-entries={every}"));
@@ -188,7 +188,8 @@ impl Cluster {
         self.written_everywhere().await
     }
 
-    /// Kills all nodes but one, and returns them. The leader is killed last, so that the survivor is never elected.
+    /// Kills all nodes except node `index`, and returns the killed nodes. The leader is killed last, so that the
+    /// survivor is never elected.
     ///
     /// # Errors
     /// As [`Cluster::leader`].
@@ -346,7 +347,7 @@ impl Cluster {
         asked.status(&endpoint).await.with_context(|| format!("status of n{}", index + 1))
     }
 
-    /// The leader, if a node claims to lead and a majority of all nodes, including itself, agrees in that term.
+    /// The leader, if one node claims to lead and a majority of all nodes (it counts too) agrees in the same term.
     pub async fn leader_now(&self) -> Option<usize> {
         let size = self.size();
         let ask = async |index| tokio::time::timeout(LOOK_MAX, self.status(index)).await.ok()?.ok();
@@ -371,7 +372,7 @@ impl Cluster {
         self.wait("there is a leader", || self.leader_now()).await
     }
 
-    /// Waits until another node than `old` leads.
+    /// Waits until a node other than `old` is the leader.
     pub async fn leader_other_than(&self, old: usize, within: Duration) -> anyhow::Result<usize> {
         let other = async || self.leader_now().await.filter(|leader| *leader != old);
         wait_for("another node leads", within, other).await
@@ -499,7 +500,7 @@ impl Cluster {
         let ended = std::process::Command::new(program).env_clear().args(args).output()?;
         let said = String::from_utf8_lossy(&ended.stderr);
         if said.contains("unrecognized subcommand") {
-            // The program is commit ea948bb, which forms a cluster when it serves.
+            // The program is the build of commit ea948bb, in which `serve` forms the cluster.
             let mut args = serve_args(&node, &self.options);
             args.push("--form".to_owned());
             node.lock().set_args(args);
@@ -590,7 +591,7 @@ fn round_trip() -> Option<Duration> {
     Some(Duration::from_millis(wanted.parse().expect("HOLDFAST_ROUND_TRIP_MS is a number")))
 }
 
-/// Where a node listens for others that reach it through the network.
+/// The address at which a node listens for peers that connect through the test's network.
 fn behind_network(id: u64, peer: &Port) -> SocketAddr {
     SocketAddr::new(host_of(id).expect("there are a few nodes"), peer.number())
 }

@@ -16,7 +16,7 @@ pub(super) fn access(credential: Option<Credential>) -> (Option<Credential>, Cli
 }
 
 impl Cluster {
-    /// The credential of its clients; `None` if it is not secured.
+    /// The credential of the cluster's clients; `None` if the cluster is not secured.
     #[must_use]
     pub fn credential(&self) -> Option<Credential> {
         self.access().0.clone()
@@ -28,7 +28,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A new join line. Blocks.
+    /// Creates a join line. This call blocks.
     pub fn invite(&self, flags: &[&str]) -> anyhow::Result<String> {
         let said = self.succeed(&[&["members", "invite"], flags].concat())?.stdout;
         Ok(said.trim().strip_prefix("holdfast join ").context("a join line")?.to_owned())

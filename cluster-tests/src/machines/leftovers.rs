@@ -1,8 +1,9 @@
 //! Cleans up resources that must not outlive their test process: a directory that records the started processes, and
-//! the namespaces named after it.
+//! the namespaces named after that directory.
 //!
-//! A test that ends normally cleans up after itself. If it was killed, the next test sees that its pid is gone, kills
-//! the recorded processes and removes the rest. A process is killed only if both its pid and its start time match.
+//! A test that ends normally cleans up after itself. If a test was killed, the next test sees that the killed test's
+//! pid is gone. The next test then kills the recorded processes and removes the rest. A process is killed only if both
+//! its pid and its start time match.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -24,7 +25,7 @@ const PROCESSES: &str = "processes";
 /// How long processes may take to end after SIGKILL.
 const END_MAX: Duration = Duration::from_secs(5);
 
-/// The directory of one site. Dropping it deletes it.
+/// The directory of one site. Dropping this value deletes the directory.
 #[derive(Debug)]
 pub(super) struct Dir {
     name: String,
@@ -45,7 +46,7 @@ impl Dir {
         &self.path
     }
 
-    /// The name of a namespace that belongs to it.
+    /// The name of a namespace that belongs to this site.
     pub(super) fn namespace(&self, of: &str) -> String {
         format!("{}-{of}", self.name)
     }

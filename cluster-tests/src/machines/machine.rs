@@ -51,8 +51,8 @@ impl Machine {
             .ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
         let dir = site.path().join(format!("machine{number}"));
         std::fs::create_dir(&dir)?;
-        // Keys would hide faults in how nodes tell each other apart. Use the variable, because the released program has
-        // no such flag. Nodes started from a shell are secured.
+        // Run unsecured, because keys would hide faults in how nodes tell each other apart. Use the variable, because
+        // the released program has no such flag. Nodes started from a shell are secured.
         let insecure = vec![("HOLDFAST_INSECURE_NETWORK".to_owned(), "1".to_owned())];
         let node = NodeProcess::new(
             Vec::new(),
@@ -63,7 +63,7 @@ impl Machine {
         Ok(Machine { number, node, address, namespace, site: site.path().to_owned(), dir })
     }
 
-    /// Its number within its site, counted from 1. It stays the same if the address changes.
+    /// The machine's number within its site, counted from 1. The number stays the same if the address changes.
     #[must_use]
     pub fn number(&self) -> u8 {
         self.number
@@ -99,16 +99,16 @@ impl Machine {
         self.dir.join("data")
     }
 
-    /// Sets the release that its node runs from the next start.
+    /// Sets the release that the machine's node runs from the next start.
     pub fn install(&self, program: &Path) {
         lock(&self.node).set_program(program.to_owned());
     }
 
-    /// Starts its node without waiting for it. Runs `holdfast serve` with only its data directory, its client address
-    /// and these arguments.
+    /// Starts the machine's node without waiting for it. `holdfast serve` gets only the data directory, the client
+    /// address and these arguments.
     ///
     /// # Errors
-    /// If it is already running, or cannot be started.
+    /// If the node is already running, or cannot be started.
     pub fn serve(&self, args: &[&str]) -> anyhow::Result<()> {
         let (data_dir, endpoint) = (self.data_dir(), self.endpoint());
         let mut all = vec!["serve", "--data-dir", data_dir.to_str().context("a path of ours")?];
@@ -228,7 +228,7 @@ impl Machine {
     /// If its log cannot be read.
     pub fn said(&self) -> anyhow::Result<String> {
         let log = self.log()?;
-        // Each start begins with a line that has its arguments.
+        // At each start, the log gets a line with the arguments.
         let (_, last) = log.rsplit_once("--- holdfast ").unwrap_or_default();
         Ok(last.split_once('\n').unwrap_or_default().1.to_owned())
     }

@@ -76,7 +76,7 @@ where
     }
     let ended = std::thread::scope(|scope| {
         let run = || {
-            // The runtime's threads are spawned by this one, and inherit its namespace.
+            // The runtime's threads are spawned by the current thread, and inherit its namespace.
             site.switch.move_here()?;
             let runtime = tokio::runtime::Runtime::new()?;
             runtime.block_on(test(&site))

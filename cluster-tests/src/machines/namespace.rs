@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Where `ip netns` keeps them, by name.
+/// Where `ip netns` keeps the namespaces, by name.
 const NAMED: &str = "/run/netns";
 
 /// A network namespace. Dropping it removes the name, and the network disappears with its last process.
@@ -28,13 +28,13 @@ impl Namespace {
         &self.name
     }
 
-    /// Runs ip(8) commands in it, one per line.
+    /// Runs ip(8) commands in the namespace, one per line.
     pub(super) fn ip(&self, commands: &str) -> anyhow::Result<()> {
         let done = ip(&["-n", &self.name, "-batch", "-"], commands);
         done.map(drop).with_context(|| commands.to_owned())
     }
 
-    /// The ids of all processes in it.
+    /// The ids of all processes in the namespace.
     pub(super) fn processes(&self) -> anyhow::Result<Vec<u32>> {
         let pids = ip(&["netns", "pids", &self.name], "")?;
         Ok(pids.lines().map(str::parse).collect::<Result<_, _>>()?)

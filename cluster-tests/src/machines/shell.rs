@@ -75,7 +75,7 @@ fn furnish(root: &Path) -> anyhow::Result<()> {
     let copied = Command::new("cp").args(["-a", "/etc"]).arg(root.join("etc")).status()?;
     ensure!(copied.success(), "cp -a /etc");
     let bin = root.join("bin");
-    // The program is mounted on it.
+    // The program is mounted over this empty file.
     File::create(bin.join("holdfast"))?;
     let systemctl = bin.join("systemctl");
     std::fs::write(&systemctl, SYSTEMCTL)?;

@@ -18,19 +18,22 @@ pub(super) struct Ledger(Arc<Mutex<Book>>);
 
 #[derive(Default)]
 struct Book {
-    /// How many draws have begun. Each uses its number as the name of all that it creates.
+    /// How many draws have begun. A draw uses its own number as the name of everything that it creates.
     begun: u64,
-    /// The draw that got each number, by kind and number.
+    /// Parses a word as a literal. A word that is not a literal is taken as a plain string.
+    ///
+    /// # Errors
+    /// If the word starts like a literal but is malformed (for example, an unclosed quote), or is not a valid key.
     given: BTreeMap<(&'static str, u64), u64>,
     /// The draws whose object was acknowledged, with the cluster if it is known.
     objects: BTreeMap<u64, Option<String>>,
-    /// What the last check found, and the first draw after it.
+    /// The draws that the last check found, and the number of the first draw after that check.
     checked: (BTreeSet<u64>, u64),
     violations: Vec<String>,
 }
 
 impl Ledger {
-    /// Draws numbers at this endpoint until the task is aborted, regardless of which node runs there.
+    /// Draws new ids and fences at this endpoint until the task is aborted, whichever node runs there.
     pub(super) async fn draw_at(self, endpoint: String) {
         loop {
             if tokio::net::TcpStream::connect(&endpoint).await.is_ok() {
@@ -45,8 +48,8 @@ impl Ledger {
         }
     }
 
-    /// Checks a serving cluster. It must have everything that it acknowledged. After orderly acts, it must also have
-    /// everything that the previous cluster had.
+    /// Checks that a serving cluster has everything that it acknowledged. After orderly acts, the cluster must also
+    /// have everything that the previous cluster had.
     pub(super) async fn check(&self, client: &Client, is_orderly: bool) -> anyhow::Result<()> {
         let next = self.book().begun;
         let cluster = self.draw(client).await?;

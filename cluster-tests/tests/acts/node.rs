@@ -27,7 +27,7 @@ pub(super) struct Node {
     pub(super) seat: Seat,
     /// Whether its last start had `--moved`.
     pub(super) is_moved: bool,
-    /// The error that it printed when it exited by itself. Cleared when it is restarted.
+    /// The error that the node printed when it exited by itself. A restart clears it.
     pub(super) refusal: Option<String>,
     process: NodeProcess,
 }
@@ -41,7 +41,7 @@ impl Node {
         Ok(Node { dir, seat, is_moved: false, refusal: None, process })
     }
 
-    /// Starts it unless it is running. Like the unit file in the docs, it always lists the other nodes.
+    /// Starts the node unless it is running. Like the unit file in the docs, the command always lists the other nodes.
     pub(super) fn start(&mut self, endpoints: &[String], moved: bool) -> anyhow::Result<()> {
         if self.runs()? {
             return Ok(());

@@ -32,7 +32,7 @@ pub(super) struct Losses {
 pub(super) struct Operator<'a> {
     site: &'a mut Site,
     journal: &'a mut Journal,
-    /// The message about each machine that must rejoin with an empty directory.
+    /// For each machine that must rejoin with an empty directory, the message that said so.
     condemned: BTreeMap<usize, String>,
     losses: Losses,
     steps: usize,
@@ -57,7 +57,7 @@ impl Operator<'_> {
                 .await;
             operator.read_refusals()?;
             let status = operator.site.run(&["status"])?;
-            // A node that has just changed its cluster is still settling.
+            // A node that has just changed its cluster needs time, so a new identity restarts the wait too.
             let identities: Vec<_> = operator.site.nodes.iter().map(Node::identity).collect();
             let seen = Some((status.code, identities));
             if verdict != seen {
@@ -150,7 +150,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Removes the lost members, and rejoins each condemned machine with an empty directory.
+    /// Removes the lost members, and rejoins each machine in `condemned` with an empty directory.
     async fn replace(&mut self) -> anyhow::Result<()> {
         let said = self.condemned.values().next().cloned().unwrap_or_default();
         if !self.remove_absent(code(&said).unwrap_or_default()).await? {
@@ -164,7 +164,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Removes each member that is not running on any machine. Returns false if that must be retried.
+    /// Removes each member that is not running on any machine. Returns false if the removal must be retried.
     async fn remove_absent(&mut self, because: &str) -> anyhow::Result<bool> {
         let Some(present) = self.present()? else { return Ok(false) };
         let Ok(members) = self.site.client(LOOK_MAX).cluster().members().await else {
@@ -228,7 +228,7 @@ impl Operator<'_> {
         all[1..].iter().try_for_each(|index| self.join(*index))
     }
 
-    /// The machines of the cluster that has the most nodes running, or else the most directories.
+    /// The machines of the cluster with the most running nodes. The number of directories breaks a tie.
     fn largest_cluster(&self) -> anyhow::Result<Vec<usize>> {
         let mut clusters: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (index, node) in self.site.nodes.iter().enumerate() {

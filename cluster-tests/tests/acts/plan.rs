@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 /// The indexes of some machines.
 pub(super) type Machines = Vec<usize>;
 
-/// One act. It does not wait for the cluster, so the next act may interrupt its effects.
+/// One act. An act does not wait for the cluster, so the next act may interrupt its effects.
 #[derive(Clone, Debug)]
 pub(super) enum Act {
     /// Stops nodes with SIGTERM.
@@ -55,7 +55,7 @@ impl Plan {
     /// Generates the acts before the operator's next check of the cluster.
     pub(super) fn round(&mut self) -> Vec<Act> {
         let mut acts: Vec<Act> = (0..self.rng.random_range(1..=4)).map(|_| self.act()).collect();
-        // A copy of the only voter keeps its counters, so running both copies does issue numbers twice.
+        // A copy of the only voter keeps the voter's counters, so running copy and original would issue numbers twice.
         acts.retain(|act| self.size > 1 || act.is_orderly());
         acts
     }

@@ -185,7 +185,7 @@ impl Site {
         Ok(())
     }
 
-    /// A copy on the shelf, or else the current directory.
+    /// The copy of this age on the shelf or, if there is none, the current directory.
     fn source(&self, index: usize, age: Option<usize>) -> PathBuf {
         let shelf = &self.machines[index].shelf;
         let old = age.and_then(|age| shelf.get(shelf.len().saturating_sub(age + 1)));
@@ -264,7 +264,7 @@ impl Site {
         let room = statvfs(self.machines[index].disk.path())?;
         let take = (room.f_bavail * room.f_frsize).saturating_sub(leave).max(1);
         match fallocate(&filler, FallocateFlags::empty(), 0, take) {
-            // On ENOSPC, a node took some space meanwhile, and the filler has the rest.
+            // ENOSPC means that a node took some space meanwhile. The filler file has taken the rest.
             Ok(()) | Err(rustix::io::Errno::NOSPC) => Ok(()),
             Err(error) => Err(error.into()),
         }

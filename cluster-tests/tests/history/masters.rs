@@ -24,7 +24,7 @@ const WRITES: std::ops::Range<usize> = 0..4;
 const PAUSE_MS: std::ops::Range<u64> = 0..60;
 /// The longest wait in the queue.
 const LINE_MAX: Duration = Duration::from_secs(10);
-/// How much longer [`Lie::LateOwners`] rely on their claims.
+/// How much longer owners rely on their claims under [`Lie::LateOwners`].
 const LATE_US: u64 = 1_500_000;
 /// The first client number for masters. Writers have the lower numbers.
 const FIRST_CLIENT: usize = 100;
@@ -68,7 +68,7 @@ impl Master {
         Ok(())
     }
 
-    /// Runs a master from the opening of a lease to its end. Each lease uses a new name, because reusing one would mean
+    /// Runs a master for the lifetime of one lease. Each lease uses a new name, because reusing a name would mean
     /// waiting for the previous lease to expire.
     async fn live(&mut self) -> anyhow::Result<()> {
         self.lives += 1;

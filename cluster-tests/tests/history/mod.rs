@@ -129,7 +129,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Maximum number of runs in which a lie may go undetected.
+/// Maximum number of runs in which a [`Lie`] may go undetected.
 const LIE_ATTEMPTS: usize = 5;
 
 /// In a real run with a lying client, the checker names the broken rule.

@@ -64,7 +64,7 @@ impl Watcher {
         self.client.watch(options).await
     }
 
-    /// Skips history that no answering node still has. Another watcher must have seen it.
+    /// Skips history that none of the answering nodes still has. Another watcher must have seen the skipped changes.
     fn skip(&mut self, error: Error, through: u64) -> anyhow::Result<()> {
         let Error::Refused { reason, fields, .. } = &error else { return Err(error.into()) };
         ensure!(reason == "COMPACTED", "{error}");

@@ -1,4 +1,4 @@
-//! The commands, the script and the HAProxy backend of docs/http.md do what it says. // H1
+//! The commands, the script and the HAProxy backend in docs/http.md work as that page says. // H1
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;

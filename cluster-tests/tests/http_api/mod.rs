@@ -33,7 +33,7 @@ fn routes() -> anyhow::Result<BTreeSet<(String, String)>> {
     Ok(routes)
 }
 
-/// `sh` in the directory of a cluster, in which `holdfast` is an admin of that cluster.
+/// A shell that runs in a cluster's directory. In this shell, `holdfast` acts as an admin of the cluster.
 fn shell(cluster: &Cluster) -> anyhow::Result<Command> {
     let program = holdfast()?;
     let beside = program.parent().context("a directory")?.display();

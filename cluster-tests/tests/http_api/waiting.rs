@@ -16,7 +16,7 @@ use crate::metrics::Exposition;
 struct Pending(JoinHandle<anyhow::Result<Answer>>);
 
 impl Pending {
-    /// Starts a request and waits until it is the `nth` waiting at the node.
+    /// Starts a request, and waits until `nth` requests are waiting at the node.
     async fn start(
         cluster: &Cluster,
         caller: &Caller,

@@ -26,7 +26,7 @@ fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()
         }
         turned_away?;
 
-        // With its disk back, it continues.
+        // With its disk back, the node continues.
         std::fs::remove_dir_all(&mounted)?;
         std::fs::rename(&away, &mounted)?;
         first.serve(&unit)?;

@@ -24,7 +24,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The system calls that end a step.
 const STEPS: &str = "/^(fsync|fdatasync|rename.*|unlink.*|mkdir.*|rmdir)$";
 
-/// The lease that owns a change source, the one that waits for it, an open upload, and its object.
+/// Four ids: the lease that owns a change source, the lease that waits for it, an open upload, and its object.
 type Open = [u64; 4];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,7 +37,8 @@ async fn a_migration_of_1cde42b_survives_a_kill_at_each_step() -> anyhow::Result
     killed_at_each_step("1cde42b", hold_lock).await
 }
 
-/// A frozen directory would hold keys and certificates that expire, so the release creates this one for each run.
+/// A checked-in directory would hold keys and certificates that expire, so the old release creates the directory anew
+/// for each run.
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<()> {
     let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
@@ -204,7 +205,7 @@ async fn check(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `more` adds what only this release can store.
+/// `more` adds the data that only the recorded release can store.
 async fn record(
     program: &Path,
     archive: &str,

@@ -38,7 +38,7 @@ fn a_node_at_a_new_address_is_in_use_at_once() -> anyhow::Result<()> {
         let after = status_of(lead).await?;
         ensure!(after.header.term == before.header.term, "the lead moved");
 
-        // Its vote counts: the leader has a majority with it alone.
+        // The moved node's vote counts: that node and the leader alone form a majority.
         let other = site.machine(rest.into_iter().find(|n| *n != lead.number()).expect("one more"));
         other.kill();
         let keys = write(&client_of(site, &[lead.number(), moved.number()]), "after", 20).await?;

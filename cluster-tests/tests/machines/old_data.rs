@@ -47,7 +47,7 @@ async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `format-1.backup` is a backup of that directory, with its time set to 0 so that any clock is ahead of it.
+/// `format-1.backup` is a backup of the archived directory. Its timestamp is 0, so that every clock is ahead of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> {
     let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
@@ -229,7 +229,7 @@ impl Node {
             let (id, name, group) = (source.id, source.name, source.group);
             writeln!(text, "change source {id}: {name}, owner {owner:?}, group {group:?}")?;
         }
-        // ea948bb has no locks, and records its contents with this function too.
+        // ea948bb has no locks, but this function also records the contents of an ea948bb node.
         let locks = match client.locks().list().await {
             Err(error) if error.reason() == Some("UNIMPLEMENTED") => Vec::new(),
             locks => locks?,

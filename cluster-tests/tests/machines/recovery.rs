@@ -10,7 +10,7 @@ use crate::docs::blocks_of;
 
 const PAGE: &str = "docs/backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
-/// The shell's state after three-machines.md. The first step of a recovery moves that file.
+/// The shell's state after three-machines.md. The first step of a recovery moves the credential file.
 const EXPORT: &str = "export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential\n";
 /// Running as root leaves no root-owned file in the old or the new directory.
 const AS_ROOT: &str = "holdfast backup file --data-dir /var/lib/holdfast.old
@@ -91,7 +91,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         // A second recovery would replace the first, and lose its writes.
         let again = survivor.holdfast(&["recover", &old])?;
         ensure!(again.stderr.contains("already been recovered"), "{again:?}");
-        // Their client switches to the new cluster, although only one of its three endpoints answers.
+        // The old nodes' client switches to the new cluster, although only one of its three endpoints answers.
         let after = write(&client, "after", 1).await?;
         all_there(&client_of(site, &[survivor.number()]), &[keys, after].concat()).await
     })

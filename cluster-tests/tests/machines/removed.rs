@@ -14,7 +14,7 @@ fn a_node_that_was_removed_while_it_was_down_ends() -> anyhow::Result<()> {
         client.cluster().remove(3).await?;
         let peer = removed.peer_endpoint();
         turned_away(removed, &["--peer-addr", &peer], &["removed"]).await?;
-        // It is refused again, even with the original flags from its unit file.
+        // The node is refused again, even with the original flags from its unit file.
         let join = ["--peer-addr", &peer, "--join", &site.machine(1).endpoint()];
         turned_away(removed, &join, &["removed"]).await?;
         write(&client, "after", 10).await.map(drop)

@@ -33,7 +33,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         for number in 1..=3 {
             replace(site, number, &new).await.with_context(|| format!("machine {number}"))?;
             load.go_on().await?;
-            // Older nodes could not read such an entry, so it is refused until the last of them is upgraded.
+            // Older nodes could not read such an entry, so it is refused until the last node is upgraded.
             let client = client_of(site, &[number]);
             if number < 3 {
                 let added = client.state().add(object, "sum", 1).await.map(drop);
@@ -236,7 +236,7 @@ async fn false_quorum(site: &Site, old: &Path) -> anyhow::Result<Vec<String>> {
     Ok(keys)
 }
 
-/// Upgrades a cluster with a false quorum, in this order. Returns whether a log explains the problem.
+/// Upgrades the nodes of a false quorum in the given order. Returns whether a node's log explains the problem.
 async fn mend(site: &Site, old: &Path, order: &[u8]) -> anyhow::Result<bool> {
     let keys = false_quorum(site, old).await?;
     one_leader_a_term(site, async {
@@ -258,7 +258,7 @@ async fn mend(site: &Site, old: &Path, order: &[u8]) -> anyhow::Result<bool> {
     Ok(said.iter().flat_map(|log| log.lines()).any(is_told))
 }
 
-/// Stops a machine's node and starts another release. Returns when it has caught up.
+/// Stops a machine's node and starts another release. Returns when the node has caught up.
 async fn replace(site: &Site, number: u8, program: &Path) -> anyhow::Result<()> {
     let machine = site.machine(number);
     let status = machine.stop().await?;

@@ -37,7 +37,7 @@ fn a_newcomer_that_nobody_can_dial_never_votes() -> anyhow::Result<()> {
         let own = second.peer_endpoint();
         let join = ["--join", &first.endpoint(), "--peer-addr", &own, "--advertise-peer", &nowhere];
         second.serve(&join)?;
-        // It may exit or wait, but it must say why.
+        // The node may exit or wait, but it must say why.
         wait_for("it is told why it does not belong yet", HANG, async || {
             second.said().ok()?.contains(&nowhere).then_some(())
         })
@@ -62,7 +62,7 @@ fn two_nodes_with_each_others_addresses_do_not_both_lead() -> anyhow::Result<()>
         let (one, two) = (site.machine(1).address(), site.machine(2).address());
         site.readdress(1, two)?;
         site.readdress(2, one)?;
-        // They may or may not find each other, but every acknowledged write must be on both.
+        // The two nodes may or may not find each other, but every acknowledged write must be on both.
         one_leader_a_term(site, async {
             for number in [1, 2] {
                 restart(site.machine(number), &[])?;
@@ -140,7 +140,7 @@ fn members_whose_addresses_all_lead_to_one_have_one_vote() -> anyhow::Result<()>
         start(site, |machine| behind(machine, name(machine))).await?;
         let keys = write(&client_of(site, &[1, 2, 3]), "before", 20).await?;
 
-        // Two nodes are gone, and their names resolve to the third.
+        // Two nodes are gone, and their names resolve to the third node.
         let [first, rest @ ..] = site.machines() else { unreachable!("three were made") };
         rest.iter().for_each(Machine::kill);
         names.iter().for_each(|name| name.aim(vec![first.peer_socket()]));
@@ -167,7 +167,7 @@ fn a_node_that_is_given_another_name_is_no_copy() -> anyhow::Result<()> {
         let forwarder = site.forwarder(vec![third.peer_socket()]).await?;
         let name = forwarder.endpoint();
         third.stop().await?;
-        // It still listens at its old address.
+        // The node still listens at its old address.
         restart(third, &["--advertise-peer", &name])?;
         wait_for("the cluster knows its new name", HANG, async || {
             if let Err(ended) = third.check() {
@@ -187,12 +187,12 @@ fn behind(machine: &Machine, front: String) -> Vec<String> {
     [peer_addr(machine), vec!["--advertise-peer".to_owned(), front]].concat()
 }
 
-/// A client of these machines with a short timeout.
+/// A client that uses these machines and has a short timeout.
 fn impatient(site: &Site, numbers: &[u8]) -> Client {
     client_of(site, numbers).with_timeout(REFUSED_FOR)
 }
 
-/// Waits until a node reports that a different node answered than the one it called.
+/// Waits until a node reports that it called one member and a different node answered.
 async fn says_who_answered(site: &Site) -> anyhow::Result<()> {
     let says = |machine: &Machine| machine.said().is_ok_and(|said| said.contains(" answers at "));
     let any = async || site.machines().iter().any(says).then_some(());

@@ -23,7 +23,7 @@ impl Peak {
     }
 }
 
-/// A cgroup below the test's own, in either version of cgroups(7). Dropping it moves its process back.
+/// A cgroup below the test's own, in either version of cgroups(7). Dropping it moves the limited process back.
 pub(super) struct Cgroup {
     parent: PathBuf,
     dir: PathBuf,

@@ -232,8 +232,8 @@ async fn term(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(cluster.status(cluster.leader().await?).await?.header.term)
 }
 
-/// Checks that a list of `max` items passes the limit, even if the request has other errors, and that one more item
-/// does not.
+/// Checks that a list of `max` items is within the limit, and that a list with one more item is not. The request may
+/// have other errors.
 async fn has_limit(
     wire: &Wire,
     call: &str,

@@ -75,7 +75,7 @@ impl<'a> Engine<'a> {
         self.probe(node, &container.liveness, 200, "").await
     }
 
-    /// Lets all containers resolve the names of these, and no others.
+    /// Lets all containers resolve the names of these nodes, and no other names.
     pub(super) fn publish(&self, nodes: impl IntoIterator<Item = usize>) -> anyhow::Result<()> {
         let line =
             |node| format!("{} {}\n", self.machine(node).address(), self.containers[node].name);
@@ -125,7 +125,7 @@ impl<'a> Engine<'a> {
         self.run(node, commands)?.await?.ok().with_context(|| commands.to_owned())
     }
 
-    /// Waits until all containers are ready and are the voters of one healthy cluster. Returns its id.
+    /// Waits until all containers are ready and are the voters of one healthy cluster. Returns the cluster's id.
     pub(super) async fn one_cluster(&self) -> anyhow::Result<String> {
         for node in self.all() {
             self.is_ready(node).await?;

@@ -13,7 +13,7 @@ const NAMESPACE: &str = "ci";
 /// What an engine runs for one node.
 #[derive(Clone, Debug)]
 pub(super) struct Container {
-    /// The name that the engine's DNS gives it.
+    /// The container's name in the engine's DNS.
     pub(super) name: String,
     pub(super) host_name: String,
     pub(super) command: Vec<String>,
@@ -24,7 +24,7 @@ pub(super) struct Container {
     /// The paths that its probes ask for.
     pub(super) liveness: String,
     pub(super) readiness: String,
-    /// Shell commands that create its new volumes below `$root`, from the files in `trust`.
+    /// Shell commands that create the container's new volumes below `$root`, from the files in `trust`.
     pub(super) mounts: String,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn compose() -> anyhow::Result<Vec<Container>> {
         let (tmp, mode) = tmpfs.split_once(":mode=").context("a tmpfs without a mode")?;
         let secret = text(&service["secrets"][0])?;
         let source = text(&file["secrets"][&secret]["file"])?;
-        // A new volume takes its owner and mode from the image. A secret takes them from the host.
+        // A new volume takes its owner and mode from the image. A secret takes its owner and mode from the host.
         let install = DOCKERFILE.lines().find_map(|line| line.trim().strip_prefix("&& install "));
         let install = install.and_then(|line| line.strip_suffix(data)).context("the volume")?;
         container.mounts = format!(

@@ -1,4 +1,4 @@
-//! Start orders, late names, wiped disks, and `init` twice at once or with a node unreachable.
+//! Tests founding with any start order, late DNS names, wiped disks, concurrent `init`s and an unreachable node.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! Which transactions conflict. Those on different variables never do, nor do readers with `Writes::Changed`. Otherwise
-//! the isolation level decides. // T1 T2 T3 T4
+//! Tests which transactions conflict. Transactions on different variables never conflict, nor do readers with
+//! `Writes::Changed`. In all other cases the isolation level decides. // T1 T2 T3 T4
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -193,7 +193,7 @@ async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     futures::future::try_join_all(readers).await?;
     ensure!(store.usevar(&key("common")).await?.version() == 1, "nobody wrote it");
 
-    // The same holds for transactions: none of them runs twice.
+    // Transactions do not conflict here either: none of them runs twice.
     let options = TransactOptions { writes: Writes::Changed, ..TransactOptions::default() };
     let transactions = clients.iter().enumerate().map(|(n, store)| async move {
         let (own, common) = (key(&format!("transaction-{n}")), key("common"));
@@ -236,8 +236,8 @@ fn is_passing(error: &CommitError) -> bool {
     matches!(error, CommitError::BusyRetry { .. } | CommitError::CommitUncertain { .. })
 }
 
-/// Races two transactions of two clients at one isolation level, so that both read before either writes. Each reads
-/// `reads`, and writes the sum plus one to `writes[n]`. Returns the number of runs.
+/// Races two transactions of two clients at one isolation level, so that both read before either writes. Each
+/// transaction reads `reads`, and writes the sum plus one to `writes[n]`. Returns how often the transactions ran.
 async fn race(
     clients: &[Client; 2],
     isolation: Isolation,
@@ -302,8 +302,8 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
         let runs = race(&clients, isolation, &[], ["z", "z"]).await?;
         ensure!(is_snapshot || runs == 2, "{isolation:?}: {runs} runs of blind writes");
         ensure!(value(&store, "z").await? == Some(1), "{isolation:?}");
-        // Whether those two conflict depends on timing. So check it another way: only a compared write can be skipped
-        // as unchanged.
+        // Whether two blind writes conflict depends on timing. So check indirectly: a write can be skipped as unchanged
+        // only if its variable is compared.
         let before = store.usevar(&key("z")).await?.version();
         let options = TransactOptions { isolation, writes: Writes::Changed, timeout: None };
         let blind =
@@ -353,7 +353,7 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
         let (runs, is_torn) = (seen.len(), is_torn.load(Ordering::Relaxed));
         let may_tear = matches!(isolation, Isolation::RepeatableReads | Isolation::ReadCommitted);
         ensure!(is_torn == may_tear, "{isolation:?}: a run saw two revisions: {is_torn}");
-        // A serializable run is given up when it reads y. With repeatable reads it ends, and is not applied.
+        // A serializable run is abandoned when it reads y. With repeatable reads the run finishes, but is not applied.
         let expected =
             if isolation == Isolation::ReadCommitted { ((0, 1), 1) } else { ((1, 1), 2) };
         ensure!((sum, runs) == expected, "{isolation:?}: {sum:?} in {runs} runs");
@@ -384,7 +384,7 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
             let mut sum = 0;
             for n in 0..LARGE {
                 if run == 1 && n == LARGE - 1 {
-                    // This variable changes after the others were read, but those are still current.
+                    // This variable changes after the other variables were read, but those reads are still current.
                     write(n, 1).commit().await.expect("nobody else writes");
                 }
                 let content = transaction.get_content(&large(n)).await?;
@@ -431,8 +431,8 @@ async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let runs: u64 = futures::future::try_join_all(counting).await?.into_iter().sum();
     let transactions = tasks * rounds;
     ensure!(value(&stm(&client), "n").await? == Some(i64::try_from(transactions)?), "lost updates");
-    // A run is wasted when several tasks find the queue empty at the same time.
-    // A task leaves the queue after a second, so this is a bound on time.
+    // A run is wasted when several tasks find the queue empty at the same time. A task leaves the queue after a second,
+    // so this bound depends on timing.
     if is_timed() {
         ensure!(runs <= transactions * 3 / 2, "{runs} runs of {transactions} transactions");
     }
@@ -463,7 +463,8 @@ async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
     });
     let giving = async {
         has_read.notified().await;
-        // Changes to variables that it has not read do not wake it. It also waits longer than a commit's timeout.
+        // A transaction is not woken by changes to variables that it has not read. It also keeps waiting beyond a
+        // commit's timeout.
         for n in 0..5 {
             tokio::time::sleep(millis(100)).await;
             put(&store, "other", n).await?;

@@ -151,8 +151,8 @@ async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Moves money until told to stop. It rotates through copies and transactions at each isolation level that forbids lost
-/// updates. Returns the number of transfers and of runs.
+/// Moves money until told to stop. The transfers use, in rotation, copies of variables and transactions at each
+/// isolation level that forbids lost updates. Returns the number of transfers and of runs.
 async fn move_money(
     client: Client,
     number: usize,

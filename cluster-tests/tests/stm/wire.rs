@@ -75,7 +75,7 @@ async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
             ensure!(message.is_some_and(|text| text.contains("writes[1].codec")), "{answer:?}");
             refused(answer, Code::InvalidArgument, "BAD_REQUEST", &[])?;
         }
-        // A comparison alone is answered at a revision, and makes none either.
+        // A commit with only a comparison is answered at a revision, and creates no new revision either.
         ensure!(committed(&raw.commit(vec![is(b"x", 1, now)], vec![]).await?)? == now);
         ensure!(raw.revision().await? == now, "a refused commit changed something");
         committed(&raw.commit(vec![is(b"x", 1, now)], vec![delete(b"x")]).await?)?;
@@ -125,7 +125,7 @@ async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Resu
         let written = (0..KEYS).map(|key| put(format!("k{key}").as_bytes(), "1")).collect();
         let at =
             committed(&raw.commit(keys(KEYS).collect(), written).await?).context("4,096 keys")?;
-        // And now none of these comparisons holds.
+        // Now none of these comparisons holds.
         let lost = raw.commit(keys(KEYS).collect(), vec![]).await?;
         ensure!(!lost.committed && lost.conflicts_total as usize == KEYS, "{:?}", lost.header);
         ensure!(revision(lost.header.as_ref())? >= at, "{:?} after {at}", lost.header);
@@ -147,8 +147,8 @@ async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Resu
     cluster.finish().await
 }
 
-/// A commit that is resent to another node with the same seq gets its original outcome. That includes a conflict, even
-/// if its comparisons would now hold.
+/// A commit that is resent to another node with the same seq gets its original outcome. An original conflict is
+/// repeated too, even if the comparisons would now hold.
 // G4
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
@@ -174,8 +174,8 @@ async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
     ensure!(!lost.committed, "{lost:?}");
     let mut deleter = Raw::on_leader_and_follower(&cluster).await?.pop().context("two")?;
     committed(&deleter.commit(vec![], vec![delete(b"count")]).await?)?;
-    // A conflict reports variables at its revision or later. Wait until the follower has applied the delete, to test
-    // the later case.
+    // A conflict reports variables as of the conflict's revision or a later one. To test the later case, wait until the
+    // follower has applied the delete.
     ensure!(other.variables(&[b"count"]).await?.variables[0].version == 0, "it is deleted");
     let repeated =
         other.commit_in(context, vec![absent(b"count")], vec![put(b"count", "3")]).await?;
@@ -235,8 +235,8 @@ async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A commit sent while an earlier one of its session is pending takes effect after that one. This holds even if the
-/// current state would give a different answer.
+/// If a session sends a commit while its previous commit is pending, the two take effect in that order. This holds even
+/// if the current state would give a different answer.
 // T2
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_of_one_session_that_overlap_keep_their_order() -> anyhow::Result<()> {
@@ -250,7 +250,7 @@ async fn commits_of_one_session_that_overlap_keep_their_order() -> anyhow::Resul
     };
     for round in 0..scale(10, 3) {
         let before = cluster.status(leader).await?.requests_proposed;
-        // Nothing is committed until they are back.
+        // Nothing is committed until the followers are back.
         for index in &followers {
             cluster.pause(*index)?;
         }
@@ -323,7 +323,7 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
     let mut reader = both.pop().context("two")?;
     let mut writer = both.pop().context("two")?;
     let key = |nth: usize| format!("account/{nth:05}").into_bytes();
-    // So that a listing takes several responses.
+    // Pad the values, so that a listing takes several responses.
     let value = |amount: u64| format!("{amount:0400}");
     let accounts = (0..ACCOUNTS).map(|nth| put(&key(nth), value(100))).collect();
     committed(&writer.commit(vec![], accounts).await?)?;
@@ -384,7 +384,8 @@ async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
     ensure!(all.len() == usize::from(VALUES), "{} variables to one that reads", all.len());
 
     // The listing is cut off after ten seconds. Data already in flight still arrives, followed by the reason. Only
-    // reading again reveals the cut, and a slow node could mistake that for a timely read, so retry with longer pauses.
+    // reading again reveals whether the listing was cut off. A slow node could take that read as timely, so retry with
+    // longer pauses.
     let mut silence = CUT_OFF_MAX;
     let (told, status) = loop {
         match stop_reading(&mut raw, silence).await? {
@@ -404,8 +405,8 @@ async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Opens a listing, leaves it unread, and then reads the rest. Returns the number of variables, and the error that
-/// ended it early.
+/// Opens a listing, leaves it unread, and then reads the rest. Returns the number of variables, and any error that
+/// ended the listing early.
 async fn stop_reading(raw: &mut Raw, silence: Duration) -> anyhow::Result<(usize, Option<Status>)> {
     let mut unread = list(raw, b"").await?;
     tokio::time::sleep(silence).await;

@@ -51,7 +51,7 @@ async fn on_one_node() -> anyhow::Result<()> {
     for file in files {
         check_in(&file, &file.file_stem().context("a name")?.to_string_lossy())?;
     }
-    // This one comes last, because it secures the cluster.
+    // This transcript comes last, because it secures the cluster.
     check_in(&path("credentials.txt"), "default")?;
     cluster.use_credential(&cluster.dir().join("admin"))?;
     cluster.finish().await
@@ -61,7 +61,7 @@ fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts").join(name)
 }
 
-/// Runs the commands of a transcript, and compares what they do with it.
+/// Runs the commands of a transcript, and compares their output and exit codes with the transcript.
 fn check(file: &Path, env: &[(&str, &str)]) -> anyhow::Result<()> {
     let (mut user, steps, free) = (User::new()?, tempfile::tempdir()?, ports::reserve(3)?);
     // Nodes that a transcript starts have the default timers.

@@ -1,4 +1,4 @@
-//! A join line admits one node, before it expires, to the cluster that issued it. // A2 A4
+//! Until it expires, a join line admits one node to the cluster that issued the line. // A2 A4
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
@@ -32,7 +32,7 @@ async fn used_expired_revoked_and_mistyped_lines_are_refused() -> anyhow::Result
     cluster.start_with_line(second, &used)?;
     cluster.settled().await?;
 
-    // It may not after its removal, even with its old key in a new directory.
+    // After its removal the node may not use the line, even with its old key in a new directory.
     cluster.succeed(&["members", "remove", "n2"])?;
     cluster.kill(second);
     let dir = cluster.data_dir(second);
@@ -65,7 +65,7 @@ async fn no_secret_is_sent_to_a_node_of_another_ca() -> anyhow::Result<()> {
     });
     let ended = new_node(&cluster, &["join", &wrong.encode()])?;
     ended.refused(5, "not-invited", "secret was not sent")?;
-    // After its hello it sent only ChangeCipherSpec (6 bytes) and an encrypted alert (24 bytes).
+    // After its TLS hello, the node sent only ChangeCipherSpec (6 bytes) and an encrypted alert (24 bytes).
     let sent = capture.await??;
     let hello = 5 + usize::from(u16::from_be_bytes([sent[3], sent[4]]));
     ensure!(sent.len() <= hello + 30, "{} bytes after the hello", sent.len() - hello);

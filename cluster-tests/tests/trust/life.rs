@@ -63,7 +63,7 @@ async fn a_renewal_ends_old_files_and_lines_and_reaches_a_node_that_was_away() -
     cluster.refused("status --credential @/stolen", 5, "unauthenticated", "token")?;
 
     std::fs::rename(dir.join("ci.credential"), ci.path())?;
-    // Its session has ended with the old token.
+    // The client's session has ended with the old token.
     cluster
         .wait("a running client takes its new file", async || value(&running).await.ok())
         .await?;
@@ -154,7 +154,7 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
     for offset in [YEAR_S, -YEAR_S] {
         let line = cluster.invite(&[])?;
         set_for_new_processes(offset)?;
-        // At first one node's clock is wrong, and finally all are.
+        // At first one node's clock is wrong, and in the end all clocks are wrong.
         for index in cluster.running() {
             cluster.restart(index)?;
             cluster.settled().await?;
@@ -172,7 +172,7 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The nodes' clocks are ahead of the command's.
+/// The nodes' clocks are ahead of the command's clock.
 fn restore_from_the_future(cluster: &Cluster) -> anyhow::Result<()> {
     let (file, dir) = (cluster.dir().join("file"), cluster.dir().join("restored"));
     cluster.succeed(&["backup", text(&file), "--verify"])?;

@@ -42,7 +42,7 @@ async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
         }
         anyhow::Ok(())
     });
-    // The first rotation retires the credential's own token, and the second one a later token.
+    // The first rotation retires the credential's own token, and the second rotation retires a later token.
     for _ in 0..2 {
         cluster.succeed(&["clients", "rotate", "ci", "--file", text(&new)])?;
         is_private(&new)?;
@@ -93,7 +93,7 @@ async fn the_last_admin_is_rotated_and_renewed() -> anyhow::Result<()> {
     is_void(&cluster, &first).await?;
     cluster.refused("clients remove admin", 5, "refused", "last admin")?;
 
-    // A renewal invalidates every old token, even when it is used with the new CA.
+    // A renewal invalidates every old token, even a token that is used with the new CA.
     add(&cluster, "ci", &["--namespace", "jobs"])?;
     let dir = cluster.dir().join("renewed");
     cluster.succeed(&["trust", "renew", text(&dir)])?;

@@ -86,7 +86,7 @@ impl History {
         Command::Locks(match random.below(10) {
             0 => return Command::Masters(masters::Command::CloseLease { namespace, lease }),
             1 => locks::Command::StopWaiting { namespace, name, lease },
-            // In the wrong namespace, it may hit another lease with the same ticket.
+            // In the wrong namespace, the command may affect another lease that has the same ticket.
             2 => locks::Command::StopWaiting { namespace: "default".to_owned(), name, lease },
             3..6 => {
                 let lock = locks::get(&self.state, &namespace, &name).expect("no fault");

@@ -1,9 +1,9 @@
-//! The bytes that released versions wrote. They are frozen permanently, because logs, sessions and forwarded calls
+//! The bytes that released versions wrote. These bytes must never change, because logs, sessions and forwarded calls
 //! contain them.
 //!
-//! Each file here has one of every variant, with its bytes. A failing test means that a variant or a field has moved:
-//! put it back, and add the new one at the end. Bytes are never corrected here, only added. `refusals.rs` has the bytes
-//! of every refusal, and `tests/scripts/formats` those of rows and whole entries.
+//! Each file here has an example of every variant, with its bytes. A failing test means that a variant or a field has
+//! moved. Move it back, and add new variants and fields at the end. Never correct the bytes here; only add new ones.
+//! `refusals.rs` has the bytes of every refusal, and `tests/scripts/formats` has the bytes of rows and whole entries.
 
 mod commands;
 mod history;
@@ -20,7 +20,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(digits).collect()
 }
 
-/// A command's bytes follow the version and the absent origin of its request.
+/// An encoded request consists of the version, the origin (`None` here), and then the command's bytes.
 #[test]
 fn commands_keep_their_bytes() {
     for (command, frozen) in commands::all() {
@@ -31,7 +31,7 @@ fn commands_keep_their_bytes() {
     }
 }
 
-/// A reply's bytes follow the version, revision 1 and the `Ok` of its response.
+/// An encoded response consists of the version, the revision (1 here), `Ok`, and then the reply's bytes.
 #[test]
 fn replies_keep_their_bytes() {
     for (reply, frozen) in replies::all() {
@@ -92,7 +92,8 @@ fn fields_of_refusals_keep_their_numbers() {
     }
 }
 
-/// Ensures that no variant is missing: a new one does not compile until it is added here, and it must also be in `all`.
+/// Ensures that no variant is missing. A new variant does not compile until it is added here, and must also be in
+/// `all`.
 #[test]
 fn every_connector_has_its_bytes() {
     let of_command = |command: &Command| match command {

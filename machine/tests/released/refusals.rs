@@ -2,7 +2,7 @@
 
 use holdfast_machine::{Field, Refusal, Response};
 
-/// One of each, in order.
+/// One refusal of each variant, in order.
 fn all() -> Vec<Refusal> {
     let (actual, allowed, min, max) = (9, 8, 2, 7);
     vec![
@@ -71,7 +71,7 @@ fn all() -> Vec<Refusal> {
 
 #[test]
 fn stored_bytes_never_change() {
-    // Version, revision 1, Err, then the variant's number and its fields.
+    // Each encoding has the version, revision 1 and `Err`, and then the variant's number and fields.
     let expected = [
         "01010100",
         "0101010105",

@@ -24,7 +24,7 @@ struct Client {
     session: u64,
     next_seq: u64,
     first_incomplete: u64,
-    /// Its sent requests, for resending.
+    /// The requests that the client has sent, kept for resending.
     sent: Vec<Request>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Generator {
     tokens: Vec<u64>,
     /// Which change sources were waited for, and with which lease.
     places: Vec<(String, i64, u64)>,
-    /// The items for which a client asked for the right to create, and its token.
+    /// The items that a client asked for the right to create, each with the client's token.
     creations: Vec<(String, i64, String, u64)>,
     revisions: Vec<u64>,
     stored: Clients,
@@ -220,7 +220,7 @@ impl Generator {
         let origin = (!is_of_nodes && !self.random.one_in(200)).then_some(origin);
         let mut request = Request { origin, command };
         if self.random.one_in(2) {
-            // Half of all requests go through the leader's admission, and get its notes.
+            // Half of all requests go through the leader's admission, which may note a revision in them.
             let _ = state.admit(&mut request);
         }
         let client = self.client(slot);
@@ -325,7 +325,7 @@ impl Generator {
         }
     }
 
-    /// A command of a client that wants to create a value: it asks, and then renews, gives up or writes.
+    /// A command of a client that wants to create a value. The client asks, and then renews, gives up or writes.
     fn creation_command(&mut self) -> Command {
         let late = self.creations.len().saturating_sub(8);
         let known = self.random.pick(&self.creations[late..]).cloned();
@@ -363,7 +363,7 @@ impl Generator {
         }
     }
 
-    /// Rows whose names and ids often exist already, usually with the same content and sometimes in conflict.
+    /// An import of rows whose names and ids often exist already. Such rows usually match, and sometimes conflict.
     fn import_command(&mut self) -> import::Command {
         let (namespace, count) = (self.namespace(), 1 + self.random.below(3));
         let rows = (0..count).map(|_| {
@@ -391,7 +391,7 @@ impl Generator {
         import::Command { namespace, rows }
     }
 
-    /// A transaction that compares what it has read, now or earlier, and writes some of it.
+    /// A transaction that compares variables that were read now or earlier, and writes some of them.
     fn transaction(&mut self, state: &State) -> stm::Command {
         let namespace = self.namespace();
         for _ in 0..2 {
@@ -443,7 +443,7 @@ impl Generator {
         stm::Command { namespace, comparisons, writes }
     }
 
-    /// The key of one of a few variables. Occasionally it is too long.
+    /// The key of one of a few variables. Occasionally the key is too long.
     fn variable(&mut self) -> Bytes {
         self.name("variable", 4).into_bytes().into()
     }

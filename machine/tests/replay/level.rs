@@ -5,8 +5,8 @@ use holdfast_machine::{Request, sessions};
 
 use crate::replay::random::Random;
 
-/// A request for the next level, or for an out-of-order one. Never above the levels that this build knows, because that
-/// would stop a node.
+/// A request to raise the state to the next level, or to an out-of-order level. The level is always one that this build
+/// knows, because an unknown level would stop a node.
 pub(crate) fn raise(random: &mut Random, present: u32) -> Request {
     let levels = if present == level::FIRST { 1..=3 } else { 1..=level::KNOWN };
     let levels: Vec<_> = levels.collect();

@@ -26,7 +26,7 @@ impl Clients {
         namespace: String,
         lease: u64,
     ) -> Command {
-        // Favour lock 0, because it is shared by weights and needs more requests to show anything.
+        // Favour lock 0. It is shared by weights, so testing it takes more requests.
         let which = random.below(7).saturating_sub(3);
         let name = format!("lock-{which}");
         match random.below(9) {
@@ -99,7 +99,7 @@ impl Clients {
 /// A model of the expected behaviour that does not use rows.
 #[derive(Default)]
 pub(crate) struct Model {
-    /// The holders after the last entry: lock and token, with the lease.
+    /// The holders after the last entry: the lease for each lock and token.
     held: BTreeMap<(Lock, u64), u64>,
     /// Grants that were seen and have since ended.
     ended: BTreeSet<(Lock, u64)>,
@@ -130,8 +130,8 @@ impl Model {
         }
     }
 
-    /// L4: the holders fit into the capacity, the first waiter does not fit alongside them, and all have what they
-    /// asked for.
+    /// L4: the holders fit into the capacity, and leave no room for the first waiter. Every party has what it asked
+    /// for.
     fn check_weights(&self, id: &Lock, lock: &locks::Held) {
         let units = |lease: u64| self.units[&(id.clone(), lease)];
         let holders = lock.holders.iter().map(|holder| (holder.lease, &holder.party));
@@ -149,7 +149,7 @@ impl Model {
         assert!(first.is_none_or(|first| used + weight(first.lease) > capacity), "{lock:?}");
     }
 
-    /// L1, L4: no waiter was granted the lock while one that was ahead of it still waits.
+    /// L1, L4: no waiter was granted the lock ahead of an earlier waiter that is still waiting.
     fn check_order(&self, id: &Lock, lock: &locks::Held) {
         let before = self.queues.get(id).into_iter().flatten();
         let stayed = before.filter(|lease| !self.moved.contains(lease));

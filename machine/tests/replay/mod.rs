@@ -1,12 +1,12 @@
 //! Seeded random histories. They check that every way of reaching a state gives the same result, and that the
 //! invariants hold after every entry.
 //!
-//! Three replicas apply each history. The first applies the entries as they were generated. The second applies them
-//! after encoding and decoding. The third is discarded at random points and rebuilt from the folded changes and the
-//! header row. Responses, changes, header, digest and rows must agree. A model that does not use rows checks the
-//! answers.
+//! Three replicas apply each history. The first replica applies the entries as they were generated. The second applies
+//! the entries after encoding and decoding them. The third is discarded at random points, and rebuilt from the
+//! accumulated changes and the header row. Responses, changes, header, digest and rows must agree. A model that does
+//! not use rows checks the answers.
 //!
-//! `HOLDFAST_SEEDS=10000` runs more histories, and `HOLDFAST_SEED=17` runs only that one.
+//! `HOLDFAST_SEEDS=10000` runs more histories, and `HOLDFAST_SEED=17` runs only the history with that seed.
 
 #![expect(clippy::disallowed_methods, reason = "seeds come from the environment")]
 
@@ -57,7 +57,7 @@ struct History {
     leader: State,
     follower: State,
     restarted: State,
-    /// The fold of all changes, as a store keeps it.
+    /// The rows that result from all changes so far, as a store would keep them.
     stored: BTreeMap<Bytes, Bytes>,
     term: u64,
     /// The kinds of answers seen so far.
@@ -142,8 +142,8 @@ impl History {
         self.seen.extend(applied.responses.iter().map(kinds::kind));
     }
 
-    /// Checks that the changes' revisions increase without a gap, from the revision before the entry to the one after
-    /// it.
+    /// Checks that the revisions of an entry's changes increase without a gap, from the state's old revision to its new
+    /// revision.
     fn check_changes(&self, applied: &Applied, before: u64) {
         let mut revision = before;
         for change in &applied.changes {
@@ -200,7 +200,7 @@ fn check_growth(before: &State, request: &Request, applied: &Applied) {
     let is_counted = |key: &Bytes| matches!(key[0], 0x20..=0x22 | 0x50 | 0x60..=0x66);
     for (key, bytes) in new.into_iter().filter(|(key, _)| is_counted(key)) {
         added += bytes as u64;
-        // A replaced value keeps its numbers, whose encoding may have become longer.
+        // The numbers stored with a replaced value may now have a longer encoding.
         numbers += 3 * 9;
         removed += old.get(key).map_or(0, |value| key.len() + value.len()) as u64;
     }

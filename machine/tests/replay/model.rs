@@ -17,7 +17,7 @@ type Source = (String, i64);
 /// An item: its namespace, object and name.
 type Item = (String, i64, String);
 
-/// A value, and the session and revision of every write to it since it was created.
+/// A value, with the session and revision of every write since the value was created.
 struct Value {
     value: Bytes,
     writes: Vec<(u64, u64)>,
@@ -48,7 +48,7 @@ pub(crate) struct Model {
     ended: BTreeSet<(Source, u64)>,
     /// The current claims, as seen after the last entry.
     claims: BTreeMap<Source, (i64, u64)>,
-    /// The group of each change source that is in one.
+    /// The group of each change source that has a group.
     groups: BTreeMap<Source, String>,
     leases: BTreeMap<u64, Lease>,
     items: BTreeMap<Item, Value>,
@@ -89,8 +89,8 @@ impl Model {
         self.variables.check_state(state);
     }
 
-    /// M3, M6: a renewal restarts the ttl or the grace. Shrinking caps a lease at its grace, never extends it, and
-    /// needs the number of its last renewal.
+    /// M3, M6: a renewal restarts the ttl or the grace period. Shrinking caps a lease at its grace period, never
+    /// extends the lease, and needs the number of the last renewal.
     fn check_lease(&mut self, request: &Request, response: &Response, clock_ms: u64) {
         use masters::Command as Ask;
         if let Command::Locks(holdfast_machine::locks::Command::OpenLease {
@@ -144,7 +144,7 @@ impl Model {
         }
     }
 
-    /// G4: returns whether the request ran now. If it ran earlier, it must get the same answer as then.
+    /// G4: returns whether the request ran now. A request that ran earlier must get its original answer.
     fn is_first_outcome(&mut self, request: &Request, response: &Response) -> bool {
         match (&request.origin, &response.outcome) {
             (None, _) => true,
@@ -262,7 +262,7 @@ impl Model {
         }
     }
 
-    /// S1, M1, C1: the same name always has the same id, and no two names of a namespace share one.
+    /// S1, M1, C1: the same name always has the same id, and no two names in a namespace share an id.
     fn check_id(&mut self, name: String, id: i64) {
         let kind = name.split('/').next().expect("a kind and a namespace").to_owned();
         for (other, other_id) in &self.ids {
@@ -273,7 +273,7 @@ impl Model {
         self.ids.insert(name, id);
     }
 
-    /// S3, S4: a write's reply matches what it did and what it should have done.
+    /// S3, S4: a write's reply matches both the actual and the expected effect of the write.
     fn check_state(&mut self, command: &values::Command, reply: &values::Reply, write: (u64, u64)) {
         match (command, reply) {
             (
@@ -353,8 +353,8 @@ impl Model {
         }
     }
 
-    /// Whether a set loses, either to a different revision than it expects, or to another session's write that it did
-    /// not know about.
+    /// Whether a `Set` must be skipped. A `Set` with an expected revision is skipped if the item's revision differs.
+    /// Any other `Set` is skipped if another session has written the item since the noted revision.
     fn loses(&self, item: &Item, session: u64, expected: Option<u64>, noted: Option<u64>) -> bool {
         let writes = self.items.get(item).map_or(&[][..], |value| &value.writes);
         match (expected, noted) {
@@ -381,7 +381,7 @@ impl Model {
         self.creators.remove(item);
     }
 
-    /// S5: expired callers are removed, and the next one gets the right from now on.
+    /// S5: expired callers are removed, and the next caller has the right to create from now on.
     fn end_creations(&mut self, clock_ms: u64) {
         for callers in self.creators.values_mut() {
             let before = callers.first().map(|first| first.token);
@@ -493,7 +493,7 @@ impl Model {
         assert_eq!(small, stands);
     }
 
-    /// C5: each grant's token is above all earlier ones, and a repeated claim gets the current token.
+    /// C5: each grant's token is above all earlier tokens, and a repeated claim gets the current token.
     fn check_grant(
         &mut self,
         command: &changesources::Command,
@@ -555,7 +555,7 @@ impl Model {
                 };
                 let source = (namespace.to_owned(), changesource.id);
                 *owned.entry(claimant.master).or_default() += 1;
-                // It may have been granted to a waiter, which produces no reply.
+                // The change source may have been granted to a waiter. Such a grant produces no reply.
                 let highest = self.tokens.entry(source.clone()).or_default();
                 assert!(claimant.token >= *highest, "{claimant:?} behind {highest}");
                 assert!(claimant.token <= state.header().revision, "{claimant:?}");
@@ -587,7 +587,7 @@ impl Model {
         self.claims = claims;
     }
 
-    /// C7: all change sources of a group have the same owner, token and queue, or none.
+    /// C7: all change sources of a group have the same owner, token and queue, if they have any.
     fn check_groups(&self, state: &State, namespace: &str, sources: &[ChangeSource]) {
         let mut grants = BTreeMap::new();
         for ChangeSource { id, claimant, group, .. } in sources {

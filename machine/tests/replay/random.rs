@@ -10,7 +10,7 @@ impl Random {
         Random(seed)
     }
 
-    /// An independent generator, whose numbers do not depend on how many this one produces.
+    /// An independent generator. Its numbers do not depend on how many numbers the parent generator produces.
     pub(crate) fn fork(&mut self) -> Self {
         Random(self.next())
     }

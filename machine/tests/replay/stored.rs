@@ -132,7 +132,7 @@ pub(crate) struct Model {
     ids_given: u64,
     objects: BTreeMap<(String, u64), Object>,
     uploads: BTreeMap<u64, Open>,
-    /// The fold of all body changes, as a store keeps it.
+    /// The bodies that result from all body changes so far, as a store would keep them.
     bodies: BTreeMap<Hash, Bytes>,
 }
 

@@ -1,4 +1,4 @@
-//! N6: whatever a history leaves open, its successor keeps the data and ends everything that has a deadline.
+//! N6: after any history, the successor state keeps the data and ends everything that has a deadline.
 
 use holdfast_machine::{Bytes, State, Succession, level, masters, objects, sessions};
 

@@ -22,8 +22,8 @@ pub(crate) struct Model {
 }
 
 impl Model {
-    /// T1, T2: a commit is applied exactly if all its comparisons hold, so no update is lost and no read is stale. The
-    /// reply lists the failed comparisons.
+    /// T1, T2: a commit is applied if and only if all its comparisons hold, so no update is lost and no read is stale.
+    /// The reply lists the failed comparisons.
     pub(crate) fn check(&mut self, command: &stm::Command, reply: &stm::Reply, revision: u64) {
         let namespace = &command.namespace;
         let stands = |comparison: &stm::Comparison| {

@@ -1,9 +1,13 @@
 //! `keyed KEY VERB …`: writes without a session.
 //!
-//! KEY is a number for a named key, with `request=N` for another request under it, or `SENDER/SEQ`. `owner=N` names
-//! the credential. The verbs are `put OBJECT NAME VALUE` and `del OBJECT NAME`, with `one_of=any`, `none_of=4/5`
-//! and `under=LOCK/TOKEN`; `take LOCK TTL` with `waits=true` and `slots=2`; `renew LOCK LEASE` with `ttl=N`;
-//! `give_up LOCK LEASE`; and `release LOCK TOKEN`.
+//! KEY is either a number, for a named key, or `SENDER/SEQ`. `request=N` makes a different request under the same named
+//! key. `owner=N` names the credential. The verbs are:
+//!
+//! - `put OBJECT NAME VALUE` and `del OBJECT NAME`, with the options `one_of=any`, `none_of=4/5` and `under=LOCK/TOKEN`
+//! - `take LOCK TTL`, with the options `waits=true` and `slots=2`
+//! - `renew LOCK LEASE`, with the option `ttl=N`
+//! - `give_up LOCK LEASE`
+//! - `release LOCK TOKEN`
 
 use holdfast_machine::Command;
 use holdfast_machine::keyed::{self, Conditions, Key, Lock, LockWrite, Revisions, Value, Write};

@@ -16,7 +16,7 @@ use holdfast_machine::{
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// A client's session, and how many writes it has made in it.
+/// A client's session, and the number of writes made in that session.
 #[derive(Clone, Copy, Default)]
 struct Client {
     session: u64,
@@ -142,7 +142,7 @@ impl Runner {
         })
     }
 
-    /// Shows what the leader would do with a request, without applying it or using up a number.
+    /// Shows what the leader would do with a request. Does not apply the request or use up a write number.
     fn admit(&self, request: &mut Request) -> String {
         match self.state.admit(request) {
             Admission::Propose => format!("propose{}", show::note(request)),
@@ -154,7 +154,7 @@ impl Runner {
         }
     }
 
-    /// Rebuilds the state from its rows, and checks that it is the same.
+    /// Rebuilds the state from its rows, and checks that the result equals the original.
     fn reread(&self) -> Result<()> {
         let rows = self.state.rows().map(|(key, value)| (key.clone(), value.clone()));
         let reread = State::from_rows(rows.chain([self.state.header_row()]))?;

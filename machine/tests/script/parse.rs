@@ -125,7 +125,7 @@ pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> 
     })
 }
 
-/// A write with `under=LOCK/TOKEN`.
+/// Parses a write that has the option `under=LOCK/TOKEN`.
 fn fenced(fence: &str, name: &str, args: &Args) -> Result<fenced::Command> {
     let (lock, token) = fence.split_once('/').ok_or("a grant is LOCK/TOKEN")?;
     let write = match name {
@@ -135,8 +135,8 @@ fn fenced(fence: &str, name: &str, args: &Args) -> Result<fenced::Command> {
     Ok(fenced::Command { lock: lock.to_owned(), token: token.parse()?, write })
 }
 
-/// `acquire NAME LEASE`, with `slots=3` or `slots=a/b`, `waits=false` and `first_lease=7`. `ask_lock` also takes
-/// `capacity=8`, `weight=2`, `host=h` and `label=l`.
+/// Parses `acquire NAME LEASE`. The options are `slots=3` or `slots=a/b`, `waits=false` and `first_lease=7`. `ask_lock`
+/// also takes `capacity=8`, `weight=2`, `host=h` and `label=l`.
 fn lock(name: &str, args: &Args) -> Result<locks::Command> {
     use locks::Command as C;
     let namespace = args.namespace();
@@ -245,7 +245,7 @@ fn rows(args: &Args) -> Result<Vec<import::Row>> {
     args.words.iter().map(|word| row(word)).collect()
 }
 
-/// `master/1/name`, `source/1/name[/group]`, `object/1/name/class`, `item/1/key/value`.
+/// Parses a row: `master/1/name`, `source/1/name[/group]`, `object/1/name/class` or `item/1/key/value`.
 fn row(word: &str) -> Result<import::Row> {
     let parts: Vec<&str> = word.split('/').collect();
     let (kind, id, name) = match parts[..] {
@@ -263,7 +263,7 @@ fn row(word: &str) -> Result<import::Row> {
     })
 }
 
-/// `if/KEY/VERSION[/REVISION]`, `put/KEY/VALUE[/CODEC]`, `delete/KEY`.
+/// Parses a transaction made of `if/KEY/VERSION[/REVISION]`, `put/KEY/VALUE[/CODEC]` and `delete/KEY`.
 fn transaction(args: &Args) -> Result<stm::Command> {
     let mut command =
         stm::Command { namespace: args.namespace(), comparisons: Vec::new(), writes: Vec::new() };
@@ -356,7 +356,7 @@ fn stored(name: &str, args: &Args) -> Result<objects::Command> {
     })
 }
 
-/// `ID/BODY`, with the class and metadata from the arguments.
+/// Parses an object written as `ID/BODY`. The class and metadata come from the arguments.
 fn object(word: &str, args: &Args) -> Result<(Record, String)> {
     let (number, body) = word.split_once('/').ok_or("an object is ID/BODY")?;
     let class_name = args.key("class").map_or("Job".to_owned(), |name| expand(name, 1));
@@ -365,7 +365,7 @@ fn object(word: &str, args: &Args) -> Result<(Record, String)> {
     Ok((Record { id: id(number)?, class_name, metadata }, body.to_owned()))
 }
 
-/// `NAME/VALUE/NAME/VALUE`.
+/// Parses metadata written as `NAME/VALUE/NAME/VALUE`.
 pub(super) fn metadata(args: &Args) -> BTreeMap<String, String> {
     let parts: Vec<_> = args.key("meta").into_iter().flat_map(|text| text.split('/')).collect();
     parts.chunks(2).map(|pair| (pair[0].to_owned(), pair[1..].concat())).collect()
@@ -380,12 +380,12 @@ fn bytes(text: &str) -> Bytes {
     expand(text, 1).into_bytes().into()
 }
 
-/// The hash of a chunk, which scripts write as its bytes.
+/// The hash of a chunk. Scripts name a chunk by its content.
 fn hash(text: &str) -> Hash {
     Hash::of(expand(text, 1).as_bytes())
 }
 
-/// The hash of an instance's secret, which is all that the cluster sees.
+/// The hash of an instance's secret. The cluster sees only this hash.
 fn instance(name: &str) -> [u8; 32] {
     *blake3::hash(name.as_bytes()).as_bytes()
 }

@@ -10,7 +10,7 @@ use holdfast_machine::{
 use super::{Result, parse};
 use crate::support::hex;
 
-/// Whether a change affects a session's own rows, which most scripts do not show.
+/// Whether a change affects a session's own rows. Most scripts do not show such changes.
 pub(super) fn is_bookkeeping(change: &Change) -> bool {
     matches!(change.key.first(), Some(0x10..=0x1f)) || *change.key == [0x01, 4]
 }
@@ -94,7 +94,7 @@ pub(super) fn response(response: &Response) -> String {
     format!("{} {outcome}", response.revision)
 }
 
-/// The note that admission has added to a set.
+/// The revision that admission has noted in a `Set`.
 pub(super) fn note(request: &Request) -> String {
     if let Command::State(values::Command::Set { noted_revision: Some(note), .. }) =
         &request.command
@@ -121,7 +121,7 @@ fn state_reply(reply: &values::Reply) -> String {
     }
 }
 
-/// Shows a conflict's comparisons by position, or only the first few if there are very many.
+/// Shows a conflict's failed comparisons by position. If there are very many, shows only the first few.
 fn stm_reply(reply: &stm::Reply) -> String {
     match reply {
         stm::Reply::Conflict { failed, total } if failed.len() > 20 => {

@@ -16,7 +16,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A state without entries, and so without that session.
+    /// A state to which no entry has been applied, so it has no session yet.
     pub(crate) fn empty() -> Cluster {
         Cluster { state: State::new(), clock_ms: 0, index: 0, seq: 0 }
     }

@@ -1,5 +1,5 @@
-//! Tests the data directory: it has one process at a time and an unmistakable identity, and no database is silently
-//! recreated.
+//! Tests the data directory: only one process uses it at a time, its identity is unmistakable, and no database is
+//! silently recreated.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -183,7 +183,7 @@ fn a_node_without_identity_is_not_begun_anew() {
         assert!(error.help().contains("join a new one"), "{}", error.help());
     }
     drop(dir);
-    // The same holds if CURRENT says that there is no log, or is missing.
+    // The result is the same if CURRENT says that there is no log, or if CURRENT is missing.
     drop(open(&temp.path().join("new")).expect("open"));
     fs::copy(temp.path().join("new/CURRENT"), temp.path().join("CURRENT")).expect("copy");
     let error = open(temp.path()).expect("open").check_place(false).expect_err("refused");

@@ -39,7 +39,7 @@ fn the_bytes_of_entries_are_known_across_files_and_restarts() {
         .expect("append");
     let check = |log: &LogStore| {
         for (range, entries) in [(0..u64::MAX, 5), (2..5, 3), (5..6, 1), (3..3, 0), (6..9, 0)] {
-            // Each has a header of 32 bytes.
+            // Each entry has a header of 32 bytes.
             assert_eq!(log.bytes_in(range.clone()), entries * (ENTRY_BYTES + 32), "{range:?}");
         }
     };
@@ -148,7 +148,7 @@ fn many_appends_share_a_sync() {
         answers.recv_timeout(SOON).expect("an answer").expect("success");
     }
     let syncs = log.syncs() - before;
-    // The first one or two may be synced alone. The rest wait for them and are synced together.
+    // The first one or two appends may be synced alone. The rest wait for those syncs, and are then synced together.
     assert!((1..=16).contains(&syncs), "{syncs} syncs for 256 appends");
 }
 

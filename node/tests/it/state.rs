@@ -1,5 +1,5 @@
-//! Tests the state on disk: checkpoints of rows and bodies, their cost, how long bodies are kept, and installing a
-//! snapshot with crashes between its steps.
+//! Tests the state on disk: checkpoints of rows and bodies, the cost of checkpoints, how long bodies are kept, and
+//! crashes between the steps of a snapshot install.
 
 use std::fs;
 use std::io;
@@ -33,7 +33,7 @@ fn write(state: &StateStore, rows: &[Row], index: u64) {
     state.write(rows.iter().map(put).collect(), vec![], header(index), index).expect("write");
 }
 
-/// Installs rows without bodies as the state at index 70, and publishes it.
+/// Installs rows without bodies as the state at index 70, and publishes that state.
 fn install(state: &StateStore, rows: impl Iterator<Item = io::Result<Row>>) -> io::Result<()> {
     state.install(state.build()?, rows, header(70), 70)?;
     state.pins().publish(70);
@@ -213,7 +213,7 @@ fn a_body_that_a_pinned_state_names_stays_until_the_pin_goes() {
     for (number, is_there) in [(1, false), (2, true), (3, false)] {
         assert_eq!(survives_a_crash(temp.path(), number), is_there, "body {number}");
     }
-    // Meanwhile, one of them is referenced again.
+    // Meanwhile, one of the unreferenced bodies is referenced again.
     write_bodies(&state, vec![comes(1)], 4);
     drop(pin);
     wait(|done| state.sync(done)).expect("sync");
@@ -392,7 +392,7 @@ fn a_crash_between_the_steps_of_an_install_leaves_the_old_state_or_the_new() {
     assert_eq!(open(before.path()).1, old);
     assert_eq!(names(before.path()), ["CURRENT", "LOCK", "state-1"]);
 
-    // CURRENT is the new one, and the old state is not yet removed, or only partly.
+    // CURRENT is the new one, but the old state is not yet fully removed.
     let (before, after) = before_and_after();
     copy_dir(&before.path().join("state-1"), &after.path().join("state-1"));
     fs::remove_file(after.path().join("state-1/db")).expect("remove");

@@ -67,9 +67,9 @@ fn call_without_an_answer_takes_effect_once_at_any_later_moment_or_never() {
     good(&then(&[sees_a(30), sees_a(1000)]));
     good(&then(&[sees_a(30), sees_b(1000)]));
     bad(&then(&[sees_b(1000), sees_a(2000)]));
-    // It cannot take effect before it began.
+    // The unanswered call cannot take effect before it began.
     bad(&[vec![sees_b(12)], begin.to_vec()].concat());
-    // It cannot take effect twice.
+    // The unanswered call cannot take effect twice.
     let again = [sees_b(30), set("c", (40, 50), written(12)), get((60, 70), found("b", 13, 13))];
     bad(&then(&again));
     // But a second identical call can explain the second effect.
@@ -97,7 +97,7 @@ fn one_create_wins_and_all_get_its_value() {
     bad(&[win.clone(), by(2, create("b", (0, 10), lost("b", 6, 6)))]);
     bad(&[win.clone(), by(2, create("b", (0, 10), lost("a", 4, 6)))]);
     bad(std::slice::from_ref(&lose));
-    // Deleted in between.
+    // The key is deleted between the two creates.
     let calls = [win, delete((0, 10), true), by(2, create("b", (0, 10), written(6)))];
     good(&calls);
     good(&[unknown(create("a", (0, 0), written(0))), lose]);
@@ -112,10 +112,10 @@ fn set_loses_to_a_racing_write_of_another_session_only() {
     bad(&[first.clone(), by(2, set("b", (21, 30), lost("a", 5, 5)))]);
     // The winner is from the same session.
     bad(&[first.clone(), set("b", (10, 30), lost("a", 5, 5))]);
-    // It may lose to its own session's value if another session wrote in between.
+    // A `Set` may lose to its own session's value if another session wrote in between.
     let other = by(2, set("b", (5, 15), written(4)));
     good(&[other, first.clone(), set("c", (6, 30), lost("a", 5, 5))]);
-    // It may lose to an unanswered write.
+    // A `Set` may lose to an unanswered write.
     let open = unknown(by(3, set("z", (1, 0), written(0))));
     good(&[first, open, by(2, set("b", (21, 30), lost("z", 6, 6)))]);
 }
@@ -192,7 +192,7 @@ fn hundreds_of_calls_without_an_answer_stay_cheap() {
     let scattered = |nth| nth * 7 % 300;
     let steps = check(&many_unanswered(300, scattered)).expect("each value is read once");
     assert!(steps < 200_000, "{steps} steps");
-    // One value is read twice, with others in between.
+    // One value is read twice, and other values are read in between.
     bad(&many_unanswered(300, |nth| if nth == 299 { 0 } else { scattered(nth) }));
 }
 

@@ -34,12 +34,12 @@ pub(crate) fn delete(times: Times, was_there: bool) -> Call {
     call(times, Op::Delete, Answer::Deleted(was_there))
 }
 
-/// The same call by another client.
+/// Returns `call` as made by another client.
 pub(crate) fn by(client: usize, call: Call) -> Call {
     Call { client, ..call }
 }
 
-/// The same call without an answer.
+/// Returns `call` without its answer.
 pub(crate) fn unknown(call: Call) -> Call {
     Call { outcome: Outcome::Unknown, ..call }
 }

@@ -16,7 +16,8 @@ const ASK_EVERY: Duration = Duration::from_millis(5);
 /// Pause between freezes, in addition to the recovery time.
 const REST: Duration = Duration::from_secs(2);
 
-/// Measures the time from the start of the last of several consecutive writes at the leader to its event at a follower.
+/// Makes several consecutive writes at the leader. Measures the time from the start of the last write until its event
+/// arrives from a follower.
 pub(crate) async fn watch(
     system: &System,
     writes: u64,
@@ -50,8 +51,8 @@ pub(crate) async fn watch(
     Ok(vec![Unit::Millis.figure("delay", median(delays))])
 }
 
-/// Measures the time from the start of a release until the waiting call returns. The waiters start at each node in
-/// turn.
+/// Measures the time from the start of a lock's release until the waiting call returns. Successive waiters first
+/// contact different nodes, in turn.
 pub(crate) async fn hand_over(system: &System, duration: Duration) -> anyhow::Result<Vec<Figure>> {
     let mut holder = system.caller(system.leader().await?);
     let mut waiters: Vec<_> = (0..NODES).map(|node| system.caller(node)).collect();
@@ -75,8 +76,8 @@ pub(crate) async fn hand_over(system: &System, duration: Duration) -> anyhow::Re
     Ok(vec![Unit::Millis.figure("delay", median(delays))])
 }
 
-/// Stops the leader with SIGSTOP, and starts a write from two clients at that moment. One is already connected to the
-/// leader, and the other is new and lists the leader first.
+/// Stops the leader with SIGSTOP, and starts a write from two clients at that moment. One client is already connected
+/// to the leader. The other client is new, and has the leader as its first endpoint.
 pub(crate) async fn freeze(system: &System) -> anyhow::Result<Vec<Figure>> {
     sleep(REST).await;
     let leader = system.leader().await?;
@@ -111,7 +112,7 @@ pub(crate) async fn freeze(system: &System) -> anyhow::Result<Vec<Figure>> {
     Ok(times.map(|(name, time)| Unit::Millis.figure(name, millis(time))).to_vec())
 }
 
-/// Lets the cluster become quiet. The length is random, so that no sample is in step with the heartbeats.
+/// Lets the cluster become quiet. The pause has a random length, so that samples are not in step with the heartbeats.
 async fn pause() {
     sleep(Duration::from_millis(rand::random_range(100..200))).await;
 }

@@ -23,8 +23,8 @@ use messages::{
 };
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How long a put waits for one node before it tries the next. etcd's own client never resends a write, so the program
-/// has to. The value is the default `attempt_timeout` of Holdfast's client.
+/// How long a put waits for one node before it tries the next. etcd's own client never resends a write, so this program
+/// must resend it. The value is the default `attempt_timeout` of Holdfast's client.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// Pause after a refused attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -56,7 +56,7 @@ pub(crate) struct Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         for (node, _) in &mut self.nodes {
-            // It may already have exited.
+            // The process may already have exited.
             let _ = node.kill();
             let _ = node.wait();
         }
@@ -217,7 +217,7 @@ impl Client {
         Ok(Held { client: self.clone(), key })
     }
 
-    /// Writes a value if the key has none, and otherwise reads the existing one.
+    /// Writes a value if the key has none. If the key has a value, reads that value.
     pub(crate) async fn create(&mut self, key: Vec<u8>, value: Vec<u8>) -> anyhow::Result<()> {
         let is_absent = Compare {
             target: CREATE_REVISION,

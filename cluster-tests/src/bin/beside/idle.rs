@@ -10,7 +10,7 @@ use crate::system::System;
 
 /// Time for the nodes to finish starting.
 const SETTLE: Duration = Duration::from_secs(2);
-/// CPU time has a resolution of 10 ms, so this row is measured this many times longer.
+/// The idle measurement runs this many times longer than the others, because CPU time has a resolution of 10 ms.
 const LONGER: u32 = 3;
 
 /// Memory and processor time of all nodes together.

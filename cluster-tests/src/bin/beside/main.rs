@@ -1,9 +1,10 @@
-//! Benchmarks three Holdfast nodes against three nodes of etcd, of another release, or with TLS, and prints a Markdown
-//! table. `scripts/bench --help` has the usage, and docs/benchmarks.md the method.
+//! Benchmarks three Holdfast nodes against another three-node cluster, and prints a Markdown table. The other cluster
+//! runs etcd, another Holdfast release, or Holdfast with TLS. `scripts/bench --help` has the usage, and
+//! docs/benchmarks.md has the method.
 //!
-//! Each row gets two new clusters with default settings. They alternate in every round, and the same code measures both
-//! (`system`). The table shows the median of each figure. It also shows the median of the per-round ratios, because
-//! other load on the machine slows both systems.
+//! Each row gets two new clusters with default settings. The two clusters take turns in every round, and the same code
+//! measures both (`system`). The table shows the median of each figure. It also shows the median of the per-round
+//! ratios, because other load on the machine slows both systems.
 
 mod delays;
 mod etcd;
@@ -29,7 +30,7 @@ enum Kind {
     Lock,
     Idle,
     Frozen,
-    /// The put rate of this many clients, with watches on other keys.
+    /// The put rate of this many clients, while other keys are being watched.
     Watches(u64),
     /// The rate of a workload with this many clients.
     Rate(Workload, u64),

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use crate::figure::{Figure, Unit};
 use crate::system::{Caller, NODES, System, value};
 
-/// Keys of one client, used in turn.
+/// How many keys each client has. The client uses them in turn.
 const KEYS: u64 = 10;
 /// How long clients call before they are measured.
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -51,7 +51,7 @@ pub(crate) async fn rate(
     ])
 }
 
-/// The rate of puts with watches on other keys, and its ratio to the rate without them.
+/// The rate of puts while other keys are being watched, and its ratio to the rate without watches.
 pub(crate) async fn with_watches(
     system: &System,
     clients: u64,

@@ -10,13 +10,13 @@ use crate::etcd::{self, Etcd};
 pub(crate) const NODES: usize = 3;
 const VALUE_BYTES: usize = 200;
 
-/// A running cluster. All keys of Holdfast belong to one object.
+/// A running cluster. In Holdfast, all keys belong to one object.
 pub(crate) enum System {
     Holdfast { cluster: Box<Cluster>, object: i64 },
     Etcd(Etcd),
 }
 
-/// A client with its own connections, which it opens with its first call.
+/// A client with its own connections. The first call opens the connections.
 pub(crate) enum Caller {
     Holdfast { client: Client, object: i64 },
     Etcd(etcd::Client),
@@ -79,7 +79,7 @@ impl System {
         }
     }
 
-    /// A client of all nodes that starts with this one.
+    /// A client that knows all nodes and tries this node first.
     pub(crate) fn caller(&self, node: usize) -> Caller {
         match self {
             System::Holdfast { cluster, object } => {
@@ -89,7 +89,7 @@ impl System {
         }
     }
 
-    /// A client whose first call goes to this node, even if it is a watch.
+    /// A client whose first call goes to this node, even if that call is a watch.
     pub(crate) fn caller_only(&self, node: usize) -> Caller {
         match self {
             System::Holdfast { cluster, object } => {
@@ -139,7 +139,7 @@ impl Caller {
         }
     }
 
-    /// A put that tries another node if one does not answer. Holdfast's client does that for every put.
+    /// A put that tries another node if the first does not answer. Holdfast's client does so for every put.
     pub(crate) async fn put_at_any_node(
         &mut self,
         key: &str,

@@ -20,7 +20,7 @@ pub(super) struct Site {
     pub(super) names: Vec<String>,
     /// How many of the names the next start lists.
     pub(super) listed: usize,
-    /// The directory with the seed of the next start, and the credential of the next command.
+    /// The directory that holds the seed for the next start and the credential for the next command.
     pub(super) trust: PathBuf,
     ports: Vec<Port>,
     dir: TempDir,

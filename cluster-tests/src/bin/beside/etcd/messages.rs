@@ -51,7 +51,7 @@ pub(super) struct RangeResponse {
     pub(super) kvs: Vec<KeyValue>,
 }
 
-/// The last two are one `oneof`.
+/// The last two fields form one `oneof`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Compare {
     #[prost(int32, tag = "1")]
