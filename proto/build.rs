@@ -1,4 +1,4 @@
-//! Compiles the protobuf definitions, and lists their calls. Uses protox, so that no machine needs protoc.
+//! Compiles the protobuf definitions, and lists their calls. Uses protox, so that protoc need not be installed.
 
 use std::path::Path;
 

@@ -2,12 +2,13 @@
 //!
 //! # Rooms
 //!
-//! Each room imports only those below it, which `cluster-tests/tests/imports.rs` checks.
+//! Each room (top-level module) imports only the rooms listed below it. `cluster-tests/tests/imports.rs` checks this
+//! rule.
 //!
 //! 1. `args`: the list of commands, parsing, help and completions
-//! 2. `commands`: the flags and the code of each noun
+//! 2. `commands`: the flags and the code of each subcommand
 //! 3. `serve`, `playground`: one node with its settings and its log; the local cluster, the benchmark and the demo
-//! 4. `cluster`: finding a cluster, calling it and judging its health, with the flags for that
+//! 4. `cluster`: finding a cluster, calling it and judging its health, and the related flags
 //! 5. `files`: files that the user names, and the export format
 //! 6. `system`: signals, environment variables and processes
 //! 7. `output`: answers, errors, exit codes and the runbook
@@ -15,7 +16,7 @@
 //!
 //! # Invariants
 //!
-//! - Stdout carries the answer, and stderr everything else.
+//! - Stdout carries the answer, and stderr carries everything else.
 //! - Every error has a code, which names a section of the runbook and decides the exit code.
 //! - A negative answer exits with 1.
 #![forbid(unsafe_code)]
@@ -60,9 +61,9 @@ fn main() -> ExitCode {
     ExitCode::from(exit.number())
 }
 
-/// Restricts the umask for commands whose files hold all data and the CA's key. sled creates its own files, so only the
-/// umask can restrict their permissions. Other commands keep the caller's umask, for exports and for the programs they
-/// run.
+/// Restricts the umask for commands that write files containing all data and the CA's key. sled creates its own files,
+/// so only the umask can restrict their permissions. Other commands keep the caller's umask, which then applies to
+/// exports and to the programs that those commands run.
 fn keep_data_private(command: &Command) {
     use Command::{Backup, Form, Join, Recover, Restore, Serve};
     if matches!(command, Serve(_) | Join(_) | Form(_) | Backup(_) | Restore(_) | Recover(_)) {

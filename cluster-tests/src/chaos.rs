@@ -59,19 +59,19 @@ impl Chaos {
         self.kills.borrow().clone()
     }
 
-    /// Whether the task is still running. It ends early only on an error, which [`Chaos::stop`] returns.
+    /// Whether the task is still running. The task ends early only on an error, which [`Chaos::stop`] returns.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.task.is_finished()
     }
 
-    /// Waits until the cluster has recovered from this many kills, or the task has failed.
+    /// Waits until the cluster has recovered from this many kills, or until the task has failed.
     pub async fn wait_for_kills(&self, count: usize) -> anyhow::Result<()> {
         let is_over = async || (self.kills().len() >= count || !self.is_running()).then_some(());
         wait_for("enough kills", scale(5 * HANG, HANG), is_over).await
     }
 
-    /// Stops the task with all nodes restarted, and returns the kills.
+    /// Stops the task once all killed nodes are restarted, and returns the kills.
     ///
     /// # Errors
     /// Any error that the task encountered.

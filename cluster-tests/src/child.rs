@@ -8,11 +8,12 @@ use futures::StreamExt as _;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
 
-/// Dropping it kills the process and waits for it. The programs also end when their input is closed.
+/// A child process. Dropping this value kills the process and waits for the exit. The helper programs also exit when
+/// their standard input is closed.
 #[derive(Debug)]
 pub(crate) struct Child {
     process: std::process::Child,
-    /// The lines of its output. The channel closes when the process has ended.
+    /// The lines of the child's output. The channel closes when the process has exited.
     pub(crate) lines: mpsc::UnboundedReceiver<String>,
 }
 
@@ -42,7 +43,7 @@ impl Child {
 
     /// Sends SIGKILL, and returns when the process is gone.
     pub(crate) fn kill(&mut self) {
-        // An error means that it has ended already.
+        // An error means that the process has already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -22,12 +22,12 @@ pub fn patient(endpoints: Vec<String>) -> ClientConfig {
     ClientConfig { call_timeout: HANG, ..ClientConfig::new(endpoints) }
 }
 
-/// A store with a new client of these endpoints.
+/// A store that uses a new client for these endpoints.
 pub fn store_at(endpoints: Vec<String>) -> ClusterStore {
     ClusterStore::new(patient(endpoints))
 }
 
-/// Opens a master's lease, which must be free. Nothing renews it.
+/// Opens a lease for a master that has none. Nothing renews the lease.
 pub async fn lease(client: &Client, name: &str, ttl: Duration) -> anyhow::Result<Lease> {
     match client.masters().open_lease(name, &Instance::random(), ttl).await? {
         OpenedLease::Granted(lease) => Ok(lease),

@@ -16,13 +16,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(2);
 /// The result of a command.
 #[derive(Debug)]
 pub struct Ended {
-    /// Its exit code; `None` if a signal ended it.
+    /// The exit code, or `None` if a signal ended the command.
     pub code: Option<i32>,
-    /// Its standard output.
+    /// The command's standard output.
     pub stdout: String,
-    /// Its standard error.
+    /// The command's standard error.
     pub stderr: String,
-    /// How long it ran.
+    /// How long the command ran.
     pub took: Duration,
 }
 
@@ -46,18 +46,18 @@ impl Ended {
         Ok(Ended { code: status.code(), stdout, stderr, took })
     }
 
-    /// The standard output of a command that must have succeeded.
+    /// Returns the standard output, or an error if the command did not succeed.
     pub fn ok(self) -> anyhow::Result<String> {
         ensure!(self.code == Some(0), "{self:?}");
         Ok(self.stdout)
     }
 
-    /// Its standard output as JSON.
+    /// Parses the command's standard output as JSON.
     pub fn json(&self) -> anyhow::Result<Value> {
         serde_json::from_str(&self.stdout).with_context(|| format!("{self:?}"))
     }
 
-    /// Checks the exit code, and that standard error has all these texts and no panic.
+    /// Checks the exit code. Also checks that standard error contains all these texts and no panic message.
     pub fn fails(&self, exit: i32, texts: &[&str]) -> anyhow::Result<()> {
         let has_all = texts.iter().all(|text| self.stderr.contains(text));
         ensure!(self.code == Some(exit) && has_all, "not exit {exit} with {texts:?}: {self:?}");

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::child::Child;
 use crate::programs;
 
-/// A caller's process. Dropping it kills it and waits for it.
+/// A running creator process. Dropping this value kills the process and waits for the exit.
 #[derive(Debug)]
 pub struct CreatorProcess {
     child: Child,
@@ -48,10 +48,10 @@ impl CreatorProcess {
         }
     }
 
-    /// Lets its callback continue.
+    /// Lets the creator's callback continue.
     ///
     /// # Errors
-    /// If it has exited.
+    /// If the process has exited.
     pub fn go_on(&mut self) -> anyhow::Result<()> {
         self.child.tell("go")
     }
@@ -77,7 +77,7 @@ impl CreatorProcess {
         self.child.signal(Signal::CONT)
     }
 
-    /// Checks that it has printed nothing unexpected.
+    /// Checks that the process has printed nothing unexpected.
     ///
     /// # Errors
     /// If there is unread output.

@@ -4,18 +4,19 @@ use crate::scale::is_timed;
 
 /// The environment for nodes that never start an election by themselves, however loaded the machine is.
 ///
-/// Leadership still moves when a test moves it or stops the leader with SIGTERM. A timed run has a machine to itself,
-/// so it keeps the production timeouts. Such a run shows that the production timeouts cause no election either.
+/// Leadership still moves when a test transfers it or stops the leader with SIGTERM. A timed run has a machine to
+/// itself, so a timed run keeps the production timeouts. Such a run shows that the production timeouts cause no
+/// election either.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
     timers("20000", "21000")
 }
 
-/// The environment for nodes that notice a lost leader within seconds, but do not mistake a CPU-starved leader for a
-/// lost one.
+/// The environment for nodes that notice a failed leader within seconds, but do not treat a CPU-starved leader as
+/// failed.
 ///
-/// With the production timeouts, starved debug builds can replace their leader faster than they commit a write. A timed
-/// run keeps the production timeouts.
+/// With the production timeouts, CPU-starved debug builds can replace their leader faster than they commit a write. A
+/// timed run keeps the production timeouts.
 #[must_use]
 pub fn slow_elections() -> Vec<(String, String)> {
     timers("1500", "2000")

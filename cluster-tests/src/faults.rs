@@ -13,21 +13,21 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::proxy::{Flow, Proxy};
 
-/// How long a fault lasts. It can be shorter than an election, or longer than a silent connection stays open.
+/// Range of a fault's duration. A fault can be shorter than an election, or outlast the timeout of a silent connection.
 const LASTS_MS: std::ops::Range<u64> = 200..4000;
 /// The pause between two faults, which is sometimes too short for an election.
 const PAUSE_MS: std::ops::Range<u64> = 100..1500;
 /// One fault in this many overlaps with a second fault.
 const SECOND_IN: u32 = 3;
-/// One fault in this many targets the leader. The others target any node.
+/// One fault in this many targets the leader. The other faults target any node.
 const LEADER_IN: u32 = 2;
 
 /// The kinds of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
-    /// SIGKILL, and a restart when the fault ends.
+    /// The node is killed with SIGKILL, and restarted when the fault ends.
     Kill,
-    /// SIGSTOP, and SIGCONT when the fault ends.
+    /// The node is frozen with SIGSTOP, and resumed with SIGCONT when the fault ends.
     Pause,
     /// Nothing passes between the node and the other nodes.
     CutOff,
@@ -35,7 +35,7 @@ enum Kind {
     Mute,
     /// Nothing that the other nodes send reaches the node.
     Deaf,
-    /// Client requests to the node are held until the fault ends, after the clients have retried elsewhere.
+    /// Client requests to the node are held until the fault ends. They arrive after the clients have retried elsewhere.
     LateCalls,
     /// The node's answers to clients are delayed.
     LateAnswers,
@@ -56,7 +56,7 @@ const KINDS: [Kind; 7] = [
 #[derive(Debug)]
 pub struct Faults {
     cluster: Arc<Cluster>,
-    /// One proxy between the clients and each node.
+    /// For each node, a proxy between that node and the clients.
     proxies: Vec<Proxy>,
     random: SmallRng,
     counts: BTreeMap<Kind, usize>,
@@ -64,11 +64,11 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// For a cluster of three or more nodes with [`Options::network`](crate::Options::network) and
-    /// [`Options::hide_endpoints`](crate::Options::hide_endpoints).
+    /// Creates a fault injector. The cluster needs three or more nodes, [`Options::network`](crate::Options::network)
+    /// and [`Options::hide_endpoints`](crate::Options::hide_endpoints).
     ///
     /// # Errors
-    /// If it cannot listen for clients.
+    /// If the proxies cannot listen for clients.
     pub async fn new(cluster: Arc<Cluster>, seed: u64) -> anyhow::Result<Faults> {
         let mut proxies = Vec::new();
         for endpoint in cluster.endpoints() {
@@ -137,7 +137,7 @@ impl Faults {
         match kind {
             Kind::Kill => self.cluster.start_node(node),
             Kind::Pause => self.cluster.resume(node),
-            // Healing one cut also heals an overlapping one.
+            // Healing one cut also heals any other cut that is active at the same time.
             Kind::CutOff | Kind::Mute | Kind::Deaf => {
                 self.cluster.heal();
                 Ok(())

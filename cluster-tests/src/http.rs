@@ -15,15 +15,16 @@ pub struct Page {
     pub body: String,
 }
 
-/// Asks `endpoint` (host:port) for a page, and reads until the other end closes the connection.
+/// Asks `endpoint` (host:port) for a page, and reads until the server closes the connection.
 ///
 /// # Errors
-/// If it does not answer and close within 10 s.
+/// If the server does not answer and close the connection within 10 s.
 pub async fn ask(endpoint: &str, method: &str, path: &str) -> anyhow::Result<Page> {
     ask_in("HTTP/1.1", endpoint, method, path).await
 }
 
-/// As [`get`], but with HTTP/1.0, for servers that would otherwise keep the connection open and send chunks.
+/// Fetches a page like [`get`], but with HTTP/1.0. With HTTP/1.1, some servers keep the connection open and send
+/// chunks.
 pub(crate) async fn get_whole(endpoint: &str, path: &str) -> anyhow::Result<Page> {
     ask_in("HTTP/1.0", endpoint, "GET", path).await
 }
@@ -45,7 +46,7 @@ async fn ask_in(version: &str, endpoint: &str, method: &str, path: &str) -> anyh
     Ok(Page { status, kind: kind.unwrap_or_default().to_owned(), body: body.to_owned() })
 }
 
-/// As [`ask`] with the method `GET`.
+/// Sends a `GET` request; see [`ask`].
 pub async fn get(endpoint: &str, path: &str) -> anyhow::Result<Page> {
     ask(endpoint, "GET", path).await
 }

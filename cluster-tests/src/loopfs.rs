@@ -1,16 +1,16 @@
 //! A loop-mounted ext4 or XFS file system whose power a test can cut.
 //!
-//! A cut is the file system's shutdown ioctl without a log flush. From then on, no unsynced data reaches the backing
-//! file, and every write or sync fails. The next mount finds what a machine would find after a power cut. The kernel's
-//! xfstests cut the power in the same way.
+//! A power cut is simulated by the file system's shutdown ioctl, without a log flush. After the ioctl, no unsynced data
+//! reaches the backing file, and every write or sync fails. The next mount finds what a machine would find after a
+//! power cut. The kernel's xfstests cut the power in the same way.
 //!
 //! Invariants:
 //! - The backing file is never on tmpfs, which writes nothing to a disk.
-//! - Dropping the value removes its mounts and loop devices, also when a test fails. Creating a file system removes the
-//!   leftovers of killed test processes.
+//! - Dropping a file system removes its mounts and loop devices, even if the test fails. Creating a file system removes
+//!   the leftovers of killed test processes.
 //!
-//! It needs root and a kernel that allows mounts; [`usable`] says what is missing. It does not simulate torn sectors,
-//! or disks that lie about their caches.
+//! This module needs root and a kernel that allows mounts; [`usable`] says what is missing. The module does not
+//! simulate torn sectors, or disks that lie about their caches.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -25,13 +25,13 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 /// How long a mount point may stay busy after the processes on it were killed.
 const UNMOUNT_WITHIN: Duration = crate::HANG;
-/// Enough for a trial run: ext4 with a journal of 16 MiB.
+/// Image size for a trial run, large enough for ext4 with a 16 MiB journal.
 const TRIAL_BYTES: u64 = 64 << 20;
-/// How many power cuts an unsynced file may survive by chance.
+/// Maximum number of power cuts in a trial, because an unsynced file can survive a cut by chance.
 const TRIALS_MAX: usize = 5;
 /// `f_type` of tmpfs, statfs(2).
 const TMPFS_MAGIC: u64 = 0x0102_1994;
-/// Directories made by this module: `loopfs-<pid>-<count>`.
+/// Name prefix of the directories that this module creates: `loopfs-<pid>-<count>`.
 const PREFIX: &str = "loopfs-";
 /// Where an [`Overlay`] is mounted, beside its upper layer.
 const OVERLAY: &str = "overlay";
@@ -60,8 +60,8 @@ pub struct LoopFs {
     is_mounted: bool,
 }
 
-/// Tries to create and mount a file system below `base` and to cut its power. Returns `base` if that works. Otherwise
-/// it [`skip`](crate::skip())s the test and returns `None`.
+/// Tries to create and mount a file system below `base`, and to cut its power. Returns `base` on success. On failure,
+/// this function [`skip`](crate::skip())s the test and returns `None`.
 pub fn usable(base: &str) -> Result<Option<&Path>> {
     match trial(Path::new(base)) {
         Ok(()) => Ok(Some(Path::new(base))),
@@ -105,7 +105,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Mounts the overlay, keeping anything written to it earlier on that file system.
+    /// Mounts the overlay. Anything that was written to an earlier overlay on `upper` is kept.
     ///
     /// # Errors
     /// If the system refuses.
@@ -143,7 +143,7 @@ impl Drop for Overlay {
 }
 
 impl LoopFs {
-    /// Makes and mounts a file system of that size in a new directory below `base`.
+    /// Creates and mounts a file system of the given size in a new directory below `base`.
     ///
     /// # Errors
     /// If a tool is missing or the system refuses.
@@ -151,10 +151,10 @@ impl LoopFs {
         LoopFs::create_for(base, bytes, INODES)
     }
 
-    /// As [`LoopFs::create`], with the given number of inodes.
+    /// Creates a file system like [`LoopFs::create`], with the given number of inodes.
     pub fn create_for(base: &Path, bytes: u64, inodes: u32) -> Result<LoopFs> {
-        // Initialise everything now, so that no kernel thread writes to the image later. With a small journal and few
-        // inodes, that is fast.
+        // Initialise everything now, so that no kernel thread writes to the image later. A small journal and few inodes
+        // keep the initialisation fast.
         let inodes = inodes.to_string();
         let args = ["-q", "-F", "-N", &inodes, "-J", "size=16", "-m", "0"];
         let args: Vec<&str> =
@@ -162,7 +162,7 @@ impl LoopFs {
         LoopFs::make(base, bytes, "ext4", &args)
     }
 
-    /// As [`LoopFs::create`], with XFS, which needs 300 MiB.
+    /// Creates a file system like [`LoopFs::create`], but uses XFS. XFS needs at least 300 MiB.
     pub fn create_xfs(base: &Path, bytes: u64) -> Result<LoopFs> {
         LoopFs::make(base, bytes, "xfs", &["-q", "-f"])
     }
@@ -194,7 +194,7 @@ impl LoopFs {
         self.mount()
     }
 
-    /// Restores the saved copy. Like restoring a disk snapshot, this is undetectable to programs.
+    /// Restores the saved copy. As with a disk snapshot, programs cannot detect the restore.
     ///
     /// # Errors
     /// As [`LoopFs::keep`].
@@ -229,8 +229,8 @@ impl LoopFs {
         run("mount", args.into_iter().chain([self.path()])).map(drop)
     }
 
-    /// Blocks every write and sync, like a hung disk, until the result is dropped. Drop it before the cluster, because
-    /// a process blocked on its disk cannot be killed.
+    /// Blocks every write and sync, like a hung disk, until the returned guard is dropped. Drop the guard before the
+    /// cluster, because a process blocked on its disk cannot be killed.
     ///
     /// # Errors
     /// If fsfreeze(8) is missing or the system refuses.
@@ -334,7 +334,7 @@ fn sweep(base: &Path) {
     }
 }
 
-/// Detaches whatever is mounted there, even if it is in use, and deletes the rest.
+/// Detaches whatever is mounted in `dir`, even if the mount is in use, and deletes the remaining files.
 fn remove(dir: &Path) {
     let _was_not_frozen = run("fsfreeze", [Path::new("-u"), &dir.join("mount")]);
     let _was_not_mounted = run("umount", [Path::new("-l"), &dir.join(OVERLAY)]);

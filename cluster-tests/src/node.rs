@@ -13,7 +13,7 @@ use crate::command::{isolated, wait_end};
 use crate::ports::Port;
 use crate::programs;
 
-/// A node's process, and how to start it again. Dropping it kills the process and waits for it.
+/// A node's process, and the settings to restart it. Dropping this value kills the process and waits for the exit.
 #[derive(Debug)]
 pub struct NodeProcess {
     program: PathBuf,
@@ -55,7 +55,7 @@ impl NodeProcess {
     /// Starts the process, with these arguments appended to the usual ones.
     ///
     /// # Errors
-    /// If it is already running, or cannot be started.
+    /// If the process is already running, or cannot be started.
     pub fn start_with(&mut self, more_args: &[String]) -> anyhow::Result<()> {
         if self.child.is_some() {
             bail!("it runs already: {}", self.log.display());
@@ -82,7 +82,7 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Starts it.
+    /// Starts the process.
     ///
     /// # Errors
     /// As [`NodeProcess::start_with`].
@@ -105,7 +105,7 @@ impl NodeProcess {
         self.descriptors_max = max;
     }
 
-    /// Its process id, or `None` if it is not running.
+    /// The process id, or `None` if the process is not running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
@@ -126,29 +126,29 @@ impl NodeProcess {
         }
     }
 
-    /// Sends SIGKILL and waits for the exit. Does nothing if it is not running.
+    /// Sends SIGKILL and waits for the exit. Does nothing if the process is not running.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // An error means that it has already exited.
+            // An error means that the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the process.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If the process is not running.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let child = self.child.as_ref().context("it does not run")?;
         // The child has not been reaped, so its pid is still valid.
         kill_process(Pid::from_child(child), signal).context("send a signal")
     }
 
-    /// Waits for it to exit after a SIGTERM.
+    /// Waits for the process to exit after a SIGTERM.
     ///
     /// # Errors
-    /// If it has not exited within this time, or is not running.
+    /// If the process has not exited within the given time, or is not running.
     pub fn wait_end(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
         let child = self.child.as_mut().context("it does not run")?;
         let status = wait_end(child, within)
@@ -157,10 +157,10 @@ impl NodeProcess {
         Ok(status)
     }
 
-    /// Returns its exit status if it has exited. Use it to poll after a SIGTERM.
+    /// Returns the exit status if the process has exited. Use this method to poll after a SIGTERM.
     ///
     /// # Errors
-    /// If it is not running.
+    /// If the process is not running.
     pub fn try_end(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         let child = self.child.as_mut().context("it does not run")?;
         let status = child.try_wait()?;
@@ -170,13 +170,13 @@ impl NodeProcess {
         Ok(status)
     }
 
-    /// Its log file.
+    /// The node's log file.
     #[must_use]
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// The last lines of its log.
+    /// The last lines of the node's log.
     #[must_use]
     pub fn tail(&self, lines: usize) -> String {
         tail(&self.log, lines).unwrap_or_else(|error| error.to_string())
@@ -189,7 +189,7 @@ impl Drop for NodeProcess {
     }
 }
 
-/// The arguments of a node on this directory, with the first port for clients and the second for peers.
+/// The arguments for a node that uses this directory. The first port is for clients, and the second for peers.
 pub fn serve_args(dir: &Path, ports: &[Port], flags: &[&str]) -> Vec<String> {
     let (dir, client, peer) = (dir.to_string_lossy(), ports[0].address(), ports[1].address());
     let args = ["serve", "--data-dir", &dir, "--client-addr", &client, "--peer-addr", &peer];

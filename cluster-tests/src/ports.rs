@@ -1,7 +1,8 @@
-//! Reserves ports for tests. They lie below the kernel's ephemeral range, so that a restarted node finds its port free.
+//! Reserves ports for tests. The ports lie below the kernel's ephemeral range, so that a restarted node finds its port
+//! free.
 //!
-//! Test processes reserve a port by locking a file named after it. The kernel releases the lock when the process exits
-//! for any reason.
+//! Test processes reserve a port by locking a file named after the port. The kernel releases the lock when the process
+//! exits for any reason.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -13,8 +14,8 @@ use rustix::fs::{FlockOperation, flock};
 
 /// The first port that is tried.
 const FIRST: u16 = 2_000;
-/// The end of the range. The range lies below the default ports. It also lies below the ports of `holdfast up
-/// --base-port 0`, because that command does not lock its ports.
+/// The end of the port range. The range lies below the default ports. The range also lies below the ports of `holdfast
+/// up --base-port 0`, because that command does not lock its ports.
 const END: u16 = 7_400;
 
 /// A port that no other test uses while this value lives.
@@ -25,13 +26,13 @@ pub struct Port {
 }
 
 impl Port {
-    /// Its number.
+    /// The port number.
     #[must_use]
     pub fn number(&self) -> u16 {
         self.number
     }
 
-    /// Its loopback address, as `host:port`.
+    /// The port's loopback address, as `host:port`.
     #[must_use]
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.number)

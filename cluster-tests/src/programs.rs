@@ -9,7 +9,7 @@ use crate::skip::skip;
 /// The program under test.
 ///
 /// # Errors
-/// If it has not been built.
+/// If the program has not been built.
 pub fn holdfast() -> anyhow::Result<PathBuf> {
     if let Some(path) = std::env::var_os("HOLDFAST_BIN") {
         let path = PathBuf::from(path);
@@ -21,8 +21,8 @@ pub fn holdfast() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast")
 }
 
-/// The program of a released commit, as `scripts/releases` provides it. If it is missing, this [`skip`]s the test
-/// and returns `None`.
+/// The program of a released commit, as `scripts/releases` provides it. If the program is missing, this function
+/// [`skip`]s the test and returns `None`.
 pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
     let own = std::env::current_exe()?;
     // The test executable is TARGET/PROFILE/deps/NAME.
@@ -38,7 +38,7 @@ pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
 /// The stand-in master of this crate.
 ///
 /// # Errors
-/// If it has not been built.
+/// If the program has not been built.
 pub fn stand_in() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-stand-in")
 }
@@ -46,7 +46,7 @@ pub fn stand_in() -> anyhow::Result<PathBuf> {
 /// This crate's exclusive-create program.
 ///
 /// # Errors
-/// If it has not been built.
+/// If the program has not been built.
 pub fn creator() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-creator")
 }
@@ -54,7 +54,7 @@ pub fn creator() -> anyhow::Result<PathBuf> {
 /// This crate's tree-saving program.
 ///
 /// # Errors
-/// If it has not been built.
+/// If the program has not been built.
 pub fn saver() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-saver")
 }

@@ -12,7 +12,7 @@ use crate::{HANG, NodeProcess, http, wait_for};
 /// The scrape and evaluation interval. It also replaces the duration of each `for:` in the rules.
 const EVERY: &str = "1s";
 
-/// A process that scrapes some nodes. Dropping it ends the process.
+/// A Prometheus process that scrapes some nodes. Dropping this value ends the process.
 #[derive(Debug)]
 pub struct Prometheus {
     _process: NodeProcess,

@@ -1,8 +1,8 @@
 //! A TCP proxy that injects faults on command.
 //!
-//! It runs on a dedicated thread, so that a busy test does not delay traffic. The two directions are controlled
-//! separately. It relays like a practice cluster's network ([`holdfast_network::relay`]), but without a timeout: bytes
-//! are held until they are released.
+//! The proxy runs on a dedicated thread, so that a busy test does not delay traffic. The two directions are controlled
+//! separately. The proxy relays bytes as the network of a practice cluster does ([`holdfast_network::relay`]). Unlike
+//! that network, the proxy has no timeout: bytes are held until the test releases them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use tokio::task::JoinSet;
 
 use crate::ports::{self, Port};
 
-/// A proxy in front of one address. Dropping it closes all its connections.
+/// A proxy in front of one address. Dropping the proxy closes all its connections.
 #[derive(Debug)]
 pub struct Proxy {
     port: Port,
     control: watch::Sender<Control>,
-    /// Whether it listens.
+    /// Whether the proxy is listening.
     open: watch::Receiver<bool>,
     held: Held,
     thread: Option<JoinHandle<()>>,
@@ -54,7 +54,7 @@ impl Proxy {
     /// passes.
     ///
     /// # Errors
-    /// If it cannot listen.
+    /// If the proxy cannot listen.
     pub async fn start(target: &str) -> anyhow::Result<Proxy> {
         let port = ports::reserve(1)?.pop().context("one port was asked for")?;
         let first =
@@ -74,13 +74,13 @@ impl Proxy {
         Ok(proxy)
     }
 
-    /// Where it listens, as `host:port`.
+    /// The proxy's address, as `host:port`.
     #[must_use]
     pub fn address(&self) -> String {
         self.port.address()
     }
 
-    /// Closes all connections, discards held bytes, and refuses new connections. Returns once that has taken effect.
+    /// Closes all connections, discards held bytes, and refuses new connections. Returns once the cut has taken effect.
     ///
     /// # Errors
     /// If the proxy does not respond.
@@ -98,12 +98,12 @@ impl Proxy {
         self.is_open(true).await
     }
 
-    /// Sets the flow from clients to the server, including for held bytes.
+    /// Sets the flow from clients to the server. The setting also applies to bytes that are already held.
     pub fn up(&self, flow: Flow) {
         self.control.send_modify(|control| control.up = flow);
     }
 
-    /// Sets the flow from the server to clients, including for held bytes.
+    /// Sets the flow from the server to clients. The setting also applies to bytes that are already held.
     pub fn down(&self, flow: Flow) {
         self.control.send_modify(|control| control.down = flow);
     }
@@ -120,18 +120,18 @@ impl Proxy {
         self.down(Flow::Pass);
     }
 
-    /// Permanently discards further bytes from clients. The held bytes are the last that the server gets.
+    /// Permanently discards further bytes from clients. The server receives only the bytes that are already held.
     pub fn deafen(&self) {
         self.control.send_modify(|control| control.deaf = true);
     }
 
-    /// How many bytes from clients it holds.
+    /// Number of bytes from clients that the proxy is holding.
     #[must_use]
     pub fn held_up(&self) -> usize {
         self.held.up.load(Ordering::Relaxed)
     }
 
-    /// How many bytes from the server it holds.
+    /// Number of bytes from the server that the proxy is holding.
     #[must_use]
     pub fn held_down(&self) -> usize {
         self.held.down.load(Ordering::Relaxed)
@@ -197,7 +197,7 @@ impl Carrier {
         *self.controls.wait_for(wanted).await.expect("the proxy lives")
     }
 
-    /// The port is reserved, so only a lingering connection can block it, and only briefly.
+    /// Binds the port. The port is reserved, so only a lingering connection can briefly block the bind.
     async fn listener(&self) -> TcpListener {
         loop {
             let socket = TcpSocket::new_v4().expect("a socket");

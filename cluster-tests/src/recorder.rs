@@ -21,7 +21,7 @@ pub struct Record {
     pub sightings: Vec<Sighting>,
     /// Writes that were accepted under a fence.
     pub fenced: Vec<FencedWrite>,
-    /// What watchers of that object saw.
+    /// What the watchers of the recorded object saw.
     pub streams: Vec<Stream>,
 }
 
@@ -48,7 +48,7 @@ impl Record {
     /// Checks the record against all rules. Returns the number of steps that the linearizability search took.
     ///
     /// # Errors
-    /// The first violated rule, or that the check was undecided.
+    /// If a rule is violated or the check is undecided. The error names the first violated rule.
     pub fn check(&self) -> Result<u64, holdfast_history::Error> {
         check_revisions(&self.calls)?;
         let steps = check_keys(&self.calls, STEPS_MAX)?;
@@ -67,7 +67,7 @@ impl Record {
 }
 
 impl Recorder {
-    /// Records a call on a key that has just ended.
+    /// Records a call on a key. The call must have just ended.
     pub fn call(&self, client: usize, key: &str, op: Op, invoked_us: u64, outcome: Outcome) {
         self.lock().calls.push(Call { client, key: key.into(), invoked_us, op, outcome });
     }
@@ -123,7 +123,7 @@ pub async fn ask(state: &State, object: i64, key: &str, op: &Op) -> Outcome {
     outcome(answer)
 }
 
-/// Converts a call's result to an outcome. Call it as soon as the result arrives.
+/// Converts a call's result to an outcome. Call this function as soon as the result arrives.
 pub fn outcome(result: Result<Answer, Error>) -> Outcome {
     match result {
         Ok(answer) => Outcome::Returned { at_us: boot_us(), answer },

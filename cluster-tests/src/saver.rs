@@ -11,7 +11,7 @@ use holdfast_client::persistence::{Id, Listed, Object, Tree};
 use crate::child::Child;
 use crate::programs;
 
-/// Longest wait for the saver's next line. It is far above the usual time, and only ends a hung test.
+/// Timeout for the saver's next line. The timeout is far above the usual wait, and only ends a hung test.
 const SAY_MAX: Duration = Duration::from_secs(120);
 /// The class of the roots.
 pub const ROOT: &str = "Tree";
@@ -53,7 +53,7 @@ pub fn tree(name: &str, round: usize) -> Object {
 /// Checks that a tree is exactly what a saver saved in one round.
 ///
 /// # Errors
-/// If it is not, with a description of the difference.
+/// If the tree differs. The error describes the difference.
 pub fn check(tree: &Tree) -> anyhow::Result<()> {
     let root = tree.root();
     let name = root.metadata.get("saver").context("a root says who saved it")?;
@@ -75,7 +75,7 @@ fn body(name: &str, round: usize, nth: usize) -> Vec<u8> {
     text.repeat(if is_large { (200 << 10) / text.len() } else { 10 }).into_bytes()
 }
 
-/// A saver's process. Dropping it kills it and waits for it.
+/// A running saver process. Dropping this value kills the process and waits for the exit.
 #[derive(Debug)]
 pub struct SaverProcess {
     child: Child,
@@ -94,7 +94,7 @@ impl SaverProcess {
     /// Waits for the next acknowledged save, and returns its round and root id. Returns `None` when the saver is done.
     ///
     /// # Errors
-    /// If it exits early, or prints nothing for two minutes.
+    /// If the saver exits early, or prints nothing for two minutes.
     pub async fn saved(&mut self) -> anyhow::Result<Option<(usize, Id)>> {
         let said = tokio::time::timeout(SAY_MAX, self.child.lines.recv()).await;
         let line = said.context("it never said what it saved")?;
@@ -102,10 +102,10 @@ impl SaverProcess {
         if line == "done" { Ok(None) } else { parse(&line).map(Some) }
     }
 
-    /// Sends SIGKILL, waits for the exit, and returns the saves not yet read.
+    /// Sends SIGKILL, waits for the exit, and returns the reported saves that have not been read yet.
     ///
     /// # Errors
-    /// If it printed anything else.
+    /// If the saver printed anything else.
     pub async fn kill(&mut self) -> anyhow::Result<Vec<(usize, Id)>> {
         let rest = self.child.kill_and_hear().await;
         rest.iter().filter(|line| *line != "done").map(|line| parse(line)).collect()

@@ -13,7 +13,7 @@ use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// The common timeout against hangs. It is far above anything that a loaded machine needs.
+/// The common timeout for detecting hangs. The timeout is far longer than even a loaded machine needs.
 pub const HANG: Duration = Duration::from_secs(60);
 
 /// The variable that lets a command without `--timeout` wait up to [`HANG`] for the cluster.
@@ -37,24 +37,24 @@ fn wanted() -> String {
     scale
 }
 
-/// Returns `full` at full scale, else `ci`.
+/// Returns `full` at full scale, and `ci` otherwise.
 pub fn scale<T>(full: T, ci: T) -> T {
     if is_full() { full } else { ci }
 }
 
-/// An upper bound on wall time: `promised` in a timed run, else [`HANG`].
+/// An upper bound on wall time: `promised` in a timed run, and [`HANG`] otherwise.
 #[must_use]
 pub fn bound(promised: Duration) -> Duration {
     if is_timed() { promised } else { HANG.max(promised) }
 }
 
-/// Returns `timed` in a timed run, else `ci`. Use it for a load or pace that a promised bound depends on.
+/// Returns `timed` in a timed run, and `ci` otherwise. Use this for a load or pace that affects a promised bound.
 pub fn timed<T>(timed: T, ci: T) -> T {
     if is_timed() { timed } else { ci }
 }
 
-/// A ttl, grace period or timeout that must not expire at first, but whose expiry the test later waits for. Returns
-/// `promised` in a timed run. In other runs the result is long enough for a starved process to renew in time.
+/// Chooses a ttl, grace period or timeout that must not expire early in a test, but must expire later. Returns
+/// `promised` in a timed run. In other runs the result is long enough for a CPU-starved process to renew in time.
 #[must_use]
 pub fn lasting(promised: Duration) -> Duration {
     timed(promised, promised.max(Duration::from_secs(4)))
@@ -93,7 +93,7 @@ impl Percentiles {
         Percentiles { sorted }
     }
 
-    /// How many there are.
+    /// Number of durations.
     #[must_use]
     pub fn count(&self) -> usize {
         self.sorted.len()

@@ -17,24 +17,24 @@ use crate::programs;
 /// Options of a stand-in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StandInOptions {
-    /// Its name as a master.
+    /// The stand-in's master name.
     pub name: String,
-    /// The client endpoints that it begins with.
+    /// The client endpoints that the stand-in starts with.
     pub endpoints: Vec<String>,
-    /// The ttl of its lease.
+    /// The ttl of the stand-in's lease.
     pub ttl: Duration,
-    /// The grace period of its lease, or zero. With a grace period, it does not report renewals.
+    /// The grace period of the lease, or zero. A stand-in with a grace period does not report renewals.
     pub grace: Duration,
-    /// The change sources that it claims.
+    /// The change sources that the stand-in claims.
     pub sources: Vec<i64>,
-    /// How often it retries the claims that it has not got yet.
+    /// How often the stand-in retries the claims that have not been granted yet.
     pub claim_every: Duration,
     /// If set, the stand-in keeps writing to this object under its first claim's fence, and reports each write.
     pub write_object: Option<i64>,
 }
 
 impl StandInOptions {
-    /// A master of this name with a lease of three seconds, claiming every 50 ms.
+    /// Options for a master with this name, a three-second lease, and a claim attempt every 50 ms.
     #[must_use]
     pub fn new(name: &str, endpoints: Vec<String>) -> StandInOptions {
         StandInOptions {
@@ -52,11 +52,11 @@ impl StandInOptions {
 /// An event reported by a stand-in. All times are in microseconds on CLOCK_BOOTTIME.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// It has its lease.
+    /// The stand-in has opened its lease.
     Opened {
         /// The lease.
         lease: u64,
-        /// Its id as a master.
+        /// The stand-in's master id.
         master: i64,
     },
     /// The lease has a grace period, and the node to which the lease is attached has answered.
@@ -66,7 +66,7 @@ pub enum Event {
         /// When that renewal was sent for the first time.
         sent_us: u64,
     },
-    /// It was granted a change source.
+    /// The stand-in was granted a change source.
     Granted {
         /// The change source.
         source: i64,
@@ -77,28 +77,28 @@ pub enum Event {
         /// When the answer arrived.
         at_us: u64,
     },
-    /// It was granted all its change sources.
+    /// The stand-in was granted all its change sources.
     AllGranted {
         /// When the last answer arrived.
         at_us: u64,
     },
-    /// Its lease is lost.
+    /// The stand-in has lost its lease.
     Lost {
-        /// How: `Expired`, `Ended` or `Closed`.
+        /// How the lease was lost: `Expired`, `Ended` or `Closed`.
         loss: String,
         /// When the stand-in was told of the loss.
         at_us: u64,
     },
-    /// A write through the holder, under the fence, has ended.
+    /// A fenced write through the lease holder has finished.
     Wrote {
-        /// When it began.
+        /// When the write began.
         began_us: u64,
-        /// When its result arrived.
+        /// When the write's result arrived.
         at_us: u64,
         /// `ok`, the reason of a refusal, `LEASE_LOST`, or another error.
         result: String,
     },
-    /// After the loss, a write that bypassed the holder and used the old fence has ended.
+    /// A write with the old fence has finished. The write bypassed the lease holder, after the lease was lost.
     StaleWrite {
         /// `ok`, the reason of a refusal, or another error.
         result: String,
@@ -110,7 +110,7 @@ pub enum Event {
     },
 }
 
-/// A master's process. Dropping it kills it and waits for it.
+/// A running stand-in master. Dropping this value kills the process and waits for the exit.
 #[derive(Debug)]
 pub struct StandIn {
     child: Child,
@@ -156,7 +156,7 @@ impl StandIn {
         }
     }
 
-    /// Waits until it has all the change sources that it wants.
+    /// Waits until the stand-in has been granted all its change sources.
     pub async fn all_granted(&mut self) -> anyhow::Result<()> {
         let pick = |event: &Event| matches!(event, Event::AllGranted { .. }).then_some(());
         self.next("all granted", crate::HANG, pick).await
@@ -170,7 +170,7 @@ impl StandIn {
         &self.seen
     }
 
-    /// When the latest renewal among the events so far was sent, in microseconds on CLOCK_BOOTTIME.
+    /// When the latest reported renewal was sent, in microseconds on CLOCK_BOOTTIME.
     pub fn last_renewal_us(&mut self) -> Option<u64> {
         self.seen().iter().rev().find_map(|event| match event {
             Event::Renewed { sent_us } => Some(*sent_us),

@@ -7,10 +7,10 @@ use anyhow::Context as _;
 /// The clock tick of proc_pid_stat(5), which is the same on every supported Linux.
 const TICK: Duration = Duration::from_millis(10);
 
-/// User and system time of these processes since they were started: fields 14 and 15.
+/// Total user and system time of these processes since they started (fields 14 and 15 of the `stat` file).
 ///
 /// # Errors
-/// If one of them is gone.
+/// If one of the processes is gone.
 pub fn cpu_time(pids: &[u32]) -> anyhow::Result<Duration> {
     let mut ticks = 0;
     for pid in pids {
@@ -28,14 +28,14 @@ pub fn cpu_time(pids: &[u32]) -> anyhow::Result<Duration> {
 /// The resident memory of a process; see proc_pid_status(5).
 #[derive(Debug)]
 pub struct Memory {
-    /// Its present size.
+    /// The current resident size.
     pub now_kib: u64,
-    /// Its largest size since the start, or since [`Memory::reset_peak`].
+    /// The peak resident size since the process started, or since [`Memory::reset_peak`].
     pub most_kib: u64,
 }
 
 impl Memory {
-    /// Fails if the process has ended.
+    /// Reads the memory usage of a process. Fails if the process has exited.
     pub fn of(pid: u32) -> anyhow::Result<Memory> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let field = |name: &str| -> anyhow::Result<u64> {

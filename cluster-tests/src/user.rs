@@ -11,12 +11,12 @@ use tempfile::TempDir;
 use crate::command::{Ended, isolated};
 use crate::{HANG, PATIENCE, holdfast, without_elections};
 
-/// Runs commands in an empty directory, with `holdfast` on the path. Dropping it deletes its local clusters.
+/// Runs commands in an empty directory, with `holdfast` on the path. Dropping the user deletes its local clusters.
 #[derive(Debug)]
 pub struct User {
     home: TempDir,
     path: String,
-    /// More variables for the user's commands. Initially they set the timers of [`without_elections`].
+    /// Extra environment variables for the user's commands. The defaults set the timers of [`without_elections`].
     pub env: Vec<(String, String)>,
 }
 
@@ -46,7 +46,7 @@ impl User {
         command
     }
 
-    /// Runs `holdfast` with these words. Blocks.
+    /// Runs `holdfast` with the arguments in `line`, and blocks until the command exits.
     pub fn run(&self, line: &str) -> anyhow::Result<Ended> {
         Ended::of(self.command(holdfast()?).args(line.split(' ')), HANG)
     }
@@ -56,7 +56,7 @@ impl User {
         self.run(line)?.ok().with_context(|| line.to_owned())
     }
 
-    /// As [`User::ok`], with `-o json`.
+    /// Runs a command like [`User::ok`], with `-o json`, and parses the output.
     pub fn json(&self, line: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_str(&self.ok(&format!("{line} -o json"))?)?)
     }
@@ -65,7 +65,8 @@ impl User {
 impl Drop for User {
     fn drop(&mut self) {
         for cluster in std::fs::read_dir(self.local_clusters()).into_iter().flatten().flatten() {
-            // A failed test has reported its cause; only the processes matter here.
+            // Ignore errors: a failed test has already reported its cause, and this call only has to stop the
+            // processes.
             let _ = self.run(&format!("down --purge --name {}", cluster.file_name().display()));
         }
     }

@@ -16,7 +16,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Polls a condition until it returns a value. Each poll may itself wait.
 ///
 /// # Errors
-/// Once `within` has passed, naming what was awaited.
+/// If `within` passes first. The error names the awaited condition.
 pub async fn wait_for<T, F: Future<Output = Option<T>>>(
     what: &str,
     within: Duration,

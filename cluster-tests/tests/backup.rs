@@ -1,4 +1,5 @@
-//! A backup contains everything, a restore continues from it with new ids and revisions, and damage is detected. // N6
+//! A backup contains all data, and damage to a backup is detected. A restored cluster continues with new ids and
+//! revisions. // N6
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -38,7 +39,7 @@ async fn restore(cluster: &Cluster) -> anyhow::Result<Value> {
     Ok(restored)
 }
 
-/// A new number of each kind.
+/// Makes the cluster issue a new number of each kind, and returns the numbers.
 async fn numbers(client: &Client) -> anyhow::Result<([u64; 4], Id)> {
     let ids = [
         client.state().get_object_id("late", "Test").await?,
@@ -88,7 +89,7 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         ensure!(cluster.run("state get poller last --namespace other")?.stdout == "17\n");
         ensure!(cluster.json("stm get alice")?["value"] == "100");
         ensure!(store_at(client.endpoints()).load(id).await?.root().body == body);
-        // The first cluster's client switches over by itself.
+        // The client of the first cluster switches to the restored cluster by itself.
         ensure!(client.locks().list().await?.is_empty());
         let now = numbers(&client).await?;
         let have_risen = now.0.iter().zip(before.0).all(|(now, before)| *now > before);
@@ -122,7 +123,7 @@ async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
     for dirs in ["@/n2 @/n3", "@/n3 @/n2"] {
         ensure!(cluster.json(&format!("recover {dirs}"))?["best"]["node"] == "n2");
     }
-    // Most of what a killed node has acknowledged is only in its log.
+    // Most of the writes that a killed node has acknowledged are only in the node's log.
     cluster.json("backup @/file --data-dir @/n2")?;
     // A second recovery would replace the first recovered cluster, even if that cluster is unreachable.
     cluster.json("recover @/n2 --into @/first")?;
@@ -174,7 +175,7 @@ async fn a_flipped_bit_is_found_and_leaves_no_cluster() -> anyhow::Result<()> {
         std::fs::write(cluster.dir().join("flipped"), flipped)?;
         cluster.run("restore @/flipped --data-dir @/new")?.fails(8, &["flipped"])?;
     }
-    // All those attempts have left the directory usable.
+    // The failed attempts above have left the directory usable.
     cluster.json("restore @/file --data-dir @/new")?;
     report("backup with one bit flipped", format!("{flips} of {flips} refused"));
     cluster.finish().await
@@ -183,7 +184,7 @@ async fn a_flipped_bit_is_found_and_leaves_no_cluster() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     const MEMORY_KIB_MAX: u64 = 48 << 10;
-    // At every scale the bodies alone exceed the limit.
+    // At every scale, the bodies alone exceed the memory limit.
     let (keys, bodies_mib) = (scale(1_000_000, 2_000), scale(1024, 64));
     let cluster = Cluster::start(1, Options::default()).await?;
     load(&cluster, keys, 0).await?;
@@ -191,7 +192,7 @@ async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     for seed in 0..bodies_mib / 8 {
         store.save(&Object::new("Job", noise(seed, 8 << 20))).await?;
     }
-    // This write lets the last upload settle.
+    // This write lets the last upload settle, that is, replace the older rows of its objects.
     cluster.written_everywhere().await?;
     let (node, file) = (cluster.pid(0).context("it runs")?, cluster.dir().join("file"));
     let digest = cluster.status(0).await?.state_digest;

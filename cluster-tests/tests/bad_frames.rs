@@ -73,7 +73,7 @@ async fn calls_that_make_no_sense_get_an_error() -> anyhow::Result<()> {
             let status = call(&channel, path, v1::OpenSessionRequest { idle_ms: 0 }).await?;
             ensure!(status.code() == Code::Unimplemented, "{path}: {status:?}");
         }
-        // Larger than any message may be.
+        // This value exceeds the message size limit.
         let value = vec![b'7'; 32 << 20];
         let large = v1::SetStateRequest { object_id: 1, value, ..Default::default() };
         let status = call(&channel, "/holdfast.v1.State/SetState", large).await?;
@@ -156,8 +156,8 @@ fn ports(cluster: &Cluster) -> Vec<String> {
 }
 
 fn garbage() -> Vec<(&'static str, Vec<u8>)> {
-    // Use the same bytes in every run: one random frame header in a thousand is valid, and the node would wait for its
-    // payload.
+    // Use the same bytes in every run. One random frame header in a thousand is valid, and the node would then wait for
+    // the frame's payload.
     let mut random = vec![0; 4096];
     blake3::Hasher::new().finalize_xof().fill(&mut random);
     let after_preface = [PREFACE, &random].concat();
@@ -173,7 +173,7 @@ fn garbage() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Checks that the other end closes the connection after these bytes, regardless of what it sends first.
+/// Checks that the node closes the connection after receiving these bytes. Anything that the node sends is ignored.
 fn is_closed(port: &str, bytes: &[u8]) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(port)?;
     stream.set_read_timeout(Some(bound(CLOSED_WITHIN)))?;

@@ -1,8 +1,8 @@
 //! Bad input through the API. Each case gets an error that names the field, the value and what is allowed. Nothing
 //! changes, and the nodes stay healthy. // G9, G11
 //!
-//! The calls use the generated client, so that nothing is caught before the node. Each is made on the leader and on a
-//! follower, which forwards it.
+//! The calls use the generated client, so that no client-side check catches the bad input. Each call is made on the
+//! leader, and also on a follower, which forwards the call.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ async fn leader_and_follower_refuse_it_and_change_nothing() -> anyhow::Result<()
         values_are_at_most_1_mib(&mut raw).await.context("values")?;
         ids_are_positive_and_known(&mut raw).await.context("ids")?;
         a_fence_that_has_moved_on_is_refused(&mut raw).await.context("fences")?;
-        // The next check numbers its writes itself.
+        // The next check chooses the sequence numbers of its writes by hand.
         raw.open_session(0).await?;
         sessions_are_named_numbered_and_alive(&mut raw).await.context("sessions")?;
     }
@@ -165,7 +165,7 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
         first_incomplete,
         resent: false,
     };
-    // Make two writes. The second write reports that the first was answered.
+    // Make two writes. The second write tells the cluster that the first write was answered.
     raw.set_in(Some(context(100, 100)), object, "key", b"0").await?;
     raw.set_in(Some(context(101, 101)), object, "key", b"1").await?;
     let before = raw.revision().await?;
@@ -181,10 +181,10 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
         refused(answer, argument, "BAD_REQUEST", &[])?;
         ensure!(message.is_some_and(|m| m.contains(reason)), "it does not name {reason}");
     }
-    // Then resend the first.
+    // Then resend the first write.
     let late = raw.set_in(Some(context(100, 100)), object, "key", b"late").await;
     refused(late, Code::FailedPrecondition, "STALE_SEQ", &[("seq", "100")])?;
-    // Sessions that never existed: the revision of a write, and a future revision.
+    // Try session ids that never existed: the revision of a write, and a future revision.
     for session_id in [before, before + 1_000_000] {
         let context = v1::WriteContext { session_id, ..context(1, 1) };
         let answer = raw.set_in(Some(context), object, "key", b"2").await;
@@ -259,7 +259,7 @@ async fn a_fence_that_has_moved_on_is_refused(raw: &mut Raw) -> anyhow::Result<(
     let new = raw.claim(source, second).await?;
     ensure!(new > old, "fences rise: {new} after {old}");
     let before = raw.revision().await?;
-    // The old token, one that never existed, and the right token for another source.
+    // Try the old token, a token that never existed, and the right token with another source.
     refuse(raw.set_fenced(object, "key", b"stale", fence(old)).await, old)?;
     refuse(raw.set_fenced(object, "key", b"stale", fence(new + 1)).await, new + 1)?;
     ensure!(!raw.release(source, old).await?, "an old fence released a new claim");

@@ -46,7 +46,7 @@ fn figures_of_a_cluster_of_its_own_add_up() -> anyhow::Result<()> {
         for run in runs {
             ensure!(run["errors"] == serde_json::json!({}) && run["unfinished"] == 0, "{run}");
             let ops = number(&run["ops"])?;
-            // A starved machine may finish no call in one window, and use less than a clock tick.
+            // On an overloaded machine, a window may have no finished call, and less than one clock tick of CPU time.
             if ops == 0.0 && !is_timed() {
                 continue;
             }
@@ -165,7 +165,7 @@ async fn clients_share_the_given_number_of_connections() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Whether the run with its files in `home` has made more calls than its setup needs.
+/// Whether the benchmark run that keeps its files in `home` has made more calls than its setup needs.
 async fn is_calling(home: &Path) -> Option<()> {
     let dir = std::fs::read_dir(home.join("holdfast/local")).ok()?.next()?.ok()?.path();
     let cluster = std::fs::read(dir.join("state/cluster.json")).ok()?;

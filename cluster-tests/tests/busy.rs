@@ -1,7 +1,7 @@
 //! A leader stays the leader while other work saturates all CPUs.
 //!
-//! A timed run shows this for the production timeouts. Other runs share the machine and use long timeouts. They show
-//! that nothing else moves leadership under load, and that every write is applied once.
+//! A timed run tests this property with the production timeouts. Untimed runs share the machine and use long timeouts.
+//! Untimed runs show that only a timeout could move leadership under load, and that every write is applied once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 const WRITERS: usize = 64;
 /// Minimum number of writes per writer.
 const WRITES_MIN: u64 = 5;
-/// Larger than any cache, so that the load also waits for memory, as a compiler does.
+/// Size of the load's buffer. It exceeds every CPU cache, so the load also waits for memory, as a compiler does.
 const WORK_BYTES: usize = 64 << 20;
 
 // N5

@@ -10,7 +10,8 @@ use holdfast_cluster_tests::{Cluster, Options, Percentiles, bound, is_timed, rep
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Far longer than a write may wait while another node catches up, and far shorter than a failed election.
+/// Time limit for a write while another node catches up. The limit is far above the expected wait, and far below the
+/// duration of a failed election.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 /// Pause between writes in an untimed run, to leave CPU time for other tests.
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
@@ -67,7 +68,7 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     writer.stop("a node came back from a snapshot").await?;
     report("node back from a snapshot", format!("{:.2} s", took.as_secs_f64()));
 
-    // The snapshot is persisted: a restart finds it, and the entries after it.
+    // The snapshot is persisted: a restarted node finds the snapshot and the entries after it.
     cluster.same_state().await?;
     cluster.restart(away)?;
     cluster.settled().await?;
@@ -106,7 +107,7 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     write_entries(&client, "with its vote", 10).await?;
     cluster.start_node(old.context("four nodes run")?)?;
 
-    // Joining again, as a restart does, changes nothing.
+    // A restart makes the node join again, and the second join changes nothing.
     cluster.restart(joined)?;
     cluster.settled().await?;
     ensure!(client.cluster().members().await?.members.len() == 4);

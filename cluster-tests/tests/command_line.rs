@@ -1,5 +1,5 @@
-//! The command line where a transcript cannot test it: its version, waits, reads without a quorum, and the records
-//! and leases of masters. // UX.md
+//! Tests of the command line that a transcript cannot cover: the version, waits, reads without a quorum, and the
+//! records and leases of masters. // UX.md
 
 use std::time::Duration;
 
@@ -144,7 +144,8 @@ async fn layouts_and_overdue_polls_are_shown() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Stores the records of masters of both layouts, with bad values and more change sources than are read at a time.
+/// Stores masters' records in both layouts. The records include bad values, and more change sources than one read
+/// returns.
 async fn store_buildbot_records(client: &Client) -> anyhow::Result<()> {
     lease(client, "heir", LONG_TTL).await?;
     lease(client, "broken", LONG_TTL).await?;

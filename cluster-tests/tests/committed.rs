@@ -1,7 +1,8 @@
 //! A node stops if its leader lacks entries that the node has committed. The node keeps its data, and suggests a remedy
 //! that works. // N12
 //!
-//! At commit 1cde42b such a node continued with a mixture of both histories, or a snapshot replaced its own history.
+//! At commit 1cde42b, such a node either continued with a mixture of both histories, or had its history replaced by a
+//! snapshot.
 
 use std::fs;
 use std::path::Path;
@@ -31,13 +32,13 @@ async fn a_node_keeps_committed_entries_from_a_leader_that_lacks_them() -> anyho
     for index in FORGETFUL {
         put_back(&snapshot(index), &cluster.data_dir(index))?;
     }
-    // Restart the rolled-back nodes until their term exceeds the one that the witness knows. The witness then cannot
+    // Restart the rolled-back nodes until their term exceeds the term that the witness knows. The witness then cannot
     // detect the rollback from what it has heard.
     while restart(&cluster, &[]).await? <= known_term {}
     restart(&cluster, &[]).await?;
     is_refused(&cluster).await?;
 
-    // Now the leader's log is longer than the witness's, and purged.
+    // Now the leader's log is longer than the witness's log, and the leader has purged old entries.
     create(&cluster, "second", 2 * OBJECTS).await?;
     restart(&cluster, &["--snapshot-every-entries=10", "--log-keep-entries=1"]).await?;
     create(&cluster, "third", 12).await?;
@@ -85,8 +86,8 @@ async fn create(cluster: &Cluster, prefix: &str, count: usize) -> anyhow::Result
     Ok(())
 }
 
-/// Saves a directory as a disk snapshot would. The small files are only ever replaced, so a hard link preserves their
-/// content. The link also preserves the inode, which the node uses to detect a copy.
+/// Saves a directory as a disk snapshot would. The small files are replaced but never modified, so a hard link
+/// preserves their content. The link also preserves the inode, which the node uses to detect a copy.
 fn keep(dir: &Path, snapshot: &Path) -> anyhow::Result<()> {
     fs::create_dir(snapshot)?;
     for entry in fs::read_dir(dir)? {

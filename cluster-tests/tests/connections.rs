@@ -1,8 +1,8 @@
 //! Connections cannot stop a node. With the usual limit of 1,024 file descriptors, silent and excess connections are
 //! closed, and the node keeps leading and storing.
 //!
-//! Regression: 1,024 idle connections used up all descriptors. Accepting spun on EMFILE. The next value above 128 KiB,
-//! which needs a file, then ended the node with advice about disk space.
+//! Regression: 1,024 idle connections used up all descriptors, and the accept loop spun on EMFILE. The next value above
+//! 128 KiB needed its own file, so the node exited with advice about disk space.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The usual soft limit of a process, used here as the hard limit too.
 const DESCRIPTORS: u64 = 1024;
-/// A node reserves 256 descriptors for itself.
+/// Maximum number of client connections. A node reserves the other 256 descriptors for itself.
 const CLIENTS_MAX: usize = 768;
-/// More than there are descriptors.
+/// Number of silent connections, which exceeds the descriptor limit.
 const SILENT: usize = 1100;
 /// How long a new connection may stay silent, plus time for the node's check.
 const OPENING_MAX: Duration = Duration::from_secs(10 + 2);
@@ -26,7 +26,7 @@ const OPENING_MAX: Duration = Duration::from_secs(10 + 2);
 const SHARE_MAX: f64 = 0.05;
 /// Maximum share of one core for an unoptimised leader. Other load can only lower the share.
 const SHARE_UNOPTIMISED_MAX: f64 = 0.25;
-/// Large enough to be stored in its own file.
+/// Size of a value that is large enough to be stored in its own file.
 const LARGE_BYTES: usize = 200 << 10;
 /// The preface of HTTP/2 and an empty SETTINGS frame: RFC 9113, sections 3.4 and 6.5.
 const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -44,7 +44,7 @@ async fn end(mut stream: TcpStream) {
     while matches!(stream.read(&mut bytes).await, Ok(1..)) {}
 }
 
-/// Connects, and returns the stream if the node speaks HTTP/2, or `None` if it closes the connection.
+/// Connects to a node. Returns the stream if the node speaks HTTP/2, or `None` if the node closes the connection.
 async fn greet(endpoint: &str) -> anyhow::Result<Option<TcpStream>> {
     let mut stream = TcpStream::connect(endpoint).await?;
     // The node may close the connection before or after this write.
@@ -54,7 +54,7 @@ async fn greet(endpoint: &str) -> anyhow::Result<Option<TcpStream>> {
     Ok(answered.then_some(stream))
 }
 
-/// Answers pings on a connection until it closes, so that the node keeps it open (RFC 9113, section 6.7).
+/// Answers pings until the connection closes, so that the node keeps the connection open (RFC 9113, section 6.7).
 async fn answer_pings(mut stream: TcpStream) -> std::io::Result<()> {
     const PING: u8 = 6;
     const ACK: u8 = 1;

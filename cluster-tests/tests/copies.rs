@@ -1,5 +1,5 @@
-//! Stopped clusters that are copied to new disks serve again, and trying a copy does not harm the originals. Disks that
-//! were rolled back are detected. // N1, N12
+//! A stopped cluster that is copied to new disks serves again. Starting a copy does not harm the original nodes. Disks
+//! that were rolled back are detected. // N1, N12
 
 use std::process::Command;
 
@@ -31,7 +31,7 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
         copy_dir(&cluster.data_dir(index), &cluster.dir().join(format!("copy-{index}")))?;
     }
 
-    // Two copies wait for the third, and say so.
+    // Two copies wait for the third copy, and report that they are waiting.
     copies.nodes[1..].iter_mut().try_for_each(NodeProcess::start)?;
     let says_so = async || {
         let ended = cluster.command(&["status", "--endpoints", &copies.endpoints[1]]).ok()?;
@@ -64,7 +64,7 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     ensure!(new.locks().list().await?.is_empty(), "a lease has outlived the fork");
     have_risen(numbers(&new, "before").await?, before)?;
 
-    // Neither cluster stops the other, or sees its writes.
+    // Neither cluster stops the other cluster or sees the other cluster's writes.
     (0..3).try_for_each(|index| cluster.start_node(index))?;
     cluster.settled().await?;
     ensure!(cluster.status(0).await?.header.cluster_id == old);
@@ -92,7 +92,7 @@ async fn two_old_copies_of_three_continue_with_the_data_of_the_unmoved_node() ->
     }
     cluster.start_node(2)?;
     has_forked(&cluster, &old).await?;
-    // The old cluster's client switches over by itself.
+    // The client of the old cluster switches to the new cluster by itself.
     ensure!(client.state().get_object_id("before", "Test").await?.unsigned_abs() == before[0]);
     have_risen(numbers(&client, "after").await?, before)?;
 
@@ -134,7 +134,7 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
 
     let (dir, snapshot) = (cluster.data_dir(leader), cluster.dir().join("snapshot"));
     crate::identity::copy_node(&cluster, leader, &snapshot)?;
-    // The later write tells the followers that the leader has synced the earlier one.
+    // The later write tells the followers that the leader has synced the earlier write.
     let third = 3 - leader - follower;
     cluster.kill(third);
     cluster.written_everywhere().await?;
@@ -155,7 +155,7 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
     cluster.finish().await
 }
 
-/// Nodes for the directories `copy-0` to `copy-2`, at new addresses. Each is given the address of the next.
+/// Nodes for the directories `copy-0` to `copy-2`, at new addresses. Each node is given the next node's address.
 struct Copies {
     nodes: Vec<NodeProcess>,
     endpoints: Vec<String>,
@@ -191,7 +191,7 @@ async fn has_forked(cluster: &Cluster, old: &str) -> anyhow::Result<()> {
     cluster.settled().await
 }
 
-/// A new id and a new fence.
+/// Makes the cluster issue a new id and a new fence, and returns both.
 async fn numbers(client: &Client, name: &str) -> anyhow::Result<[u64; 2]> {
     let id = client.state().get_object_id(name, "Test").await?.unsigned_abs();
     Ok([id, client.locks().hold(name, &LockOptions::default()).await?.grant().token])

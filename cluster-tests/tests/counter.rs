@@ -64,7 +64,8 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// When many callers update one value at once, only one succeeds per round. The leader lets the others write in turn.
+/// When many callers update one value at once, only one caller succeeds per round. The leader lets the other callers
+/// write one after another.
 // S3
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
@@ -98,8 +99,8 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
     let all = count * each;
     let value = cluster.client().state().get(object, "number").await?.context("no number")?;
     ensure!(value.bytes == all.to_string().into_bytes(), "{value:?} after {all} changes");
-    // Without turns, an update is computed as many times as there are callers. The leader reserves a turn for only 5
-    // ms, so this bound depends on timing.
+    // If callers did not take turns, each update would be computed once per caller. The leader reserves a turn for only
+    // 5 ms, so this bound depends on timing.
     if is_timed() {
         ensure!(runs < all * count / 4, "{runs} runs for {all} changes");
     }

@@ -19,14 +19,14 @@ use rustix::process::Signal;
 
 use crate::damaged_body::load_from;
 
-/// A start and its checks take a fraction of this.
+/// Time limit for a start and its checks, which normally take a fraction of it.
 const START_MAX: Duration = Duration::from_secs(20);
 /// How long the library searches for another copy of a damaged body. There is no other node.
 const LOAD_MAX: Duration = Duration::from_secs(3);
 /// Number of nodes tested concurrently.
 const AT_ONCE: usize = 3;
 const VALUES: usize = 400;
-/// A small body, and one that is stored in its own file.
+/// Sizes in bytes of a small body, and of a body that is stored in its own file.
 const BODIES: [usize; 2] = [2_000, 200 << 10];
 
 /// What a node acknowledged.
@@ -46,7 +46,7 @@ struct Node {
 impl Node {
     fn start(data: &Path, how: &str) -> anyhow::Result<Node> {
         let ports = ports::reserve(2)?;
-        // Many checkpoints, and purges of the log.
+        // These flags cause many checkpoints and log purges.
         let flags = [how, "--snapshot-every-entries=50", "--log-keep-entries=20"];
         let process = NodeProcess::serve(data, &ports, &flags, Vec::new())?;
         let client = Client::connect(patient(vec![ports[0].address()]));
@@ -147,7 +147,7 @@ pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String>
     Ok(format!("{how} at byte {at} of {used}"))
 }
 
-/// Whether the last error in a log names the file, or its database, and a remedy.
+/// Whether the last error in a log names a remedy, and either the file or the file's database.
 pub(crate) fn names(log: &str, file: &Path) -> bool {
     let (_, error) = log.rsplit_once("error[").unwrap_or_default();
     let mut names = file.iter().rev().map(|name| name.to_string_lossy());

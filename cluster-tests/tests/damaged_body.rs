@@ -23,7 +23,7 @@ pub(crate) fn store(cluster: &Cluster, first: usize) -> ClusterStore {
     store_at(endpoints)
 }
 
-/// Bytes that differ from object to object.
+/// Returns a body whose bytes differ for each seed.
 pub(crate) fn body(seed: u8) -> Vec<u8> {
     noise(seed.into(), BODY_BYTES)
 }
@@ -62,7 +62,7 @@ async fn intact(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result
     cluster.wait("the body is in its file", || async { file_of(&dir, bytes) }).await
 }
 
-/// Changes one bit of a body on the disk of a node, which is restarted.
+/// Stops a node, changes one bit of a body on its disk, and restarts the node.
 async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<PathBuf> {
     intact(cluster, index, bytes).await?;
     // After a crash, replaying the log would rewrite the body.
@@ -132,7 +132,7 @@ async fn a_damaged_body_is_served_elsewhere_until_it_is_fetched_again() -> anyho
     cluster.wait("the alarm clears", is_cleared).await?;
     load_from(&endpoint, damaged).await??;
 
-    // A client that starts with this node gets the object, and so does a backup that knows no other node.
+    // A client that asks the damaged node first gets the object. So does a backup that knows no other node.
     std::fs::remove_file(intact(&cluster, hit, &body(1)).await?)?;
     ensure!(store(&cluster, hit).load(damaged).await?.root().body == body(1), "other bytes");
     std::fs::remove_file(intact(&cluster, hit, &body(2)).await?)?;

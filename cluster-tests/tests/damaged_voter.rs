@@ -1,8 +1,9 @@
 //! One of three stopped nodes is damaged while another lags. If the damaged node and the lagging node agree on a state,
-//! that state contains every acknowledged write. So does the state that all three later agree on. // N1, N3
+//! that state contains every acknowledged write. The state that all three later agree on also contains every such
+//! write. // N1, N3
 //!
-//! Regression: the damaged node and the lagging one elected each other, and the good copy was truncated to 141 of 200
-//! values.
+//! Regression: the damaged node and the lagging node elected a leader between them, and the good copy was truncated to
+//! 141 of 200 values.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,8 +19,8 @@ use crate::damage::{damage, files, names};
 
 const DISK_BYTES: u64 = 2 << 30;
 const VALUES: usize = 200;
-/// Maximum time that the damaged node and the lagging node run alone: several elections. Slow elections need five times
-/// as long.
+/// Maximum time that the damaged node and the lagging node run alone, long enough for several elections. An untimed run
+/// allows five times as long, because its elections are slow.
 const ALONE_MAX: Duration = Duration::from_secs(1);
 
 /// Three nodes on one disk, in the state in which they stopped.
@@ -77,7 +78,7 @@ async fn damaged_everywhere(end: End) -> anyhow::Result<()> {
 impl Bed {
     async fn make(base: &Path, end: End) -> anyhow::Result<Bed> {
         let disk = LoopFs::create(base, DISK_BYTES)?;
-        // Many checkpoints, and purges of the log.
+        // These options cause many checkpoints and log purges.
         let options = Options {
             data_dirs: Some((1..=3).map(|id| disk.path().join(format!("n{id}"))).collect()),
             ..Options::electing().with_short_log((50, 20))
@@ -135,7 +136,7 @@ impl Bed {
         let alone =
             wait_for("they lead", timed(ALONE_MAX, 5 * ALONE_MAX), || self.is_led(file, &refused))
                 .await;
-        // Usually the two nodes wait for the third.
+        // Usually the damaged node and the lagging node elect no leader until the third node starts.
         if let Ok(led) = alone {
             led?;
             self.compare().await.context("with the damaged and the late node alone")?;

@@ -1,6 +1,6 @@
-//! Nodes that are far apart. The simulation has the exact cases, with the default timers. // N10
+//! Tests with nodes that are far apart. The simulation covers the exact cases, with the default timers. // N10
 //!
-//! At 1cde42b, a round trip above the heartbeat interval of 50 ms stopped all writes.
+//! At commit 1cde42b, a round trip longer than the heartbeat interval of 50 ms stopped all writes.
 
 use std::process::Command;
 use std::time::Duration;
@@ -42,7 +42,7 @@ async fn place(cluster: &Cluster, far: Far, round_trip_ms: u64) -> anyhow::Resul
     nodes.into_iter().try_for_each(|node| cluster.slow(node, millis(by)))
 }
 
-/// Writes a value and reads it back until it is told to stop; returns how long each pair took.
+/// Writes a value and reads it back, repeatedly, until told to stop. Returns the duration of each pair of calls.
 async fn work(
     client: Client,
     name: String,
@@ -234,7 +234,7 @@ async fn near_nodes_fail_over_as_fast_as_in_the_last_release() -> anyhow::Result
     Ok(())
 }
 
-// Regression: the leader accepted the move, then refused all writes and prevented an election.
+// Regression: the leader agreed to hand over to a dead node, then refused all writes and prevented an election.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lead_is_not_moved_to_a_dead_node() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;

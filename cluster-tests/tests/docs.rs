@@ -8,7 +8,7 @@ pub(crate) fn read(path: &str) -> anyhow::Result<String> {
     Ok(std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path))?)
 }
 
-/// The code blocks of a text in one language.
+/// Returns the code blocks in `text` that are marked with `language`.
 pub(crate) fn blocks(text: &str, language: &str) -> Vec<String> {
     let mark = format!("```{language}\n");
     let blocks = text.split(&mark).skip(1).filter_map(|block| block.split("```").next());

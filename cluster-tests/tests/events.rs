@@ -13,7 +13,7 @@ fn stored(cluster: &Cluster, index: usize) -> Option<Vec<Event>> {
     Some(EventList::decode(&*list).ok()?.events)
 }
 
-/// Waits until the running nodes agree on their events, and one of those is the wanted event.
+/// Waits until the running nodes agree on their events, and those events include the wanted one.
 async fn agreed(
     cluster: &Cluster,
     what: &str,

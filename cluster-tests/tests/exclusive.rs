@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::raw::Raw;
 
 const TTL: Duration = millis(1000);
-/// Maximum time from the expiry of the killed creator's right to the next creator's callback.
+/// Maximum time from when a killed creator's right to create expires until the next creator's callback starts.
 const TAKEN_OVER_MAX: Duration = millis(350);
 
 /// What the callbacks of one value did.
@@ -109,7 +109,7 @@ async fn call(
     Ok(created.await?)
 }
 
-// S5: a frozen creator does nothing after it resumes. If it ignores the loss, its value is refused.
+// S5: a frozen creator does nothing after it resumes. If it ignores the loss of its right, its value is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -148,8 +148,8 @@ async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<(
     cluster.finish().await
 }
 
-// S5 S4: a failed creator passes the right to create on at once. A plain write wins over a creator. A caller that waits
-// too long fails.
+// S5 S4: when a creator fails, the right to create passes on at once. A plain write wins over a creator. A caller that
+// waits too long gets an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -168,7 +168,7 @@ async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     ensure!(created.is_ok_and(|created| created.created), "the right was free");
     ensure!(began.elapsed() < bound(millis(1000)), "it was not passed on at once");
 
-    // The creator is told that there is a value, and gets it.
+    // If a plain write creates the value first, the creator gets that value instead of its own.
     let created = client
         .state()
         .create_exclusive(object, "overtaken", long, async |creator| {
@@ -184,7 +184,7 @@ async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let created = created.map_err(|error| anyhow::anyhow!("{error:?}"))?;
     ensure!(!created.created && created.value == b"plain", "{created:?}");
 
-    // A cancelled call gives up the right.
+    // A cancelled call gives up the right to create.
     let begun = Arc::new(tokio::sync::Notify::new());
     let holding = tokio::spawn({
         let (state, begun) = (client.state(), begun.clone());

@@ -45,7 +45,7 @@ async fn rows_come_into_an_empty_cluster_under_their_ids() -> anyhow::Result<()>
         ),
     );
 
-    // Importing again changes nothing, also from stdin.
+    // Importing again changes nothing, even when the input comes from stdin.
     let repeated = to.ok(&importing)?;
     ensure!(repeated.contains(&format!("imported  0 rows, {all} were there")), "{repeated}");
     let piped =

@@ -81,12 +81,12 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
     report("leader frozen: to the first write of a new client", &new);
     ensure!(took.worst() < bound(Duration::from_secs(3)), "{took}");
     ensure!(lags.worst() < bound(millis(150)), "{lags}");
-    // The median, because an election may need a second round.
+    // Check the median, because an election may need a second round.
     ensure!(new.median() < bound(Duration::from_secs(1)), "{new}");
     cluster.finish().await
 }
 
-/// Waits until another of the three nodes claims to lead, and returns that time.
+/// Waits until a node other than `old` claims to lead, and returns the time at which the claim was seen.
 async fn successor(cluster: &Cluster, old: usize) -> anyhow::Result<Instant> {
     let began = Instant::now();
     loop {

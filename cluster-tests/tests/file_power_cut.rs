@@ -11,12 +11,12 @@ use holdfast_cluster_tests::loopfs::{self, LoopFs};
 use holdfast_cluster_tests::saver::{self, SaverProcess};
 use holdfast_cluster_tests::{report, scale};
 
-/// Sparse: only what is written takes space.
+/// Size of the disk. The image is sparse, so only written data takes space.
 const DISK_BYTES: u64 = 1 << 30;
 const SAVERS: usize = 3;
-/// Trees per saver, more than it can save before the cut.
+/// Number of trees per saver. A saver cannot save this many before the power cut.
 const ROUNDS: usize = 1000;
-/// Acknowledgements before a cut. The file system has space for about a thousand files.
+/// Number of acknowledgements before a power cut. The file system has space for about a thousand files.
 const ACKS: usize = 45;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,5 @@
-//! Nodes started by a unit file: what probes and the service manager see, and what happens to a member without its disk
-//! or its address. // N1 N10
+//! Tests nodes that a systemd unit starts: what probes and the service manager see, and what happens to a member that
+//! has lost its disk or its address. // N1 N10
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
@@ -92,7 +92,7 @@ async fn a_node_that_waits_to_join_is_alive_and_not_ready() -> anyhow::Result<()
     ensure!(page.status == 503 && page.kind.starts_with("text/html"), "{page:?}");
     ensure!(page.body.contains("waits to join"), "{page:?}");
 
-    // A call waits for the node, on the same connection.
+    // A call on the same connection waits until the node has joined.
     let channel = connect(&own).await?;
     let mut asked = holdfast_proto::v1::cluster_client::ClusterClient::new(channel);
     let early =

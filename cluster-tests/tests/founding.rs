@@ -36,11 +36,11 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
         node.kill();
     }
 
-    // A directory with the remains of a node cannot be used for another node.
+    // A directory that contains files left by one node cannot be used for another node.
     fs::remove_file(dir.join("IDENTITY"))?;
     serve()?.refused(8, "bad-identity", "restore IDENTITY")?;
     form()?.refused(8, "bad-identity", "restore IDENTITY")?;
-    // As if the disk were not mounted.
+    // Simulate a disk that is not mounted.
     fs::remove_dir_all(&dir)?;
     serve()?.refused(2, "no-cluster-here", "holdfast form")
 }

@@ -49,7 +49,7 @@ impl Values {
 /// Uses up all free space.
 fn fill(disk: &LoopFs) -> anyhow::Result<()> {
     let file = File::options().create(true).append(true).open(disk.path().join("filler"))?;
-    // Blocks that were just freed count only after a sync.
+    // Blocks that were just freed count as free space only after a sync.
     rustix::fs::syncfs(&file)?;
     for bytes in [free(&disk.path())?, 1 << 20, 1 << 10] {
         loop {
@@ -125,12 +125,12 @@ async fn overwrites_leave_room_for_masters_and_deletes() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Regression: without a free byte, no node started, so nothing could be deleted.
+/// Regression: no node could start on a completely full disk, so nothing could be deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
     let Some((disks, cluster)) = start(1).await? else { return Ok(()) };
     let (disk, values) = (&disks[0], Values::of(&cluster).await?);
-    // These fill most of the log's first file.
+    // These writes fill most of the log's first file.
     for nth in 0..8 {
         ensure!(values.set(nth, 0).await?, "there is room");
     }
@@ -155,10 +155,10 @@ async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Regression: with a restart after every 100 MB, nothing was ever purged.
+/// Regression: the log was never purged if the node restarted after every 100 MB of writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_keeps_its_limit_across_restarts() -> anyhow::Result<()> {
-    /// 128 MiB before the node's initial snapshot, plus the rest of the first and the last file.
+    /// Maximum log size: 128 MiB before the node's initial snapshot, plus the rest of the first and last log files.
     const LOG_BYTES_MAX: u64 = (128 + 2 * 8) << 20;
     let cluster = Cluster::start(1, Options::default()).await?;
     let values = Values::of(&cluster).await?;

@@ -1,5 +1,5 @@
-//! A lease with a grace period expires soon after its holder's connection breaks. It survives node restarts, and its
-//! holder learns of a loss in time.
+//! A lease with a grace period expires soon after its holder's connection breaks. Such a lease survives node restarts.
+//! If the lease is lost, its holder finds out in time.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use tonic_types::StatusExt as _;
 /// Maximum time from the expiry of a lease to the heir's grant.
 const TAKE_OVER_MAX: Duration = millis(350);
 
-/// Far longer than a test waits, so a lease that ends sooner was shortened.
+/// A ttl far longer than any test waits. A lease that ends during a test must therefore have been shortened.
 fn ttl() -> Duration {
     timed(Duration::from_secs(60), LONG_TTL)
 }
@@ -139,7 +139,7 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
             match round % 3 {
                 0 => proxy.cut().await?,
                 1 => proxy.stall(),
-                // Stall only this direction. If only the answers were stalled, the renewals would still arrive without
+                // Stall only the requests. If only the answers were stalled, the renewals would still arrive without
                 // the holder knowing.
                 _ => proxy.up(holdfast_cluster_tests::Flow::Stall),
             }
@@ -218,7 +218,7 @@ async fn attach(channel: &Channel, namespace: &str, silence_ms: u32) -> Result<A
 /// A holder that must keep its lease, and the means to check that it did.
 struct Kept {
     holder: LeaseHolder,
-    /// A client that no fault affects.
+    /// A client that is not affected by any fault.
     client: Client,
     source: i64,
     /// The token rises with every grant, so a changed token reveals an interruption.

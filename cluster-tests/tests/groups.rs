@@ -21,7 +21,7 @@ type Owner = Option<(i64, u64)>;
 // C7 C4 C5 W1
 struct Seen {
     members: BTreeMap<String, BTreeSet<i64>>,
-    /// The owner of each group, and the highest token that it has had.
+    /// The owner of each group. `tokens` has the highest token that each group has had.
     owners: BTreeMap<String, Owner>,
     tokens: BTreeMap<String, u64>,
     grants: usize,
@@ -29,7 +29,7 @@ struct Seen {
 
 impl Seen {
     /// Checks all changes of one revision. A group's members must change together, to one owner. The group must go from
-    /// unowned to owned or back, and its tokens must rise.
+    /// unowned to owned, or from owned to unowned. The group's tokens must rise.
     fn take_in(&mut self, changes: &[Change]) -> anyhow::Result<()> {
         let mut changed: BTreeMap<&str, Vec<(i64, Owner)>> = BTreeMap::new();
         for change in changes {

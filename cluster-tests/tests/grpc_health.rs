@@ -135,7 +135,7 @@ async fn both_versions_of_reflection_list_and_describe_every_service() -> anyhow
                 file.service.iter().map(|it| format!("{}.{}", file.package(), it.name()));
             ensure!(names.any(|name| name == *service), "{version}: {service} in {}", file.name());
         }
-        // A request has at most 2,048 bytes, five of which are keys and lengths here.
+        // A request has at most 2,048 bytes. In this request, field keys and lengths take five of them.
         let (longest, too_long) = ("h".repeat(2043), "h".repeat(2044));
         ensure!(reflect(&channel, version, &longest, list()).await?.is_some());
         ensure!(reflect(&channel, version, &too_long, list()).await?.is_none());
@@ -143,7 +143,7 @@ async fn both_versions_of_reflection_list_and_describe_every_service() -> anyhow
     cluster.finish().await
 }
 
-/// The messages of both versions have the same fields.
+/// The messages of both versions of the reflection service have the same fields.
 async fn reflect(
     channel: &Channel,
     version: &str,

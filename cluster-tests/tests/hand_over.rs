@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-/// Longer than a hand-over takes, and shorter than an election time-out.
+/// Time limit for a read: longer than a hand-over takes, and shorter than an election timeout.
 const READ_MAX: Duration = millis(100);
 /// How long a node may take to stop.
 const STOP_MAX: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
-//! Calls are held while there is no leader, up to a limit per connection and a limit in bytes. Held calls are executed
-//! once there is a leader again. // G3, G9
+//! A node holds calls while there is no leader. The number of calls per connection and their total size are limited.
+//! Held calls are executed once there is a leader again. // G3, G9
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,17 +20,17 @@ use tonic_types::StatusExt as _;
 use crate::metrics::Exposition;
 use crate::raw::Raw;
 
-/// Maximum bytes of calls that a node holds.
+/// Maximum total size of the calls that a node holds, in bytes.
 const HELD_BYTES_MAX: u64 = 64 << 20;
 /// Exactly this many calls with large values fit into the limit.
 const LARGE_CALLS: u64 = 64;
 const LARGE_VALUE_BYTES: usize = (1 << 20) - 512;
 /// Maximum calls in flight on one connection.
 const CALLS_PER_CONNECTION_MAX: u64 = 256;
-/// Far longer than a status call takes.
+/// How long to wait before a status call counts as unanswered. Such a call normally takes far less.
 const NO_ANSWER_WITHIN: Duration = millis(500);
 
-/// A node that is left without a leader, and a connection to it with a session.
+/// A node that has no leader, a connection to that node, and a session.
 struct Left {
     cluster: Cluster,
     node: usize,
@@ -79,14 +79,14 @@ impl Left {
         async move { client.set_state(request).await }
     }
 
-    /// How many calls are held, and their bytes.
+    /// Returns the number of held calls, and their total size in bytes.
     async fn held(&self) -> Option<(f64, f64)> {
         let now = Exposition::of(&self.cluster, self.node).await.ok()?;
         let value = |name| now.value(&format!(r#"holdfast_{name}{{queue="held"}}"#));
         value("waiting_calls").zip(value("waiting_bytes"))
     }
 
-    /// Waits until this many calls are held, and returns their bytes.
+    /// Waits until `calls` calls are held, and returns their total size in bytes.
     async fn all_held(&self, calls: u64) -> anyhow::Result<f64> {
         let what = format!("{calls} calls are held");
         let held = async || self.held().await.filter(|(held, _)| *held == calls as f64);

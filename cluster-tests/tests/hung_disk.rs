@@ -1,4 +1,5 @@
-//! Hung disks, and disks without free inodes: which node leads, what keeps working, and how it is reported. // N9
+//! Tests hung disks, and disks without free inodes: which node leads, what keeps working, and how the problem is
+//! reported. // N9
 //!
 //! A disk hangs here as if its controller were stuck: every write and sync blocks until the file system is thawed.
 
@@ -19,9 +20,9 @@ use tokio::time::Instant;
 use crate::metrics::Exposition;
 
 const DISK: u64 = 1 << 30;
-/// One second to detect the hung write, plus an election.
+/// Time limit for leadership to move: one second to detect the hung write, plus an election.
 const MOVED_WITHIN: Duration = millis(2_000);
-/// Ten seconds without a hung write, plus one poll.
+/// Time limit for the alarm to clear: ten seconds without a hung write, plus one poll.
 const ALARM_OVER_WITHIN: Duration = millis(11_500);
 /// The time for which a node with a hung disk holds a read, plus the time for another node to answer.
 const READ_MAX: Duration = millis(300);
@@ -31,7 +32,7 @@ const STAYS_FOR: Duration = millis(3_000);
 const FLOOR_INODES: u64 = 2048 + 64;
 const INODES: u32 = 8_192;
 
-/// Starts three nodes, with the given disks for the first ones and n1 as leader. Clients stay with the nodes that they
+/// Starts three nodes, with n1 as leader. The first nodes use the given disks. Clients stay with the nodes that they
 /// are given.
 async fn start(disks: &[LoopFs]) -> anyhow::Result<(Cluster, TempDir)> {
     let others = tempfile::tempdir()?;
@@ -156,7 +157,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
         ensure!(alarms(&cluster, 1).await?.is_empty() && alarms(&cluster, 2).await?.is_empty());
         tokio::time::sleep(millis(timed(0, 100))).await;
     }
-    // W1: a waiter on that node would never learn of its grant.
+    // W1: a waiter on the node with the hung disk would never learn of its grant.
     let has_ended = async || (cluster.status(0).await.ok()?.watches == 0).then_some(());
     cluster.wait("n1 ends its watches", has_ended).await?;
     drop(frozen);
@@ -214,7 +215,7 @@ async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> 
     cluster.finish().await
 }
 
-/// More than the number of a node's short-lived files, such as `HEARD.new`.
+/// An upper bound on the number of a node's short-lived files, such as `HEARD.new`.
 const PASSING_FILES: u64 = 8;
 
 /// Creates empty files until only `leave` inodes are free.
@@ -228,7 +229,7 @@ fn use_inodes_up(disk: &LoopFs, leave: u64) -> anyhow::Result<PathBuf> {
     Ok(ballast)
 }
 
-// Regression: a node without inodes stopped, and reported a lack of bytes.
+// Regression: a node without free inodes stopped, and reported a lack of disk space instead.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Result<()> {
     let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
@@ -241,7 +242,7 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
         state.set(object, &format!("value-{value}"), large.clone()).await?;
     }
 
-    // The other two are a majority.
+    // The other two nodes form a majority.
     let first = use_inodes_up(&disks[0], FLOOR_INODES - PASSING_FILES)?;
     cluster.leader_other_than(0, bound(MOVED_WITHIN)).await?;
     state.set(object, "more", large.clone()).await.context("the other two have inodes")?;

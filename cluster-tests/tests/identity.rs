@@ -28,7 +28,7 @@ async fn a_wiped_directory_under_an_old_id_is_refused() -> anyhow::Result<()> {
     let join = || cluster.serve_until_end(follower, &["--join", &cluster.endpoints().join(",")]);
     let remove = format!("holdfast members remove n{}", follower + 1);
     refused(&join()?, "wiped-directory", 8, &[&remove, "--node-id"])?;
-    // A second try is refused too.
+    // A second attempt to join is refused too.
     refused(&join()?, "wiped-directory", 8, &[&remove])?;
 
     cluster.written_everywhere().await?;
@@ -129,7 +129,7 @@ async fn a_copy_started_as_moved_beside_its_original_is_refused() -> anyhow::Res
         // The copy is refused with any flags, and on every try.
         for more in [&["--moved"][..], &[], &["--moved"]] {
             let ended = run_holdfast(&serve_args(&copy, &ports, more), &[], HANG)?;
-            // Either the copy is already outdated, or its original is found alive.
+            // The copy is refused either because it is already outdated, or because the original node is still running.
             let is_outdated = ended.stderr.contains("error[outdated-directory]");
             let code = if is_outdated { "outdated-directory" } else { "copied-directory" };
             refused(&ended, code, 8, &[]).with_context(|| format!("a copy {name}, {more:?}"))?;
@@ -216,7 +216,7 @@ async fn a_node_that_came_back_on_other_ports_is_found_there() -> anyhow::Result
     std::fs::rename(&dir, &moved_to)?;
     let args = serve_args(&moved_to, &ports, &[]);
     found_where_it_is_now(&cluster, args).await?;
-    // Move it back.
+    // Move the directory back.
     std::fs::rename(&moved_to, &dir)?;
     cluster.start_node(follower)?;
     cluster.settled().await?;
@@ -253,8 +253,8 @@ fn a_read_only_file_system_is_named() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts a node with these arguments, waits until the members know its client endpoint and a
-/// write reaches it, and kills it.
+/// Starts a node with these arguments. Waits until the members know the node's client endpoint and a write reaches the
+/// node. Then kills the node.
 async fn found_where_it_is_now(cluster: &Cluster, mut args: Vec<String>) -> anyhow::Result<()> {
     let endpoint = argument(&mut args, "--client-addr").clone();
     let log = cluster.dir().join("elsewhere.log");
@@ -299,14 +299,14 @@ pub(crate) fn copy_node(cluster: &Cluster, index: usize, to: &Path) -> anyhow::R
     let Some(pid) = cluster.pid(index) else { return copy_dir(&cluster.data_dir(index), to) };
     cluster.pause(index)?;
     let pid = Pid::from_raw(pid.try_into()?).context("a pid")?;
-    // This returns when all threads have stopped.
+    // This call returns when all threads have stopped.
     waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED)?;
     copy_dir(&cluster.data_dir(index), to)?;
     cluster.resume(index)
 }
 
-/// Gives a stopped node's directory a new inode at the same path. The original is kept, so that the copy cannot reuse
-/// its inode.
+/// Gives a stopped node's directory a new inode at the same path. The original directory is kept, so that the copy
+/// cannot reuse the old inode.
 fn move_to_another_disk(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
     let (dir, copy) = (cluster.data_dir(node), cluster.dir().join("copy"));
     copy_dir(&dir, &copy)?;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const CIRCLE_MAX: usize = 3;
-/// Imports that do not count: the crate, the importing module, the start of the imported path, and why.
+/// Imports that are exempt. Each entry has the crate, the importing module, a prefix of the path, and the reason.
 const EXCEPTIONS: &[(&str, &str, &str, &str)] = &[
     ("node", "crate::runtime", "crate::sim", "the feature `sim` replaces tokio"),
     ("node", "crate::raft::network", "crate::sim", "the feature `sim` replaces sockets"),
@@ -156,7 +156,7 @@ impl Crate {
         self.files.iter().map(of_file).collect()
     }
 
-    /// The root is above all rooms. `None` for a room that is not listed.
+    /// Returns the level of a module's room, or `None` if the room is not listed. The root is above all rooms.
     fn level(&self, module: &str) -> Option<(usize, &str)> {
         let Some(room) = module.split("::").nth(1) else { return Some((0, "")) };
         self.levels.get_key_value(room).map(|(room, level)| (*level, room.as_str()))

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Flow, HANG, Options, Proxy, millis, wait_for};
 
-/// Large enough that a proxy holding this many bytes must hold the whole request.
+/// The value is so large that a proxy holding this many bytes must be holding the whole request.
 const VALUE: [u8; 8192] = [7; 8192];
 
 /// A write of an unchanged value is answered without a log entry, so no outcome is stored. The client sends a second

@@ -1,5 +1,5 @@
-//! A master that dies, freezes or is cut off loses its change sources in time. Its heir gets them soon, and the master
-//! learns of the loss first.
+//! A master that dies, freezes or is cut off loses its change sources in time. The heir gets the sources soon, and the
+//! old master learns of the loss before the heir gets them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use holdfast_cluster_tests::{
     bound, holder, is_timed, lasting, lease, millis, report, scale, timed, wait_for,
 };
 
-/// Maximum time from the expiry of a dead master's lease until others own all its claims.
+/// Maximum time from the expiry of a dead master's lease until other masters own all of its change sources.
 const TAKE_OVER_MAX: Duration = millis(350);
 
 // M4 M7 C4 C5 C6
@@ -264,7 +264,7 @@ struct Grant {
     at_us: u64,
 }
 
-/// Retries claiming the sources until it owns all of them.
+/// Claims the sources repeatedly until the holder owns all of them.
 async fn claim_all(holder: &LeaseHolder, sources: &[i64]) -> anyhow::Result<Vec<Grant>> {
     let every = millis(timed(50, 200));
     let mut wanted = sources.to_vec();

@@ -12,17 +12,17 @@ use holdfast_cluster_tests::{Cluster, HANG, Options, timed};
 
 use crate::object_store::reads;
 
-/// About 14 MB with metadata. That is far more than is in flight at once, so killing a node loses the rest of the
-/// listing.
+/// Number of objects, about 14 MB with metadata. That is far more than is in flight at once, so killing a node loses
+/// the rest of the listing.
 const COUNT: usize = 2000;
 const SAVED_AT_ONCE: usize = 100;
 const METADATA_ENTRIES: usize = 7;
 const METADATA_VALUE_BYTES: usize = 1000;
 
-/// Returns a cluster, a store on it, the node that the store asks, and the ids of the stored objects.
+/// Returns a cluster, a store on that cluster, the node that the store asks, and the ids of the stored objects.
 ///
-/// That node is the leader in a timed run. Otherwise it is a follower, so that no election is needed and no election
-/// can move the store to another node.
+/// In a timed run, the store asks the leader. Otherwise the store asks a follower, so that no election is needed and no
+/// election can move the store to another node.
 async fn filled() -> anyhow::Result<(Cluster, ClusterStore, usize, Vec<Id>)> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     let asked = timed(cluster.leader().await?, cluster.follower().await?);

@@ -1,4 +1,4 @@
-//! The command line's local cluster, with its network cut, slowed and healed as a user would.
+//! Tests the command line's local cluster. The tests cut, slow and heal its network as a user would.
 
 use std::time::Instant;
 
@@ -70,7 +70,7 @@ async fn a_local_cluster_is_cut_and_healed() -> anyhow::Result<()> {
     ensure!(slow["slow"] == json!([{ "node": "n3", "delay_ms": 50 }]), "{slow}");
     local.run("local slow n3 11s")?.fails(2, &[])?;
 
-    // A node that joins is in the network too.
+    // A node that joins later also becomes part of the simulated network.
     local.json("local heal")?;
     healthy(&local).await?;
     local.json("local join")?;

@@ -43,7 +43,7 @@ impl Shell {
         Ok(Shell { child, said: String::new() })
     }
 
-    /// Reads more of its output. Returns false once no process can write to it.
+    /// Reads more of the script's output. Returns false once no process can write any more output.
     async fn read(&mut self) -> anyhow::Result<bool> {
         let (stdout, mut bytes) = (self.child.stdout.as_mut().context("stdout")?, Vec::new());
         let read = timeout(HANG, stdout.read_buf(&mut bytes)).await;
@@ -52,7 +52,7 @@ impl Shell {
         Ok(count > 0)
     }
 
-    /// Waits for that output, and then types these keys.
+    /// Waits until the script prints `prompt`, and then types `keys`.
     async fn answer(&mut self, prompt: &str, keys: &str) -> anyhow::Result<()> {
         while !self.said.contains(prompt) {
             ensure!(self.read().await?, "no {prompt:?} in {:?}", self.said);
@@ -60,7 +60,7 @@ impl Shell {
         Ok(self.child.stdin.as_mut().context("stdin")?.write_all(keys.as_bytes()).await?)
     }
 
-    /// All its output.
+    /// Waits for the script to end, and returns all its output.
     async fn end(mut self) -> anyhow::Result<String> {
         while self.read().await? {}
         self.child.wait().await?;

@@ -47,7 +47,7 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970")
 }
 
-/// At full scale each host fires at the start of each period by its own clock. Otherwise all fire once, together.
+/// At full scale, each host calls at the start of each period by its own clock. Otherwise all call once, together.
 #[tokio::test(flavor = "multi_thread")]
 async fn three_hosts_run_each_period_once() -> anyhow::Result<()> {
     if is_full() && !Path::new("/usr/bin/faketime").exists() {
@@ -60,7 +60,7 @@ async fn three_hosts_run_each_period_once() -> anyhow::Result<()> {
     let length = scale(length.as_str(), LONG);
     let host = async |options: &[&str], skew: i64, is_down_every: u64| {
         let mut runs = Vec::new();
-        // The hosts that are ahead miss some periods, so that each host gets runs.
+        // The hosts whose clocks are ahead skip some periods, so that every host gets to run the command.
         for period in (0..periods).filter(|period| (period + 1) % is_down_every != 0) {
             if is_full() {
                 let due = ((first + period) * seconds).saturating_add_signed(-skew);
@@ -108,7 +108,7 @@ async fn record_is_bounded_and_only_an_equal_period_is_skipped() -> anyhow::Resu
     let kept: Vec<String> = state.list(object).await?.into_iter().map(|item| item.name).collect();
     ensure!(kept == keys, "{kept:?}");
 
-    // A failed run counts, and a skipped caller does not wait for the lock.
+    // A failed run counts as the period's run. A skipped caller does not wait for the lock.
     let held = client.locks().lock("job").hold().await?;
     let skipped = call(&endpoint, 0, &["job", "--once-per", "876000h", "-o", "json"]).await?;
     let said: Value = serde_json::from_slice(&skipped.stdout)?;
@@ -179,7 +179,7 @@ async fn record_without_an_answer_gives_one_run_or_says_that_there_was_none() ->
     cluster.finish().await
 }
 
-/// Forwards connections to the proxy, and stalls its answers when the first record passes. Returns only on error.
+/// Forwards connections to the proxy. Stalls the answers when the first record passes. Returns only on error.
 async fn stall_at_the_record(
     listener: TcpListener,
     proxy: &Arc<Proxy>,

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 const CAPACITY: u64 = 10;
 const TTL: Duration = Duration::from_secs(2);
-/// The workers' weights, assigned in rotation. `None` specifies no capacity, like a released client.
+/// The workers' weights, assigned in rotation. `None` specifies no capacity, like a client of an earlier release.
 const WEIGHTS: [Option<u64>; 8] =
     [Some(1), Some(2), None, Some(1), Some(7), Some(3), Some(CAPACITY), Some(4)];
 
@@ -92,7 +92,7 @@ async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Resul
     cluster.finish().await
 }
 
-/// Holds the lock repeatedly. Occasionally the worker abandons the lock, but relies on it until the lease expires.
+/// Takes the lock repeatedly. Occasionally the worker abandons the lock, but relies on it until the lease expires.
 async fn work(lock: NamedLock, worker: usize, storm: Arc<Storm>) -> Result<(), Error> {
     let (lock, weight) = match WEIGHTS[worker % WEIGHTS.len()] {
         Some(weight) => (lock.capacity(CAPACITY).weight(weight), weight),

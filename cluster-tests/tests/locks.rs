@@ -31,7 +31,7 @@ done"#;
 struct Holder(Child);
 
 impl Holder {
-    /// Takes a lock, and records timestamps while it holds it.
+    /// Takes a lock, and records timestamps while the lock is held.
     fn start(
         endpoints: &[String],
         options: &[&str],
@@ -59,7 +59,7 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        // An error means that it has already exited.
+        // An error means that the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -120,7 +120,7 @@ async fn held_lock_is_shown_and_fences_writes() -> anyhow::Result<()> {
     ensure!(cluster.status(0).await?.masters_alive == 0, "a holder is no master");
     ensure!(cluster.ok("lock list")?.contains("nightly"));
 
-    // Asking with different slots is refused with an explanation.
+    // A request with a different number of slots is refused with an explanation.
     cluster.run("lock nightly -- true")?.fails(5, &["has 2 slots"])?;
     // A write under the fence succeeds while the lock is held.
     let write = format!("state set nightly last 1 --lock nightly:{fence}");
@@ -166,7 +166,7 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
 async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let locks = cluster.client().locks();
-    // The outage lasts until this lease is lost. That takes longer than the waiter's ttl and timeout.
+    // The outage lasts until this lease is lost, and so outlasts both the waiter's ttl and its timeout.
     let short = lasting(TTL / 2);
     let held =
         locks.hold("job", &LockOptions { ttl: short * timed(4, 2), ..Default::default() }).await?;
@@ -267,7 +267,7 @@ enum Fate {
     /// Killed together with the reader of its error output, as in a pipeline or under cron.
     KilledWithReader,
     GuardKilled,
-    /// `pkill -9 -f holdfast`.
+    /// The holder and its guard are both killed, as by `pkill -9 -f holdfast`.
     BothKilled,
     /// The killed holder has a long ttl, and a grace period as short as the other holders' ttl.
     KilledWithGrace,
@@ -287,7 +287,7 @@ const FATES: [Fate; 7] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
-    // Each round has its own lock, so only a timed run needs to run them sequentially.
+    // Each round has its own lock, so only a timed run needs to run the rounds sequentially.
     let rounds = (0..scale(4, 1) * FATES.len()).map(|round| succeed_holder(&cluster, round));
     let took: Vec<Duration> =
         futures::stream::iter(rounds).buffered(timed(1, 3)).try_collect().await?;
@@ -297,7 +297,7 @@ async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Resu
         &format!("holder of a lock killed, frozen or cut off, {ttl} s ttl: to the next command"),
         &took,
     );
-    // A quarter of a second, as for change sources, plus the time to start a process.
+    // Allow a quarter of a second, as for change sources, plus the time to start a process.
     ensure!(took.worst() <= lasting(TTL) + bound(millis(500)), "{took}");
     cluster.finish().await
 }
@@ -420,7 +420,7 @@ async fn work(
 ) -> anyhow::Result<(usize, Duration)> {
     let (name, slots) = (format!("storm-{slots}"), slots.to_string());
     let options = [&name, "--ttl", "2s", "--slots", &slots];
-    // As soon as the command has the lock, it signals the holder, which is the parent of the command's guard.
+    // As soon as the command has the lock, the command signals the holder, which is the parent of its guard.
     let to_holder = |signal| {
         format!(
             "read -r _ _ _ holder _ </proc/$PPID/stat\nkill -{signal} $holder\n: >\"$0.{worker}\"\n"

@@ -71,7 +71,7 @@ async fn a_closed_stdout_is_logged() -> anyhow::Result<()> {
     says("stopped").context("it did not stop in good order")
 }
 
-/// One error occurs before the log is started. The other, a directory without a cluster, occurs after.
+/// One error occurs before logging starts. The other error, a directory without a cluster, occurs afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_has_its_exit_code_whatever_becomes_of_its_message() -> anyhow::Result<()> {
     let (_reader, full) = full()?;
@@ -101,7 +101,7 @@ fn full() -> io::Result<(PipeReader, PipeWriter)> {
     Ok((reader, writer))
 }
 
-/// `holdfast serve` in an empty directory. Dropping it kills the process.
+/// A `holdfast serve` process in an empty directory. Dropping this value kills the process.
 struct Node {
     child: Child,
     ports: Vec<Port>,
@@ -153,7 +153,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // An error means that it has already exited.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

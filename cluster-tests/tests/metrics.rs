@@ -111,7 +111,7 @@ async fn what_is_documented_is_shown_and_nothing_else() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Does a little of everything on the leader. It leaves a queued lease, an upload and a watch open.
+/// Makes a few calls of every kind on the leader. Leaves behind a queued lease, an open upload and an open watch.
 async fn do_something(raw: &mut Raw) -> anyhow::Result<()> {
     let object = raw.object("demo", "Test").await?;
     for number in 0..10 {
@@ -150,8 +150,8 @@ async fn values_are_those_of_what_happened() -> anyhow::Result<()> {
     let status = cluster.status(leader).await?;
     let now = |name: &str| after.known(name);
     let rose = |name: &str| after.since(&before, name);
-    // The writes were: an object, ten values, a master twice, a source, a claim, a place in the claim's queue and an
-    // upload.
+    // The writes were for an object, ten values, a master (twice), a source, a claim, a place in the claim's queue and
+    // an upload.
     for (name, count) in [
         (r#"writes_total{outcome="applied"}"#, 17.0),
         (r#"writes_total{outcome="refused"}"#, 1.0),

@@ -18,7 +18,7 @@ const CLIENTS: usize = 8;
 const WRITERS: usize = 256;
 /// How often the probe writes, whether or not its last write has been answered.
 const PROBE_EVERY: Duration = Duration::from_millis(5);
-/// The longest that a write may wait while a snapshot is streamed.
+/// Maximum time that a write may wait while a snapshot is streamed.
 const STALL_MAX: Duration = Duration::from_millis(50);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,7 +82,7 @@ async fn a_million_keys() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Waits until a node has caught up, and reports how long that took and the writers' latency meanwhile.
+/// Waits until a node has caught up. Reports how long that took, and the writers' latency during that time.
 async fn caught_up(
     cluster: &Cluster,
     node: usize,
@@ -157,7 +157,7 @@ impl Probe {
         let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
             let mut writes = JoinSet::new();
-            // An unoptimised cluster on a busy machine cannot keep the timed pace.
+            // An unoptimised cluster on a busy machine cannot keep up with the pace of a timed run.
             let every = if is_timed() { PROBE_EVERY } else { 20 * PROBE_EVERY };
             let begin = Instant::now();
             for number in 0_u32.. {

@@ -148,7 +148,7 @@ async fn dropped_lock_is_free_after_close(cluster: &Cluster) -> anyhow::Result<(
     let hold = async |name| lasting_lock(&program, name).hold().await;
     let (dropped, kept) = (hold("dropped").await?, hold("kept").await?);
     hold("abandoned").await?.abandon();
-    // A thread without a runtime.
+    // Drop the lock on a thread that has no runtime.
     ensure!(std::thread::spawn(move || drop(dropped)).join().is_ok());
     program.close().await?;
     for (name, is_freed) in [("dropped", true), ("kept", false), ("abandoned", false)] {

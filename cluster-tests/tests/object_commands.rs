@@ -1,4 +1,4 @@
-//! `holdfast object` shows its progress when it takes long. `transcripts/node/object.txt` has its other output.
+//! `holdfast object` shows progress during a long operation. `transcripts/node/object.txt` tests its other output.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Ended, HANG, Options, User, bound, is_timed, millis, noise};
 
-/// How long a command waits before it prints a progress line, if it is not on a terminal.
+/// How long a command waits before it prints a progress line, when the output is not a terminal.
 const LINE_AFTER: Duration = Duration::from_secs(2);
 
 // UX.md rule 1: on a terminal, a bar appears after half a second.

@@ -248,7 +248,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
     ensure!(!loader.is_finished(), "it gave up");
     loader.abort();
 
-    // Now a permanent outage, with a timeout shorter than the default minute.
+    // Now test a permanent outage, with a timeout shorter than the default of one minute.
     let patient = make_store(&format!("{}?timeout_s=2", store.name()))?;
     cluster.wait("it loads within its timeout", async || patient.load(id).await.ok()).await?;
     cluster.kill_all();
@@ -315,7 +315,7 @@ async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
             store.remove(id).await?;
             last = Some(id);
         }
-        // Before a fork, and after it.
+        // Call the hooks that run before and after a process forks.
         store.pre_fork();
         store.post_fork();
         let id = store.save(&Object::new("Job", when)).await?;
@@ -325,7 +325,7 @@ async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
     };
     check("first").await?;
 
-    // A node that gets a snapshot and then becomes leader.
+    // Test a node that gets a snapshot and then becomes leader.
     let behind = cluster.follower().await?;
     let had = cluster.status(behind).await?.last_log_index;
     cluster.kill(behind);

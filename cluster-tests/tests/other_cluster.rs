@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt as _;
 
-/// How soon a call that names another cluster is refused.
+/// Maximum time until a call that names another cluster is refused.
 const REFUSED_WITHIN: Duration = Duration::from_millis(300);
 
 /// One call of each service and of each kind: unary or streaming, in either direction.
@@ -220,7 +220,7 @@ async fn writes_of_the_new_clusters_clients_all_land() -> anyhow::Result<()> {
     for nth in 0..8 {
         let (state, is_over) = (cluster.client().state(), is_over.clone());
         let object = state.get_object_id("shared", "test").await?;
-        // Programs of the old cluster that never look anything up again.
+        // Simulate programs of the old cluster that never look anything up again.
         old.spawn(async move {
             let stray = async || state.set(object, &format!("old-{nth}"), "stray").await;
             while !is_over.load(Ordering::Relaxed) {

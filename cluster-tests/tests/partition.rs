@@ -1,4 +1,4 @@
-//! Links between nodes that are cut in one or both directions, or slow.
+//! Tests links between nodes that are slow, or are cut in one or both directions.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
     let (took, healed) = (Percentiles::of(took), Percentiles::of(healed));
     report("leader cut off: cut to first acknowledged write", &took);
     report("leader cut off: heal to its first linearizable read", &healed);
-    // Longer than after a kill, because no connection breaks and every wait has to time out.
+    // The bound is longer than after a kill, because no connection breaks and every wait has to time out.
     ensure!(took.median() < bound(Duration::from_secs(2)), "{took}");
     ensure!(healed.worst() < bound(Duration::from_secs(5)), "{healed}");
     cluster.finish().await
@@ -131,7 +131,7 @@ async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A node that is 40 ms away delays no write, unless it leads.
+/// A node that is 40 ms away delays no write, unless that node is the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     let cluster = start(Options::default()).await?;
@@ -158,7 +158,7 @@ async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     cluster.slow(slow, Duration::from_secs(10))?;
     let far = tokio::time::timeout(HANG, writes(&state, object, "far")).await;
     far.context("it waits for the slow follower")??;
-    // Delayed bytes stay delayed, so the follower would need 10 s to catch up.
+    // Bytes already in flight keep their delay, so the follower would need 10 s to catch up.
     cluster.kill(slow);
     cluster.finish().await
 }

@@ -11,7 +11,7 @@ use holdfast_cluster_tests::ports::{self, Port};
 use holdfast_cluster_tests::{HANG, NodeProcess, holdfast, skip, wait_for};
 use rustix::process::Signal;
 
-/// Runs a command with the widest umask, and without root's right to change the files of other users.
+/// Runs a command with the most permissive umask, and without root's right to change the files of other users.
 const UNPRIVILEGED: &str = "umask 0 && exec setpriv --bounding-set=-all --inh-caps=-all \"$@\"";
 const NOBODY: u32 = 65_534;
 
@@ -47,7 +47,7 @@ async fn all_files_are_private_in_a_volume_of_another_user() -> anyhow::Result<(
     stop(&mut node)?;
     ensure!(open_files(&volume)? == [volume.clone()], "{:?}", open_files(&volume)?);
 
-    // Kubernetes does this to a volume at each mount.
+    // Kubernetes changes a volume's permissions like this at each mount.
     ensure!(Command::new("chmod").args(["-R", "g+rwX", &data]).status()?.success());
     stop(&mut serve(temp.path(), &data, &ports, "--secure").await?)?;
     succeed(&["restore", &backup, "--data-dir", &restored])?;
@@ -103,7 +103,7 @@ fn stop(node: &mut NodeProcess) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The files and directories at and below a path that give other users any permission.
+/// Lists the files and directories, at or below a path, on which other users have any permission.
 fn open_files(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let about = path.symlink_metadata()?;
     let is_open = about.mode() & 0o077 != 0 && !about.is_symlink();

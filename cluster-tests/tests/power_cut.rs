@@ -21,19 +21,19 @@ use holdfast_cluster_tests::{Cluster, HANG, Options, report, scale, skip, wait_f
 use tokio::sync::watch;
 
 const NODES: usize = 3;
-/// Sparse: only what is written takes space.
+/// Size of each disk. The image is sparse, so only written data takes space.
 const DISK_BYTES: u64 = 6 << 30;
 /// Number of most recently acknowledged objects that are read back after each cut.
 const OBJECTS_CHECKED: usize = 200;
-/// Clients, and so sessions and connections, that the writers share.
+/// Number of clients that the writers share. Each client has its own session and connections.
 const CLIENTS: u64 = 6;
-/// Larger values rotate through a few keys per writer. Smaller ones each get a new key.
+/// Values above this size rotate through a few keys per writer. Each smaller value gets a new key.
 const KEPT_BYTES_MAX: usize = 4096;
 const LARGE_KEYS: u64 = 3;
 /// At full scale the state exceeds 1 GB, and its snapshot has lower priority than writers that saturate all CPUs.
 const LARGE_SNAPSHOT_MAX: Duration = Duration::from_secs(600);
 
-/// What the writers know about a key: the number of the last acknowledged write, and of any later unanswered one.
+/// What the writers know about a key: the numbers of its last acknowledged write and of any later unanswered one.
 #[derive(Debug, Default, Clone, Copy)]
 struct Known {
     acked: Option<u64>,
@@ -45,7 +45,7 @@ type Ledger = BTreeMap<String, Known>;
 /// Acknowledged objects in save order, with the numbers from which their bodies are derived.
 type Objects = Vec<(Id, u64)>;
 
-/// Makes a disk of that size.
+/// A function that creates a disk of the given size.
 type MakeDisk = fn(&Path, u64) -> anyhow::Result<LoopFs>;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,7 +142,7 @@ impl Bed {
         for _ in 0..NODES {
             disks.push(make_disk(base, DISK_BYTES)?);
         }
-        // Under load each entry holds many requests, so this gives a few snapshots and purges per second.
+        // Under load each entry holds many requests, so these flags give a few snapshots and purges per second.
         let mut args = vec!["--snapshot-every-entries=20", "--log-keep-entries=5"];
         if is_unsafe {
             args.push("--unsafe-no-sync");
@@ -403,7 +403,8 @@ async fn keep(
     }
 }
 
-/// The body of an object, usually one value. One object in eight has several values, too large for a single save.
+/// Returns an object's body, usually one value. One body in eight has several values, and is too large for a single
+/// save.
 fn body_of(number: u64) -> Vec<u8> {
     let value = value_of(number);
     match number % 8 {

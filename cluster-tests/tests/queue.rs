@@ -38,7 +38,7 @@ async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Resul
     // Asking again changes nothing.
     let again = sources.await_claim(queue[1].id, source).await?;
     ensure!(again == Awaited::Waiting { ahead: 1 }, "{again:?}");
-    // Every tenth waiter dies, and every tenth leaves.
+    // Every tenth waiter dies, and another tenth leave the queue.
     let mut expected = Vec::new();
     for (nth, waiter) in queue.iter().enumerate() {
         match nth % 10 {
@@ -115,7 +115,7 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
 async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()> {
     const TTL: Duration = Duration::from_secs(3);
     const MOVES_EVERY: Duration = millis(900);
-    /// The bound of rule M7, plus that rule's allowance for leader changes. The elections themselves are excluded.
+    /// The bound of rule M7, plus that rule's allowance for leader changes. Time spent in elections is excluded.
     const LATE_MAX: Duration = millis(250 + 100 + 1000);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
@@ -155,7 +155,7 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
     cluster.finish().await
 }
 
-/// Waiters keep waiting for as long as the cluster cannot answer, including those that start during the outage.
+/// Waiters keep waiting for as long as the cluster cannot answer. So do waiters that start during the outage.
 // C6 G3
 #[tokio::test(flavor = "multi_thread")]
 async fn who_waits_outlasts_a_cluster_without_a_leader() -> anyhow::Result<()> {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// Maximum share of one core, for all live nodes together.
 const SHARE_MAX: f64 = 0.05;
-/// Far above an idle cluster without optimisation, and far below a node that spins.
+/// A share of one core that is far above an idle unoptimised cluster's, and far below a busy-looping node's.
 const SPINNING: f64 = 0.25;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,7 +39,7 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
         "idle, one follower down",
         format!("{:.1} % of one core over {:.0} s", 100.0 * share, took.as_secs_f64()),
     );
-    // A tick is 10 ms, and a short measurement has few of them.
+    // CPU time is counted in units of 10 ms, and a short measurement has few of them.
     let share_max = if is_timed() { scale(SHARE_MAX, 2.0 * SHARE_MAX) } else { SPINNING };
     ensure!(share < share_max, "{:.1} % of one core", 100.0 * share);
     let status = cluster.status(leader).await?;

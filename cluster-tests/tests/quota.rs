@@ -1,5 +1,5 @@
-//! A full quota and a full disk. Growth is refused with the reason and the numbers, everything that keeps masters alive
-//! continues, and space is reclaimed without an operator. // G9
+//! Tests a full quota and a full disk. Growth is refused with the reason and the numbers. Everything that keeps masters
+//! alive continues. Space is reclaimed without an operator. // G9
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,11 +18,11 @@ use crate::metrics::Exposition;
 use crate::raw::Raw;
 use crate::status::verdict;
 
-/// A quota of four of the longest values.
+/// A quota equal to four values of the maximum size.
 const QUOTA: u64 = 4 << 20;
 /// A twentieth of the quota.
 const VALUE_BYTES: usize = 200 << 10;
-/// Short in a timed run, so that a master with delayed keep-alives would lose its lease during the test.
+/// The ttl is short in a timed run, so that a master with delayed keep-alives would lose its lease in the test.
 const TTL: Duration = Duration::from_secs(2);
 /// Disk space kept free for three nodes, 128 MiB each. When growth is refused, each node may still have up to 32 MiB of
 /// rows waiting for a checkpoint.
@@ -101,7 +101,7 @@ impl Pile {
         Ok(())
     }
 
-    /// Adds values until a write is refused for this reason, and returns the refusal.
+    /// Adds values until a write is refused with `reason`, and returns the refusal.
     async fn grow_until(&mut self, reason: &str, most: u32) -> anyhow::Result<Error> {
         while self.values < most {
             match self.grow().await {
@@ -194,7 +194,7 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
     ensure!(counted.is_some_and(|count| count >= f64::from(round)), "{counted:?}");
     status_says(&cluster, 6, "quota-full: ")?;
 
-    // Deleting one value immediately makes space for exactly one.
+    // Deleting one value immediately makes space for exactly one new value.
     pile.shrink().await?;
     pile.grow().await.context("as much as was deleted")?;
     ensure!(pile.grow().await.is_err(), "and no more");

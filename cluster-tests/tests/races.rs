@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// The interval between races. It is short enough that nearly every election overlaps a race.
 const OPEN_EVERY: Duration = millis(50);
-/// Maximum races in flight at small scale, because an unoptimised cluster cannot keep the pace.
+/// Maximum number of races in flight at small scale, because an unoptimised cluster cannot keep up.
 const IN_FLIGHT_MAX: usize = 2;
 const DOWN_FOR: Duration = millis(500);
 
@@ -36,7 +36,7 @@ struct Seen {
     value: Vec<u8>,
     mod_revision: u64,
     source: i64,
-    /// The first and second round. The first winner releases the source in between.
+    /// The first and second round. The first round's winner releases the source before the second round.
     rounds: [Round; 2],
 }
 

@@ -12,7 +12,7 @@ const FIRST_NODE: &str = "127.0.0.1:7480";
 /// The marker that precedes a command's expected output.
 const PRINTS: &str = "#=>";
 
-/// A directory for running commands, with its own local cluster. Dropping it deletes both.
+/// A directory for running commands, with its own local cluster. Dropping this value deletes both.
 struct Scratch(User);
 
 impl Scratch {
@@ -35,7 +35,7 @@ impl Scratch {
             Some((command, prints)) => (command, Some(prints)),
             None => (line, None),
         };
-        // The ports of the page may be taken.
+        // The ports that the page uses may already be taken.
         let command = command.replace("cluster up ", "cluster up --base-port 0 ");
         let command = match command.starts_with("curl ") {
             true => command.replace(FIRST_NODE, &self.address()?),
@@ -62,7 +62,7 @@ impl Scratch {
         Ok(listed["members"][0]["address"].as_str().context("an address")?.to_owned())
     }
 
-    /// Waits until the status is degraded if the comment on the command's line says so, and healthy otherwise.
+    /// Waits for the expected status: degraded if the comment on the command's line says so, otherwise healthy.
     fn status(&self, command: &str) -> anyhow::Result<()> {
         let (began, exit) = (Instant::now(), if command.contains("degraded") { 6 } else { 0 });
         loop {
@@ -75,7 +75,7 @@ impl Scratch {
     }
 }
 
-/// Strips what differs between runs from a text: numbers and the amount of whitespace.
+/// Removes the parts of a text that differ between runs: numbers and the amount of whitespace.
 fn shape(text: &str) -> String {
     let words = text.split_whitespace().map(|word| match word.parse::<u64>() {
         Ok(_) => "N",
@@ -88,7 +88,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
 }
 
-/// The lines of all blocks of the page in a language, under a heading.
+/// Returns the lines of the page's code blocks that are under `heading` and marked with `language`.
 fn block(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
     let blocks = crate::docs::blocks_of("README.md", heading, language)?;
     let lines = blocks.iter().flat_map(|block| block.lines());

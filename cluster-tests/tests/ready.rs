@@ -23,7 +23,7 @@ async fn ready(cluster: &Cluster, index: usize) -> anyhow::Result<Page> {
     http::get(&cluster.endpoint(index), "/readyz").await
 }
 
-/// Waits until a node says that it is ready, or that it is not.
+/// Waits until a node's readiness check returns this HTTP status.
 async fn becomes(cluster: &Cluster, index: usize, status: u16) -> anyhow::Result<Page> {
     let what = format!("n{} answers {status}", index + 1);
     cluster

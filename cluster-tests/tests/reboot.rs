@@ -9,7 +9,7 @@ use anyhow::ensure;
 use holdfast_cluster_tests::loopfs::{self, LoopFs, Overlay};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
 
-/// Sparse, and larger than the space that a node keeps free.
+/// Size of the sparse disk image, larger than the space that a node keeps free.
 const DISK_BYTES: u64 = 1 << 30;
 
 #[tokio::test(flavor = "multi_thread")]

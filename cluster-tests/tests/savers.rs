@@ -120,7 +120,7 @@ async fn look(store: Arc<dyn Store>, is_over: watch::Receiver<bool>) -> anyhow::
     Ok(looks)
 }
 
-/// Lists the roots at one revision, and checks that the number of leaves matches them.
+/// Lists the roots at one revision, and checks that the number of leaves is right for those roots.
 async fn trees(store: &Arc<dyn Store>) -> anyhow::Result<BTreeSet<Id>> {
     let listing = tokio::time::timeout(HANG, whole_listing(store)).await;
     let all = listing.with_context(|| format!("no listing was whole within {HANG:?}"))??;

@@ -12,7 +12,7 @@ use holdfast_cluster_tests::{Cluster, Options, bytes_below, millis, report, scal
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Longer than the 3 s for which the leader waits.
+/// Duration of the stall, longer than the 3 s that the leader waits for an answer.
 const STALL: Duration = millis(4_000);
 const SNAPSHOT_EVERY: u64 = 100;
 const KEEP: u64 = 20;
@@ -24,7 +24,7 @@ const LOG_BYTES_MAX: u64 = 320 << 20;
 enum Log {
     /// Few entries are kept, so that the follower needs a snapshot.
     Short,
-    /// The default settings, and values that reach the limit in bytes.
+    /// The default settings, with values large enough to reach the log's size limit.
     Large,
 }
 

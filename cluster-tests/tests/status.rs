@@ -56,7 +56,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     let mut followers = ["n1", "n2", "n3"].to_vec();
     followers.retain(|node| *node != leader);
 
-    // The leader and a follower are down, so there is no leader.
+    // The old leader and one follower are down, so the cluster has no leader.
     local.ok(&format!("local kill {}", followers[0]))?;
     // This write needs the other follower, and tells that follower that the first write is committed.
     local.ok("state set demo other 1")?;
@@ -115,8 +115,8 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The leader itself may be the survivor. It reports how long the others have been silent, whether they are down or
-/// hung.
+/// The leader itself may be the only survivor. It then reports how long the other nodes have been silent, regardless of
+/// whether they are down or hung.
 #[test]
 fn a_leader_without_followers_is_no_quorum() -> anyhow::Result<()> {
     let local = up()?;
@@ -265,7 +265,7 @@ fn expect_states(user: &User, states: [&str; 3]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Polls until `status` reports this, because a kill or a restart takes a moment to show.
+/// Polls until `status` has the expected exit code and output, because a kill or restart takes a moment to show.
 fn until_status(user: &User, exit: i32, begin: &str) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {

@@ -14,8 +14,8 @@ const CLIENTS: usize = 8;
 const VALUE_BYTES: usize = 200;
 /// Minimum number of acknowledged writes per sync.
 const WRITES_PER_SYNC_MIN: u64 = 20;
-/// Minimum writes per sync without optimisation, where fewer writes arrive during a sync. Even this minimum shows that
-/// syncs are shared.
+/// Minimum number of writes per sync in an unoptimised build, where fewer writes arrive during a sync. Even this
+/// minimum shows that syncs are shared.
 const WRITES_PER_SYNC_UNTIMED_MIN: u64 = 2;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +55,7 @@ async fn concurrent_writes_share_syncs() -> anyhow::Result<()> {
     if is_timed() {
         tokio::time::sleep(Duration::from_secs(scale(20, 3))).await;
     }
-    // Count the writes before the syncs, so that any error makes the bound harder to meet.
+    // Count the writes before the syncs, so that any measurement error makes the bound harder to meet.
     let (acks_after, took) = (acks.load(Ordering::SeqCst), begin.elapsed());
     let after = cluster.status(leader).await?;
     stop.store(true, Ordering::Relaxed);

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdout, Command};
 
 struct Ui {
-    /// Killed when it is dropped.
+    /// The process is killed when this field is dropped.
     _process: Child,
     lines: Lines<BufReader<ChildStdout>>,
     address: String,

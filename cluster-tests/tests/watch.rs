@@ -223,7 +223,7 @@ async fn history_is_bounded_and_says_where_it_begins() -> anyhow::Result<()> {
     for nth in 0..70_u8 {
         last = client.state().set(object, "key", vec![nth; 1 << 20]).await?.mod_revision;
     }
-    // The stream may open first, and then fail.
+    // The stream may open successfully and fail only afterwards.
     let compacted = match client.watch(whole).await {
         Ok(mut watch) => watch.next().await.err(),
         Err(error) => Some(error),

@@ -40,7 +40,7 @@ impl Wire {
         Wire::trusting(&cluster.credential().context("secured")?.file().ca, endpoint, key).await
     }
 
-    /// As [`Wire::tls`], for a node of this CA.
+    /// Like [`Wire::tls`], but trusts the given CA.
     pub(super) async fn trusting(
         ca: &str,
         endpoint: &str,
@@ -86,7 +86,7 @@ impl Wire {
         self
     }
 
-    /// Makes further calls as the member at this peer endpoint, so that the node reads the requests.
+    /// Makes further calls in the name of the member at this peer endpoint, so that the node reads the requests.
     pub(super) async fn in_name_of(mut self, endpoint: &str) -> anyhow::Result<Wire> {
         let (hello, target) = (Wire::plain(endpoint).await?.hello().await?, self.hello().await?);
         self.metadata.insert("holdfast-to-node", target.node_id.into());
@@ -135,7 +135,7 @@ impl Wire {
         Ok(self.start(path, request, Verbatim).await?.message().await?.is_some())
     }
 
-    /// As [`Wire::send`], for a unary call on the shared stream.
+    /// Like [`Wire::send`], but makes a unary call on the shared stream.
     pub(super) async fn send_piped(&self, path: &str, message: Vec<u8>) -> Answer {
         let call = v1::PipedCall { id: 1, method: path.to_owned(), timeout_ms: 0, message };
         let request = v1::ExchangeRequest { calls: vec![call] };

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 /// The pause after each write at small scale, which leaves the CPU to other tests.
 const PAUSE: Duration = millis(50);
 
-/// A write that was acknowledged. Its value is its key.
+/// A write that was acknowledged. The written value equals the key.
 struct Acknowledged {
     key: String,
     revision: u64,

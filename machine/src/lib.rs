@@ -18,7 +18,7 @@
 //! - Replaying all changes on an empty map gives all rows. These rows and the header row restore the state. Bodies of
 //!   stored objects are not in rows. Replaying all body changes gives the bodies that the rows refer to.
 //! - A request is applied completely or not at all. A [`Refusal`] changes only the rows of the request's session.
-//! - The revision rises by one with each request that changed rows, and with each ended lease that changed rows.
+//! - The revision rises by one with each step that changed rows, such as a request, a grant or an ended lease.
 //! - Time is [`Header::clock_ms`], the cluster clock, which only entries advance. Once the clock reaches a lease's
 //!   deadline, the lease is never treated as held, even if its row still exists.
 //! - A refusal is deterministic and part of the reply. Any other error is a [`Fault`] and stops the node.

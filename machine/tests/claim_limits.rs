@@ -1,6 +1,6 @@
 //! C6, C7, G9: tests three limits: waiters per change source, change sources that one lease waits for, and claims per
-//! master (counting whole groups). Also tests that change sources that are freed together are granted to their waiters
-//! in bounded steps.
+//! master (counting whole groups). Also tests that when many change sources are freed together, they are granted to
+//! their waiters in bounded steps.
 
 use holdfast_machine::changesources::{self, Reply as Claimed};
 use holdfast_machine::limits::{
@@ -36,7 +36,7 @@ impl Cluster {
         }
     }
 
-    /// A new group of maximum size, whose change source names are numbered from `nth`.
+    /// Creates a group of maximum size. The names of its change sources are numbered from `nth`.
     fn group(&mut self, nth: u64) -> Vec<i64> {
         let members: Vec<i64> = (nth..nth + GROUP_MEMBERS_MAX).map(|n| self.source(n)).collect();
         for changesource in &members {

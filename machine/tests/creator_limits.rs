@@ -1,5 +1,5 @@
-//! S5, G9: tests the limit on the queue to create one value, and that writing the value empties the queue in one step.
-//! Places that expire together are removed in bounded steps, and are ignored until they are removed.
+//! S5, G9: tests the size limit of the queue for creating a value. Also tests that writing the value empties the queue
+//! in one step. Places that expire together are removed in bounded steps, and are ignored until they are removed.
 
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};
@@ -37,7 +37,7 @@ impl Cluster {
         self.run(Command::State(create))
     }
 
-    /// Queues a creator and the waiters after it, and returns their tokens.
+    /// Queues a creator followed by waiters, and returns the tokens of all these callers.
     fn line_up(&mut self, name: &str, callers: u64) -> Vec<u64> {
         let mut tokens = Vec::new();
         for nth in 0..callers {

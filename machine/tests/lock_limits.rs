@@ -1,4 +1,4 @@
-//! L1, L4, L5, G9: tests each limit of locks, at the limit and beyond it.
+//! L1, L4, L5, G9: tests each limit on locks, both at the limit and beyond it.
 
 use holdfast_machine::limits::{GRANTS_PER_ENTRY_MAX, PAGE_MAX, WAITERS_PER_SOURCE_MAX};
 use holdfast_machine::locks::{
@@ -28,8 +28,8 @@ impl Cluster {
         Ok(matches!(reply, Reply::Locks(locks::Reply::Granted { .. })))
     }
 
-    /// Asks for one unit of a large capacity, with the longest requester description. Returns how many leases are
-    /// ahead, or `None` if the lock was granted.
+    /// Asks for one unit of a large capacity, using the longest allowed requester description. Returns the number of
+    /// leases ahead in the queue, or `None` if the lock was granted.
     fn share(&mut self, lease: u64, name: &str) -> Result<Option<u64>, &'static str> {
         let text = |bytes| (0..bytes).map(|_| 'x').collect();
         let (host, label) = (text(HOST_BYTES_MAX), text(LABEL_BYTES_MAX));
@@ -127,7 +127,7 @@ fn names_of_slots_have_a_size_and_an_order() {
     let mut cluster = Cluster::new();
     let lease = cluster.lock_lease();
     let mut ask = |names: &[String]| cluster.acquire(lease, "kit", Slots::Named(names.to_vec()));
-    // Each name counts for three extra bytes.
+    // Each name adds three bytes of overhead.
     let mut names: Vec<_> = (0..SLOTS_BYTES_MAX / 16).map(|nth| format!("{nth:013}")).collect();
     assert_eq!(ask(&names), Ok(true));
     names.reverse();
@@ -181,7 +181,8 @@ fn a_waiter_keeps_its_turn_under_a_new_lease() {
     cluster.is_sound();
 }
 
-/// Regression test: if a waiter held too many locks when its turn came, it silently left the queue and waited forever.
+/// Regression test: if a waiter held too many locks when its turn came, the waiter was silently dropped from the queue
+/// and waited forever.
 #[test]
 fn places_count_as_locks_of_a_lease() {
     let mut cluster = Cluster::new();

@@ -10,7 +10,7 @@ use holdfast_machine::{
     State, sessions,
 };
 
-/// A state with a session, and the number of its next write.
+/// A state that has one session, and the seq of that session's next write.
 struct Fixture {
     state: State,
     next: u64,
@@ -86,7 +86,7 @@ fn as_many_keys_as_there_may_be_and_one_more() {
     assert_eq!(fixture.commit(vec![], written(0..keys + 1)), refusal);
     assert_eq!(fixture.commit(compared(1..keys + 1), written(0..keys)), refusal);
 
-    // Now all these comparisons fail. The session's stored outcome lists as many failures as fit.
+    // Now all these comparisons fail. The session's stored outcome lists as many failures as its size limit allows.
     let conflict = fixture.commit(compared(0..keys), vec![]).expect("a conflict is no refusal");
     let stm::Reply::Conflict { failed, total } = &conflict else { panic!("{conflict:?}") };
     assert_eq!(*total as usize, keys);

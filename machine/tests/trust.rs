@@ -1,5 +1,5 @@
-//! Tests credentials, invitations and the seed at their limits, and that owner rows are removed with their resources.
-//! // A2 A5 A6 G9
+//! Tests the limits of credentials, invitations and the seed. Also tests that owner rows are removed together with
+//! their resources. // A2 A5 A6 G9
 
 use std::ops::Range;
 
@@ -165,8 +165,8 @@ fn owners_are_inherited_and_end_with_what_they_own() {
     assert_eq!(later.audit(), Ok(Vec::new()));
 }
 
-/// Regression test: an idle leader did not advance the cluster clock, so each new leader gave a join line its full
-/// lifetime again.
+/// Regression test: an idle leader did not advance the cluster clock, so a join line's full lifetime restarted with
+/// each new leader.
 #[test]
 fn the_clock_runs_until_the_last_invitation_expires() {
     let mut cluster = secured();

@@ -48,7 +48,7 @@ pub(crate) struct Parts {
     pub(crate) peers: Peers,
     /// If set, the node forms a cluster with only this member, unless the cluster is already formed.
     pub(crate) forms: Option<Member>,
-    /// The term that the state must have reached before this node stands for election.
+    /// This node does not stand for election until its state has reached this term.
     pub(crate) first_term: u64,
     /// Set once, when the node decides to stop itself.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
@@ -77,7 +77,6 @@ impl From<StoreError> for Unusable {
     }
 }
 
-/// Builds and starts a node.
 pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     let Parts { config, dir, peers, forms, first_term, stop_reason } = parts;
     let Opened { log, raft_log, store, machine } = open(&dir).await?;
@@ -218,7 +217,7 @@ async fn start_raft(
     Ok(raft)
 }
 
-/// If `elects` is false, elections are enabled later.
+/// Builds openraft's configuration. If `elects` is false, elections stay disabled until later.
 fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, Unusable> {
     let raft = openraft::Config {
         cluster_name: "holdfast".to_owned(),
@@ -281,7 +280,7 @@ fn background(node: &Arc<Node>) {
         Arc::clone(&node.quota),
         keep,
     ));
-    // These tasks do not keep the node alive forever, because the node owns and aborts them.
+    // The tasks hold the node, but do not keep it alive forever: the node owns the tasks and aborts them.
     node.tasks.spawn(members::complete(Arc::clone(node), node.lead.clone()));
     node.tasks.spawn(health::run(Arc::clone(node)));
     node.tasks.spawn(rejoin::remember(Arc::clone(node.peers.roster())));
@@ -303,7 +302,7 @@ fn background(node: &Arc<Node>) {
             if metrics.changed().await.is_err() {
                 return;
             }
-            // Limit the rate: the metrics change with every tick and entry, but Raft fails at most once.
+            // Limit the rate of checks, because the metrics change with every tick and every entry.
             runtime::next_period(FAILURE_WATCH_PAUSE).await;
         }
     });

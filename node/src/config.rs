@@ -75,8 +75,8 @@ pub struct Config {
     pub node_id: Option<u64>,
     /// How the node finds its cluster.
     pub start: Start,
-    /// The seed file. If set, [`Start::Join`] lists all nodes, and an empty node waits until it is initialized or finds
-    /// a cluster.
+    /// The seed file. If a seed is set, [`Start::Join`] lists all nodes. An empty node then waits until it is
+    /// initialized or finds a cluster.
     pub seed: Option<PathBuf>,
     /// Accept a data directory that was moved since its identity was written.
     pub moved: bool,
@@ -90,10 +90,11 @@ pub struct Config {
     pub snapshot_every_entries: u64,
     /// Number of entries kept before the snapshot, for followers that were briefly offline.
     pub log_keep_entries: u64,
-    /// Limit on the total size of the state's keys and values, in bytes. Growth beyond it is refused.
+    /// Maximum total size of the state's keys and values, in bytes. Writes that would exceed it are refused.
     pub quota_bytes: u64,
-    /// The free bytes on the data directory's disk below which the state may not grow; 0 disables this floor. The space
-    /// below the floor is a reserve. Overwrites may use half of the reserve, and deletes and leases may use all of it.
+    /// Minimum free space on the data directory's disk, in bytes; 0 disables this floor. The state may not grow while
+    /// less space is free. The space below the floor is a reserve. Overwrites may use half of the reserve. Deletes and
+    /// leases may use the whole reserve.
     pub disk_floor_bytes: u64,
     /// The log format for the program that runs the node. The node itself only emits `tracing` events.
     pub log_format: LogFormat,
@@ -181,7 +182,8 @@ impl Config {
         Ok(())
     }
 
-    /// This node's names and addresses, normalized by [`host_and_port`]. Includes loopback, because tunnels end there.
+    /// This node's names and addresses, normalized by [`host_and_port`]. Includes loopback, because tunnelled
+    /// connections arrive on loopback.
     pub(crate) fn hosts(&self) -> BTreeSet<String> {
         let named =
             self.advertise_client.iter().chain(&self.advertise_peer).chain(&self.allow_host);

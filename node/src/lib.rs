@@ -54,7 +54,7 @@ mod tasks;
 #[cfg(not(feature = "sim"))]
 mod web;
 
-/// Only the peer service; simulated clients call the node directly.
+/// Includes only the peer service, because simulated clients call the node directly.
 #[cfg(feature = "sim")]
 mod grpc {
     pub(crate) mod peer;
@@ -68,7 +68,7 @@ mod security {
     pub(crate) use crate::sim::stubs::Security;
 }
 
-/// The parts of `store` that do no IO, and a simulated disk in place of the rest.
+/// The parts of `store` that do no IO. A simulated disk replaces the other parts.
 #[cfg(feature = "sim")]
 mod store {
     pub(crate) mod boot_count;

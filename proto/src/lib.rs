@@ -32,8 +32,8 @@ include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
 /// Whether the cluster `new` was recovered from `old`. If so, `old` must no longer be used.
 ///
-/// Both arguments are cluster ids as in `ResponseHeader.cluster_id`. An id begins with a time (RFC 9562, version 7).
-/// The id's last two groups are 62 random bits. Only a recovery carries these bits over to a new cluster.
+/// Both arguments are cluster ids as in `ResponseHeader.cluster_id`. An id begins with a timestamp (RFC 9562, version
+/// 7). The id's last two groups contain 62 random bits. Only a recovery copies these bits to a new cluster's id.
 pub fn succeeds(new: &str, old: &str) -> bool {
     let [ours, theirs] = [new, old].map(|id| id.splitn(4, '-').nth(3));
     ours.is_some() && ours == theirs && new > old
@@ -49,8 +49,8 @@ pub mod v1 {
         include_bytes!(concat!(env!("OUT_DIR"), "/holdfast.v1.bin"));
 }
 
-/// The API between nodes. It is not offered to clients, and may change between releases as long as
-/// consecutive releases understand each other.
+/// The API between nodes. This API is not offered to clients. It may change between releases, as long as consecutive
+/// releases understand each other.
 pub mod peer {
     #![expect(missing_docs, reason = "generated from documented definitions")]
     tonic::include_proto!("holdfast.peer.v1");

@@ -16,7 +16,8 @@ const TOKEN_PREFIX: &str = "hfc1_";
 const LINE_PREFIX: &str = "hfj1_";
 const SCHEMA: &str = "holdfast.credential/v1";
 const SEED_SCHEMA: &str = "holdfast.seed/v1";
-/// Maximum size of a credential file, seed file or join line, in bytes. For three nodes, each takes about 1 KiB.
+/// Maximum size of a credential file, seed file or join line, in bytes. In a cluster of three nodes, the actual size is
+/// about 1 KiB.
 pub const TEXT_BYTES_MAX: u64 = 64 << 10;
 
 /// The SHA-256 hash of some bytes.
@@ -97,7 +98,7 @@ pub struct CredentialFile {
     schema: String,
     /// The name of the credential.
     pub name: String,
-    /// The client endpoints of the members when the file was written.
+    /// The members' client endpoints at the time when the file was written.
     pub endpoints: Vec<String>,
     /// The default namespace for clients. Set if the credential has only one namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -150,7 +151,8 @@ pub struct SeedFile {
     /// The CA's private key, as PKCS #8.
     #[serde(with = "in_hex")]
     pub ca_key: Vec<u8>,
-    /// The secret that admits the listed names. Sent only to a node that has authenticated with the CA.
+    /// The secret that admits the nodes with the listed names. It is sent only to a node whose certificate is from the
+    /// cluster's CA.
     pub secret: Token,
     /// The hash of the token that may found the cluster. That token becomes the cluster's first admin.
     #[serde(with = "in_hex")]
@@ -241,7 +243,7 @@ pub struct JoinLine {
     pub cluster_id: [u8; 16],
     /// The SHA-256 hash of the CA's certificate.
     pub ca_hash: [u8; 32],
-    /// The secret. Sent only to a node that has authenticated with the cluster's CA.
+    /// The invitation's secret. It is sent only to a node whose certificate is from the cluster's CA.
     pub secret: Token,
     /// Client endpoints of members.
     pub endpoints: Vec<String>,
@@ -256,7 +258,8 @@ impl JoinLine {
         Ok(JoinLine { cluster_id: id.to_be_bytes(), ca_hash, secret: Token::random(), endpoints })
     }
 
-    /// Encodes the argument of `holdfast join`: the fields in order and 4 bytes of their hash, in base64url.
+    /// Encodes the join line as the argument of `holdfast join`. The result is base64url, and contains the fields in
+    /// order followed by 4 bytes of their hash.
     pub fn encode(&self) -> String {
         let endpoints = self.endpoints.join(",");
         let mut bytes =
@@ -265,7 +268,8 @@ impl JoinLine {
         format!("{LINE_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// Finds and decodes a join line in a text, such as the whole command. `None` if the line is missing or mistyped.
+    /// Finds and decodes a join line within a text, such as a whole `holdfast join` command. Returns `None` if the line
+    /// is missing or mistyped.
     pub fn decode(text: &str) -> Option<JoinLine> {
         let word =
             text.split_once(LINE_PREFIX)?.1.split([' ', '\t', '\r', '\n', '"', '\'']).next()?;

@@ -6,7 +6,7 @@ use std::path::Path;
 /// Decodes bytes as text, and strips a byte-order mark.
 ///
 /// # Errors
-/// A human-readable reason why the bytes are not UTF-8. It quotes at most one byte.
+/// Returns a human-readable reason why the bytes are not UTF-8. The reason quotes at most one byte.
 pub fn decode(bytes: &[u8]) -> Result<&str, String> {
     let convert = |from| format!("it is {from}; convert it: iconv -f {from} -t UTF-8");
     match bytes {
@@ -28,8 +28,8 @@ pub fn decode(bytes: &[u8]) -> Result<&str, String> {
     Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
-/// Whether a terminal acts on a character instead of showing it: C0, DEL and C1, the line and paragraph
-/// separators, and the bidirectional controls (Unicode's property `Bidi_Control`).
+/// Whether a terminal interprets a character instead of displaying it. Such characters are C0, DEL and C1, the line and
+/// paragraph separators, and the bidirectional controls (Unicode's property `Bidi_Control`).
 pub fn is_control(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -66,8 +66,8 @@ fn dollar_quoted(bytes: &[u8]) -> String {
     let spell = |&byte: &u8| match byte {
         b'\n' => r"\n".to_owned(),
         b'\\' => r"\\".to_owned(),
-        // An argument cannot contain NUL. bash would end the word at the NUL, and the shorter word might name something
-        // else.
+        // An argument cannot contain NUL. bash would end the word at the NUL, and the truncated word might refer to
+        // something else.
         0 => r"\\0".to_owned(),
         b' '..=b'~' if byte != b'\'' => char::from(byte).to_string(),
         _ => format!("\\{byte:03o}"),

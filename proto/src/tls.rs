@@ -1,6 +1,6 @@
 //! The client side of a TLS connection to a node.
 //!
-//! Every caller asks for [`CLUSTER_NAME`], because it may reach a node at any address.
+//! Every caller uses [`CLUSTER_NAME`] as the server name, because a node may be reached at any address.
 
 use std::io;
 use std::sync::Arc;
@@ -26,14 +26,14 @@ pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// The base settings of every caller: TLS 1.3, regardless of what else the program links.
+/// The base settings of every caller. They select TLS 1.3, regardless of which other libraries the program links.
 pub fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
 }
 
-/// The settings of a client that trusts only this CA, given as PEM.
+/// The settings of a client that trusts only the given CA. `ca` is PEM.
 pub fn trusting(ca: &str) -> io::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate(ca)?).map_err(io::Error::other)?;
@@ -46,7 +46,7 @@ pub fn certificate(pem: &str) -> io::Result<CertificateDer<'static>> {
         .map_err(|_| io::Error::other("the CA is not a certificate in PEM format"))
 }
 
-/// The other end is not a node of the caller's cluster. Nothing was sent to that end.
+/// The remote peer is not a node of the caller's cluster. Nothing was sent to that peer.
 #[derive(Debug)]
 pub struct Untrusted(&'static str);
 

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The first two octets of the addresses. They avoid 127.0.0.1, the default source address.
+/// The first two octets of every node address. This prefix avoids 127.0.0.1, the default source address.
 const PREFIX: [u8; 2] = [127, 77];
 
 /// Returns a node's address, or `None` for an id above 65,535, which no practice cluster reaches.

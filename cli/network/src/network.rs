@@ -19,11 +19,12 @@ use crate::relay::{Flow, Lane, carry};
 use crate::rules::Rules;
 
 /// How long traffic may be held before its connection is closed. This time exceeds the nodes' keepalive timeouts (3 s
-/// outbound, 20 s inbound), so both ends have given up by then. It is short enough that connections do not pile up
-/// during a long cut.
+/// outbound, 20 s inbound), so both ends have given up by then. The time is also short enough that connections do not
+/// pile up during a long cut.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// Maximum connections through one network. Further ones wait to be accepted. Each needs two file descriptors, and a
-/// process usually has 1,024. Nine nodes with five connections to each peer need 360 connections.
+/// Maximum number of connections through one network. Further connections wait to be accepted. Each connection needs
+/// two file descriptors, and a process usually has 1,024. Nine nodes with five connections to each peer need 360
+/// connections.
 const CONNECTIONS_MAX: usize = 480;
 /// Pause after an accept fails for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
@@ -32,7 +33,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
-    /// The node.
+    /// The id of the node.
     pub node: u64,
     /// The address that other nodes are told to dial.
     pub listen: SocketAddr,
@@ -40,7 +41,7 @@ pub struct Route {
     pub target: SocketAddr,
 }
 
-/// The network of some nodes. Dropping it closes everything.
+/// A proxy network between nodes. Dropping it closes all listeners and connections.
 #[derive(Debug)]
 pub struct Network {
     rules: watch::Sender<Rules>,
@@ -63,7 +64,7 @@ impl Network {
     /// Starts a network with no nodes and no rules.
     ///
     /// # Errors
-    /// If its thread cannot be started.
+    /// Fails if the network's thread cannot be started.
     pub fn start() -> io::Result<Network> {
         let (rules, _) = watch::channel(Rules::default());
         let (orders, queue) = mpsc::unbounded_channel();
@@ -78,7 +79,7 @@ impl Network {
     /// Starts accepting connections for a node.
     ///
     /// # Errors
-    /// If it cannot listen on the address, or already has a route for the node.
+    /// Fails if the network cannot listen on the address, or already has a route for the node.
     pub fn open(&self, route: Route) -> io::Result<()> {
         let mut routes = self.lock();
         if routes.contains_key(&route.node) {
@@ -97,18 +98,18 @@ impl Network {
         self.lock().values().copied().collect()
     }
 
-    /// Stops accepting connections for a node, closes existing ones to it, and removes its rules.
+    /// Stops accepting connections for a node, closes the existing connections to the node, and removes its rules.
     ///
     /// # Errors
-    /// If the network has stopped.
+    /// Fails if the network has stopped.
     pub fn close(&self, node: u64) -> io::Result<()> {
         self.lock().remove(&node);
         self.rules.send_modify(|rules| rules.forget(node));
         self.order(Order::Close(node))
     }
 
-    /// Changes the rules. The new rules are in force when this call returns. It waits only for the network's current
-    /// writes, which are non-blocking.
+    /// Changes the rules. The new rules are in force when this call returns. The call waits only for the network's
+    /// writes in progress, which are non-blocking.
     pub fn change<R>(&self, change: impl FnOnce(&mut Rules) -> R) -> R {
         let mut result = None;
         self.rules.send_modify(|rules| result = Some(change(rules)));
@@ -222,8 +223,8 @@ impl Door {
     }
 }
 
-/// Relays one connection. The connection is established once the rules open both directions. It is closed if they never
-/// open, or if the node does not accept it.
+/// Relays one connection. The connection is established once the rules allow traffic in both directions. The connection
+/// is closed if the rules never allow that, or if the node does not accept the connection.
 async fn connect(near: TcpStream, target: SocketAddr, mut up: Lane<Rules>, mut down: Lane<Rules>) {
     if up.wait_to_open().await.is_err() || down.wait_to_open().await.is_err() {
         return;

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 /// Size of one read, in bytes.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Maximum bytes held in one direction of a connection: 50 ms at 80 MB/s. Beyond this the sender blocks, as on a full
-/// socket.
+/// Maximum number of bytes held in one direction of a connection (50 ms of traffic at 80 MB/s). Beyond this limit the
+/// sender blocks, as on a full socket.
 pub const HELD_BYTES_MAX: usize = 4 << 20;
 
 /// What happens to the bytes of one direction.
@@ -34,7 +34,7 @@ pub enum Flow {
 
 /// One direction of a connection, and its rules.
 pub struct Lane<T> {
-    /// The rules, which may change during the connection. Dropping their sender ends the connection.
+    /// The rules, which may change during the connection. Dropping the `watch` sender ends the connection.
     pub rules: watch::Receiver<T>,
     /// Derives this direction's flow from the rules.
     pub flow: Box<dyn Fn(&T) -> Flow + Send + Sync>,
@@ -56,15 +56,15 @@ impl<T> std::fmt::Debug for Lane<T> {
 #[derive(Debug)]
 pub struct Over;
 
-/// Relays a connection until both directions have ended and nothing is held, or until one direction is aborted. `up`
-/// goes from `near` to `far`.
+/// Relays a connection until both directions have ended and no bytes are held. Stops early if one direction is aborted.
+/// The `up` lane goes from `near` to `far`.
 pub async fn carry<T>(near: TcpStream, far: TcpStream, up: Lane<T>, down: Lane<T>) {
-    // Without `TCP_NODELAY`, small frames would wait for each other. Setting it fails only on closed sockets.
+    // Without `TCP_NODELAY`, small frames would be delayed. Setting the option fails only on a closed socket.
     let _ = near.set_nodelay(true);
     let _ = far.set_nodelay(true);
     let (near_reads, near_writes) = near.into_split();
     let (far_reads, far_writes) = far.into_split();
-    // If either direction is aborted, both end: the sockets close when this returns.
+    // If either direction is aborted, both directions end, because the sockets close when this function returns.
     let _ =
         tokio::try_join!(relay(near_reads, far_writes, up), relay(far_reads, near_writes, down));
 }

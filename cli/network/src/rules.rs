@@ -67,7 +67,7 @@ impl Rules {
         }
     }
 
-    /// Whether everything passes at once.
+    /// Returns true if no link is cut and no node is delayed.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.cuts.is_empty() && self.slow_ms.is_empty()

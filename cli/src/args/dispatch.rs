@@ -18,7 +18,6 @@ use crate::playground::{bench, demo};
 use crate::serve;
 use crate::system::program;
 
-/// Runs a command.
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     let done = |()| Exit::Done;
     match command {

@@ -10,7 +10,7 @@ use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
 use super::Args;
 
-/// The whole command line, including the early options, for parsing, help and completions.
+/// The clap definition of the command line, including the early options. Used for parsing, help and completions.
 pub(crate) fn command() -> Command {
     let command = Args::command();
     // `state` has all of the early options.
@@ -25,7 +25,7 @@ pub(crate) fn command() -> Command {
     command.args(early)
 }
 
-/// Parses a command line, whose first word is the program. The matches say where each value came from.
+/// Parses a command line whose first word is the program name. The `ArgMatches` record the source of each value.
 pub(crate) fn parse(words: Vec<OsString>) -> Result<(Args, ArgMatches), clap::Error> {
     let matches = matches(words)?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))?;

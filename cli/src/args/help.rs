@@ -54,7 +54,7 @@ fn unknown_topic(words: &[String]) -> Failure {
     }
 }
 
-/// Returns a command without its hidden parts. Clap omits them from help, but not from completions.
+/// Returns a command without its hidden parts. Clap omits hidden parts from help, but not from completions.
 fn visible(command: &Command) -> Command {
     Command::new(command.get_name().to_owned())
         .about(command.get_about().cloned().unwrap_or_default())

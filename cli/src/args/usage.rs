@@ -42,7 +42,7 @@ fn failure(error: &clap::Error, words: Vec<OsString>) -> Failure {
     failure.help(usage(words))
 }
 
-/// The usage of the intended command, and where to find its full help.
+/// Returns the usage line of the intended command, and says where to find the full help.
 fn usage(words: Vec<OsString>) -> String {
     let mut root = early::command();
     root.build();

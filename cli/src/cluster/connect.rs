@@ -14,19 +14,18 @@ use super::probe::Probe;
 use super::{credential, endpoints, reach, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 
-/// Timeout for closing a session, which would expire anyway.
+/// Timeout for closing a session. A session that is not closed expires anyway.
 const CLOSE_WITHIN: Duration = Duration::from_millis(500);
-/// Idle timeout of a single command's session. It is raised to at least twice the call timeout.
+/// Idle timeout of a single command's session. The value is raised to at least twice the call timeout.
 const SESSION_IDLE: Duration = Duration::from_secs(60);
 
 /// A client for one command.
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
-    /// Makes the calls.
     pub(crate) client: Client,
     /// The endpoints that the client was given.
     pub(crate) endpoints: Vec<String>,
-    /// Where to show a progress indicator, or `None` if the caller shows its own.
+    /// Where to show a progress indicator, or `None` if the caller shows its own indicator.
     output: Option<Output>,
 }
 
@@ -42,7 +41,7 @@ impl Connection {
         Ok(Self { output: Some(output), ..connection })
     }
 
-    /// A client of these endpoints.
+    /// Creates a client for these endpoints.
     pub(crate) fn to(endpoints: Vec<String>, namespace: &str, timeout: Duration) -> Self {
         let client = credential::client(ClientConfig {
             call_timeout: timeout,
@@ -91,7 +90,8 @@ impl Connection {
         close(&self.client).await;
     }
 
-    /// Converts a client error to a user-facing error. The nodes' status is given as the cause if it explains more.
+    /// Converts a client error to a user-facing error. Gives the nodes' status as the cause if the status explains more
+    /// than the error does.
     pub(crate) async fn explain(&self, error: &Error) -> Failure {
         let failure = failure(error);
         if !matches!(failure.code, Code::NoQuorum | Code::Unreachable | Code::OutcomeUnknown) {

@@ -1,7 +1,7 @@
 //! The credential of this command.
 //!
-//! A command talks to one cluster, with several clients. So the credential is chosen once, together with the
-//! endpoints, and every client that is made afterwards uses it.
+//! A command talks to one cluster, but may use several clients. The credential is therefore chosen once, together with
+//! the endpoints. Every client created afterwards uses that credential.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -35,7 +35,7 @@ pub(crate) fn choose(flag: Option<&Path>) -> Outcome<Option<&'static Credential>
 }
 
 /// Copies a credential from a stream into an in-memory file that lasts as long as this process. A client rereads the
-/// file for each connection. The command that runs under a lock also reads it.
+/// file for each connection. A command that runs under a lock also reads the file.
 fn from_stream(from: &Path) -> Outcome<Credential> {
     let name =
         if input::is_dash(from) { "on stdin".to_owned() } else { from.display().to_string() };

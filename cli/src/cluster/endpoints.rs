@@ -16,7 +16,7 @@ use crate::system::environment;
 /// The endpoint used when no other is known.
 pub(crate) const DEFAULT: &str = "127.0.0.1:7480";
 
-/// The endpoints that a command works with, at least one.
+/// Returns the endpoints that a command uses. The list is never empty.
 pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
     if let Some(endpoints) = named(args)? {
         return Ok(endpoints);

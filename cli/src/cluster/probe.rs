@@ -1,7 +1,7 @@
 //! Asks individual nodes for their own view of themselves and their cluster.
 //!
-//! A probe never waits for a quorum and has a time limit, so it works even when nothing else does. `status` uses
-//! probes, as does every wait for a local cluster.
+//! A probe never waits for a quorum and has a time limit, so a probe works even when other calls fail. `status` uses
+//! probes, and so does every command that waits for a local cluster.
 //!
 //! A probe's timeouts adapt to latency. Each timeout is extended by three times the duration of the first answer, and
 //! by three times the longest round trip that the nodes report. Nearby nodes do not extend the timeouts.
@@ -21,8 +21,8 @@ pub(crate) use holdfast_client::{Member, NodeStatus, Role};
 
 /// How long a nearby node may take to answer.
 pub(crate) const NODE_WITHIN: Duration = Duration::from_millis(700);
-/// How long a node at an unknown distance may take: six round trips of 300 ms, for name lookup, a tunnel, TCP, TLS and
-/// the call.
+/// How long a node at an unknown distance may take to answer. Allows six round trips of 300 ms for name lookup, a
+/// tunnel, TCP, TLS and the call.
 const FAR_WITHIN: Duration = Duration::from_secs(2);
 /// Upper limit on all timeouts, however slow the answers were.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// Minimum interval between two requests to a node on this machine.
 const ASK_EAGERLY: Duration = Duration::from_millis(20);
 
-/// Asks nodes individually. It is cheap to clone, and reuses its connections.
+/// Asks nodes individually. A probe is cheap to clone, and reuses its connections.
 #[derive(Debug, Clone)]
 pub(crate) struct Probe {
     endpoints: Vec<String>,
@@ -45,7 +45,7 @@ pub(crate) struct Probe {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// A client keeps connections only to the endpoints that it was made for.
+    /// One client for each list of endpoints, because a client keeps connections only to its own endpoints.
     clients: Mutex<BTreeMap<Vec<String>, Client>>,
     refusal: OnceLock<Error>,
     first_answer_took: OnceLock<Duration>,
@@ -85,7 +85,7 @@ impl Probe {
         Self { ask_every: ASK_EAGERLY, ..Self::new(endpoints) }
     }
 
-    /// The first error in which a running node asked for a different credential.
+    /// Returns the first error, if any, in which a running node demanded a different credential.
     pub(crate) fn refusal(&self) -> Option<&Error> {
         self.shared.refusal.get()
     }
@@ -105,13 +105,14 @@ impl Probe {
         clients.entry(endpoints.to_vec()).or_insert_with(connect).with_timeout(self.patience())
     }
 
-    /// Asks once, and returns the nodes that answer. Waits long enough for a distant node even if others are near.
+    /// Asks each node once, and returns the statuses received. Waits long enough for a distant node, even if other
+    /// nodes are nearby.
     pub(crate) async fn answering(&self) -> Vec<NodeStatus> {
         self.all(FAR_WITHIN).await.into_values().filter_map(Result::ok).collect()
     }
 
-    /// Asks all configured nodes, and all members that they report, concurrently. Returns when each has answered or
-    /// failed. Nearby nodes get `within` to answer.
+    /// Concurrently asks all configured nodes, and all members that those nodes report. Returns when every request has
+    /// been answered or has failed. `within` is the timeout for nearby nodes.
     pub(crate) async fn all(&self, within: Duration) -> BTreeMap<String, Seen> {
         self.until(within, |_, has_all| has_all).await
     }
@@ -183,7 +184,7 @@ impl Probe {
         }
     }
 
-    /// Returns the question, when it was asked, and the reply.
+    /// Returns the question, the time at which it was asked, and the reply.
     async fn ask_at(
         self,
         at: Instant,

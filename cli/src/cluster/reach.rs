@@ -1,9 +1,9 @@
 //! Fails fast if nothing listens at the cluster's endpoints.
 //!
-//! The client library retries for the whole call timeout, because a cluster in an election or a restarting node answers
-//! soon. But if nothing listens, usually no node is running, and the user should not wait 10 s to learn that. A
-//! graceful restart takes about 30 ms, and a starting node listens before it does anything slow. So the cluster counts
-//! as down if all endpoints refuse connections for [`REFUSED_MAX`].
+//! The client library retries for the whole call timeout, because an election or a node restart ends soon. But if
+//! nothing listens, usually no node is running, and the user should not wait 10 s to learn that. A graceful restart
+//! takes about 30 ms, and a starting node listens before it does anything slow. So the cluster counts as down if all
+//! endpoints refuse connections for [`REFUSED_MAX`].
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -16,13 +16,13 @@ use super::probe::Probe;
 use super::status;
 use crate::output::{Code, Outcome};
 
-/// How long all endpoints may refuse connections.
+/// How long all endpoints may refuse connections before the cluster counts as down.
 const REFUSED_MAX: Duration = Duration::from_millis(500);
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Returns once an endpoint accepts connections or does not respond. The call that follows does the waiting for an
-/// unresponsive endpoint.
+/// Returns as soon as any endpoint either accepts a connection or does not respond at all. Waiting for an unresponsive
+/// endpoint is left to the client call that follows.
 pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
     let begin = Instant::now();
     // A machine that is off does not respond at all, and the kernel would retry for two minutes.
@@ -78,13 +78,13 @@ mod tests {
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(1).unwrap();
         let silent = listener.local_addr().unwrap();
-        // Once its backlog is full, a listener that never accepts drops new connections (listen(2)).
+        // A listener that never accepts drops new connections once its backlog is full (listen(2)).
         let mut connected = Vec::new();
         while let Ok(more) = timeout(PAUSE * 5, TcpStream::connect(silent)).await {
             connected.push(more.unwrap());
         }
         let endpoints = ["127.0.0.1:1".to_owned(), silent.to_string()];
-        // The system would try to connect for two minutes.
+        // Without a timeout, the kernel would try to connect for two minutes.
         let checked = timeout(Duration::from_secs(60), check(&endpoints)).await;
         assert_eq!(checked.expect("it waits for the silent one"), Ok(()));
     }

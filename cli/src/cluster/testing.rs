@@ -55,7 +55,7 @@ pub(crate) fn node_status(id: u64, leader: u64, members: &[Member]) -> NodeStatu
     }
 }
 
-/// `master-a` with fence 12. Its lease, if it has one, has 6.8 s left.
+/// Builds the claimant `master-a` with fence 12. If a lease is given, the lease has 6.8 s left.
 pub(crate) fn claimant(lease: Option<u64>) -> Claimant {
     let (master_name, lease_remaining) = ("master-a".to_owned(), Duration::from_millis(6_800));
     Claimant { master: 3, master_name, token: 12, lease, lease_remaining }

@@ -1,10 +1,10 @@
-//! Writes a file that the user has named. All such output goes through here. `-` is standard output.
+//! Writes a file that the user has named. All such output goes through this module. `-` is standard output.
 //!
 //! Invariants:
-//! - A regular file is written to a temporary name, synced and renamed, so it is either complete or unchanged. Only its
-//!   owner can read it.
-//! - Nothing else is ever replaced or removed. Symlinks are followed. A pipe, a character device, or a descriptor such
-//!   as `/dev/stdout` is a stream, and is written in place.
+//! - A regular file is written to a temporary name, synced and renamed, so it is either complete or unchanged. Only the
+//!   file's owner can read it.
+//! - Only regular files are ever replaced or removed. Symlinks are followed. A pipe, a character device, or a
+//!   descriptor such as `/dev/stdout` is a stream, and is written in place.
 //! - A stream that ends early is an error, even if its reader has exited.
 //! - Secrets are not written to a terminal.
 //! - Another user's symlink or pipe in a shared directory such as `/tmp` is refused.
@@ -43,7 +43,7 @@ enum To {
 }
 
 impl Destination {
-    /// Resolves a destination without changing anything. A named pipe is opened, which blocks until it has a reader.
+    /// Resolves a destination without changing anything. Opening a named pipe blocks until the pipe has a reader.
     pub(crate) fn open(path: &Path) -> Outcome<Destination> {
         let to = To::of(path).map_err(|error| failed(path, &error))?;
         Ok(Destination { path: path.to_owned(), to })
@@ -95,7 +95,7 @@ impl Destination {
         self.stream().map_or(Audience::Program, Audience::of)
     }
 
-    /// Starts writing. A stream gets the content at once, and a file gets it on [`Draft::finish`].
+    /// Starts writing. A stream receives the content at once, but a file changes only on [`Draft::finish`].
     pub(crate) fn begin(&self) -> Outcome<Draft<'_>> {
         let (file, aside) = match self.stream() {
             Some(stream) => (stream.try_clone(), None),
@@ -153,7 +153,7 @@ impl Destination {
         deliver().map_err(|error| self.failed(&error))
     }
 
-    /// Prints the command's answer, to stderr if stdout carries the content.
+    /// Prints the command's answer. Uses stderr if stdout carries the file content.
     pub(crate) fn answer(
         &self,
         output: Output,
@@ -178,7 +178,7 @@ impl Destination {
     }
 }
 
-/// Content being written. If it is dropped, a regular file stays unchanged.
+/// Content being written. Dropping the draft leaves a regular file unchanged.
 pub(crate) struct Draft<'a> {
     // The file is closed before its directory is removed.
     file: File,
@@ -237,8 +237,8 @@ impl To {
     }
 }
 
-/// Resolves all symlinks. Returns `None` if the path leads through a descriptor. An open file must not be replaced,
-/// because the process that has it open would keep writing to the old file.
+/// Resolves all symlinks. Returns `None` if the path leads through a file descriptor. An open file must not be
+/// replaced, because the process that has it open would keep writing to the old file.
 fn behind_links(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..=LINKS_MAX {
@@ -247,8 +247,8 @@ fn behind_links(path: &Path) -> io::Result<Option<PathBuf>> {
         };
         let (dir, user) = (dir_of(&path).metadata()?, rustix::process::geteuid().as_raw());
         if dir.mode() & SHARED == SHARED && ![user, dir.uid()].contains(&found.uid()) {
-            // Apply the rule of `protected_symlinks` and `protected_fifos` in proc(5). The kernel does not apply it to
-            // `read_link`, or to an `open` that creates nothing.
+            // Apply the rule of `protected_symlinks` and `protected_fifos` in proc(5). The kernel does not apply that
+            // rule to `read_link`, or to an `open` that creates nothing.
             return Err(io::Error::other("it belongs to another user, in a shared directory"));
         }
         if !found.is_symlink() {

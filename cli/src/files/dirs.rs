@@ -20,7 +20,8 @@ pub(crate) fn data_dir(dir: &Path) -> Outcome<PathBuf> {
     data_dir_of(dir, environment::absolute_path("HOME"))
 }
 
-/// Refuses `-` as a directory. The user expects standard output, and would unknowingly leave secrets on disk.
+/// Refuses `-` as a directory. A user who passes `-` expects standard output, and would unknowingly leave secrets on
+/// disk.
 pub(crate) fn refuse_dash(dir: &Path) -> Outcome<()> {
     match input::is_dash(dir) && !dir.is_dir() {
         true => {

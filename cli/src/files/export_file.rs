@@ -1,7 +1,8 @@
-//! The export format: JSON lines. The first line names the source of the rows, and the last line counts them.
+//! The export format: JSON lines. The first line names the source of the rows, and the last line counts the rows.
 //!
 //! The format is in docs/formats.md. Invariants:
-//! - 64-bit numbers are strings, and values that are not text are base64, so that every JSON parser reads them exactly.
+//! - 64-bit numbers are encoded as strings, and non-text values as base64, so that every JSON parser reads them
+//!   exactly.
 //! - The last line counts the rows and has a CRC-32 of all lines above it. The reader therefore detects a truncated or
 //!   modified file, and reports the line. Changed line endings do not count as a modification
 //!   ([`lines`](super::lines)).
@@ -26,11 +27,9 @@ pub(crate) const SCHEMA: &str = "holdfast.export/v1";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Head {
-    /// [`SCHEMA`].
+    /// The schema name, which is [`SCHEMA`].
     pub(crate) schema: String,
-    /// The cluster.
     pub(crate) cluster_id: String,
-    /// The namespace.
     pub(crate) namespace: String,
     /// The revision of the rows.
     pub(crate) revision: Number<u64>,
@@ -275,7 +274,7 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Checksums a line as it was written, regardless of how an editor changed its ending.
+    /// Adds a line to the checksum as originally written, even if an editor changed the line ending.
     fn add_to_crc(&mut self, line: &TextLine) {
         self.crc.update(line.text.as_bytes());
         self.crc.update(b"\n");

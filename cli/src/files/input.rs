@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::output::{Code, Failure, Outcome};
 
-/// The name of `-` in errors.
+/// The name that error messages use for `-`.
 pub(crate) const STDIN: &str = "stdin";
 
 static IS_STDIN_TAKEN: AtomicBool = AtomicBool::new(false);
@@ -111,8 +111,8 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
     }
 }
 
-/// An input that can be rewound. A pipe is copied to a temporary file only as it is read, so a bad line is refused
-/// before the rest has arrived.
+/// An input that can be rewound. A pipe is copied to a temporary file incrementally, as it is read. A bad line is
+/// therefore refused before the rest of the input has arrived.
 #[derive(Debug)]
 pub(crate) struct Replay {
     known: File,
@@ -151,7 +151,7 @@ impl Read for Replay {
 
 #[cfg(test)]
 mod tests {
-    //! Limits, encodings and pipes.
+    //! Tests of limits, encodings and pipes.
     use super::*;
 
     fn piped(bytes: &[u8]) -> Input {

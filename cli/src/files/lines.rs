@@ -1,13 +1,14 @@
 //! Reads a text file line by line, tolerating the quirks of editors and other systems.
 //!
-//! It accepts differences that do not change the meaning: CRLF or CR, whitespace around a line, blank lines, a
+//! The reader accepts differences that do not change the meaning: CRLF or CR, whitespace around a line, blank lines, a
 //! byte-order mark, and a missing final newline. Any other problem is reported with its line number.
 
 use std::io::BufRead;
 
 use holdfast_proto::text::decode;
 
-/// Maximum line length in bytes. It fits the largest value with every byte escaped as `\u0000`, plus its names.
+/// Maximum line length in bytes. Large enough for the largest value, with every byte escaped as `\u0000`, plus the
+/// names in the same row.
 const LINE_BYTES_MAX: usize = 8 << 20;
 
 /// The whitespace allowed around a line of JSON (RFC 8259, section 2).
@@ -18,7 +19,6 @@ const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
 pub(crate) struct Bad {
     /// The line number, counted from 1.
     pub(crate) line: u64,
-    /// The error message.
     pub(crate) what: String,
 }
 
@@ -26,9 +26,9 @@ pub(crate) struct Bad {
 #[derive(Debug)]
 pub(crate) struct Lines<R> {
     input: R,
-    /// The last line that was read.
+    /// The number of the last line that was read.
     line: u64,
-    /// Whether the last line ended with CR. If so, an LF that follows does not end another line.
+    /// Whether the last line ended with CR. An LF directly after that CR does not end another line.
     is_behind_cr: bool,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Line {
     pub(crate) number: u64,
     /// The text, without surrounding whitespace.
     pub(crate) text: String,
-    /// Whether a newline follows. If not, the file may have been truncated here.
+    /// Whether the line ends with a newline. Without a newline, the file may have been truncated here.
     is_ended: bool,
 }
 
@@ -102,7 +102,7 @@ impl Line {
     pub(crate) fn bad(&self, error: &serde_json::Error) -> Bad {
         let what = match self.is_ended || !error.is_eof() {
             true => {
-                // The parser saw only one line, so it always reports line 1.
+                // The parser was given only one line, so it always reports line 1.
                 error.to_string().replace(" at line 1 column ", ", at character ")
             }
             false => "it ends in the middle: the file was cut short".to_owned(),

@@ -48,7 +48,7 @@ pub(crate) fn is_one(file: impl BufRead) -> bool {
     let Ok(Some(first)) = Lines::new(file).next() else { return false };
     match serde_json::from_str::<Begin>(&first.text) {
         Ok(begin) => begin.object.is_some() && begin.kind.is_none(),
-        // The line may be a value with a typo.
+        // The line may be a value entry that contains a typo.
         Err(_) => first.text.contains("\"object\"") && first.text.contains("\"key\""),
     }
 }

@@ -20,9 +20,9 @@ pub(crate) enum Exit {
     Unreachable,
     /// Nodes answer, but the cluster cannot write.
     CannotWrite,
-    /// The cluster refused, for example because of a stale fence, a limit or an indispensable member.
+    /// The cluster refused the call, for example because of a stale fence, a limit or an indispensable member.
     Refused,
-    /// Not healthy, but writes work.
+    /// The cluster is not healthy, but writes work.
     Degraded,
     /// A write was sent and its outcome is not known.
     Unknown,

@@ -28,7 +28,7 @@ use super::escape::one_line;
 pub(crate) struct Failure {
     /// The runbook section, which also determines the exit code.
     pub(crate) code: Code,
-    /// What failed. The text names the affected thing and its value.
+    /// What failed. The text names the affected item and gives its value.
     pub(crate) what: String,
     /// The reason for the failure. Omitted if `what` already gives the reason.
     pub(crate) cause: Option<String>,

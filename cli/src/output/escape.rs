@@ -30,7 +30,7 @@ pub(crate) fn json(text: &str) -> String {
     json
 }
 
-/// The kind of reader that an output has.
+/// Who reads an output: a terminal or a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
     Terminal,

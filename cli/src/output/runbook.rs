@@ -2,10 +2,10 @@
 
 use super::codes::Code;
 
-/// A link to `docs/runbook.md`, whose sections are named after the codes.
+/// The runbook text. The included file links to `docs/runbook.md`, whose sections are named after the error codes.
 const RUNBOOK: &str = include_str!("runbook.txt");
 
-/// Returns a code's section, including its heading. A test ensures that this is never `None`.
+/// Returns a code's section, including its heading. A test ensures that the result is never `None`.
 pub(crate) fn section(code: Code) -> Option<&'static str> {
     find(RUNBOOK, code.name())
 }

@@ -1,5 +1,5 @@
-//! Builds commands for the user to copy. Every name is quoted so that a POSIX shell passes it as one word, and
-//! `holdfast` does not mistake it for an option.
+//! Builds commands for the user to copy. Every name is quoted so that a POSIX shell passes it as one word. The commands
+//! also ensure that `holdfast` does not mistake a name for an option.
 
 use holdfast_proto::secrets::JoinLine;
 

@@ -1,4 +1,4 @@
-//! Tables without borders, like that of `docker ps`.
+//! Tables without borders, like the output of `docker ps`.
 
 use comfy_table::ContentArrangement;
 
@@ -25,7 +25,7 @@ impl Table {
 
     /// The table as text, without trailing blanks.
     pub(crate) fn text(&self) -> String {
-        // The library pads each cell on both sides, including the first.
+        // The library pads both sides of every cell, even the first cell of a row.
         let line = |line: String| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned();
         self.0.lines().map(line).collect::<Vec<_>>().join("\n")
     }

@@ -1,10 +1,10 @@
 //! Derives a node's listen and advertised addresses from its settings.
 //!
-//! Other nodes must be able to reach a node wherever clients can. So by default the peer port uses the client port's
-//! host, and the advertised peer address uses the advertised client host.
+//! A node must be reachable by other nodes wherever it is reachable by clients. So by default the peer port uses the
+//! client port's host, and the advertised peer address uses the advertised client host.
 //!
-//! Nodes with a seed share their settings. So each such node derives its addresses from its own host name and the list
-//! of names.
+//! Nodes that use a seed all have the same settings. So each such node derives its addresses from its own host name and
+//! the list of names to join.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -34,7 +34,7 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
         true => file.allow_host.as_deref().unwrap_or_default(),
         false => &args.allow_host,
     });
-    // An explicit address is also the advertised one, unless it is a wildcard.
+    // An explicitly given address is also used as the advertised address, unless it is a wildcard.
     let is_given = peer.is_some_and(|addr| !addr.ip().is_unspecified());
     if config.advertise_peer.is_none() && !is_given && config.peer_addr.port() != 0 {
         let host = config.advertise_client.as_ref().and_then(|client| client.rsplit_once(':'));
@@ -42,7 +42,8 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
     }
 }
 
-/// Finds the only name that matches this host name. If that fails, compares only the first label of each name.
+/// Finds the only name that matches this host name. If there is no such name, tries again with only the first DNS label
+/// of each name.
 fn name_of<'a>(host: &str, names: &'a [String]) -> Option<&'a String> {
     [&[':'][..], &[':', '.']].into_iter().find_map(|ends| {
         let front = |text: &str| text.split(ends).next().map(str::to_ascii_lowercase);
@@ -72,7 +73,7 @@ pub(crate) fn followed(key: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the peer port on the client port's address, unless the two ports would collide.
+/// Returns the client address with its port replaced by the peer port. Returns `None` if the ports would collide.
 fn beside(mut client: SocketAddr) -> Option<SocketAddr> {
     let is_free = client.port() != PEER_PORT;
     client.set_port(PEER_PORT);
@@ -154,7 +155,7 @@ mod tests {
         let other_port =
             [("client", "0.0.0.0:7480"), ("advertise", "[fd00::1]:80"), ("peer", "[::]:9")];
         assert_eq!(peer(&other_port), ("[::]:9".into(), Some("[fd00::1]:9".to_owned())));
-        // A separate network for the nodes.
+        // In this case the nodes have a separate network for peer traffic.
         let own =
             [("client", "0.0.0.0:7480"), ("advertise", "n1.example:80"), ("peer", "10.0.0.1:9")];
         assert_eq!(peer(&own), ("10.0.0.1:9".into(), None));

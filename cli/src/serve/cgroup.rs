@@ -5,9 +5,9 @@ use std::path::Path;
 
 /// Memory that a node needs besides its state, in bytes: code, buffers, and writes waiting for the disk.
 const BESIDE_BYTES: u64 = 128 << 20;
-/// Memory needed per byte of state. In memory, the smallest rows take seven times their size.
+/// Bytes of memory needed per byte of state. The smallest rows take seven times their size in memory.
 const BYTES_PER_STATE_BYTE: u64 = 8;
-/// Enough for the state of a Buildbot site, in bytes.
+/// Minimum quota in bytes, large enough for the state of a Buildbot site.
 const QUOTA_BYTES_MIN: u64 = 4 << 20;
 
 /// The largest quota that fits the memory limit of this process; `None` if it has no limit.
@@ -17,8 +17,8 @@ pub(crate) fn quota_bytes() -> Option<u64> {
     Some((limit.saturating_sub(BESIDE_BYTES) / BYTES_PER_STATE_BYTE).max(QUOTA_BYTES_MIN))
 }
 
-/// The lowest memory limit among a process's cgroups and their ancestors, in either version of cgroups(7). A container
-/// sees its own cgroup at the root.
+/// Returns the lowest memory limit among a process's cgroups and their ancestors. Supports both versions of cgroups(7).
+/// A container sees its own cgroup at the root.
 fn limit(root: &Path, own: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

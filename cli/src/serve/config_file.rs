@@ -1,8 +1,8 @@
-//! The configuration file of `serve`. It is TOML, and its keys are the flags spelt with underscores.
+//! The configuration file of `serve`. The file is TOML, and its keys are the flag names spelt with underscores.
 //!
 //! An unknown key is nearly always a typo, and a silently ignored setting is worse than a node that does not start. So
-//! an unknown key is an error that names the line and the key that was probably meant. Forming a cluster and accepting
-//! a moved directory are one-off actions, available only on the command line.
+//! an unknown key causes an error. The error names the line and the key that was probably meant. Forming a cluster and
+//! accepting a moved directory are one-off actions, available only on the command line.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

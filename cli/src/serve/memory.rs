@@ -1,28 +1,29 @@
 //! The program's allocator, and how a node returns memory to the system.
 //!
 //! A large object passes through a node in small pieces, on many threads. The C library's allocator keeps freed memory
-//! in the freeing thread's arena: a node whose buffers never totalled 30 MiB grew by 100 MiB. jemalloc shares free
-//! memory, and its background thread returns unused pages to the system (jemalloc(3), `dirty_decay_ms`,
-//! `background_thread`).
+//! in the freeing thread's arena. With that allocator, a node grew by 100 MiB although its buffers never totalled 30
+//! MiB. jemalloc shares free memory, and its background thread returns unused pages to the system (jemalloc(3),
+//! `dirty_decay_ms`, `background_thread`).
 //!
 //! The background thread runs ten times a second, and an upload frees tens of MiB between two runs. So buffers of 256
-//! KiB or more, which small writes never need, are returned at once. This `oversize_threshold` is set in
-//! .cargo/config.toml, because jemalloc reads it before the program runs.
+//! KiB or more are returned to the system at once. Small writes never need buffers that large. This
+//! `oversize_threshold` is set in .cargo/config.toml, because jemalloc reads the setting before the program runs.
 
 use tikv_jemalloc_ctl::{Access as _, AsName as _, Result, background_thread};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// How long freed pages are kept for reuse, in milliseconds. With 0, small writes from 256 clients cost the nodes about
-/// twice the CPU time. With jemalloc's default of 10 seconds, an upload keeps all its memory until it ends.
+/// How long freed pages are kept for reuse, in milliseconds. A value of 0 roughly doubles the nodes' CPU time for small
+/// writes from 256 clients. With jemalloc's default of 10 seconds, an upload keeps all its memory until the upload
+/// ends.
 const KEEP_MS: isize = 50;
 /// The decay settings of the initial arena, and of arenas created for later threads.
 const DECAYS: [&[u8]; 2] = [b"arena.0.dirty_decay_ms\0", b"arenas.dirty_decay_ms\0"];
 
-/// Starts returning freed memory to the system in the background, so that allocations do not wait for it.
+/// Starts returning freed memory to the system in the background, so that allocations do not wait for that work.
 ///
-/// Call it once, before other threads are started.
+/// Call this function once, before other threads are started.
 pub(crate) fn give_back() -> Result<()> {
     DECAYS.iter().try_for_each(|name| name.name().write(KEEP_MS))?;
     background_thread::write(true)

@@ -33,7 +33,7 @@ pub(crate) use settle::settle;
 
 /// How long to wait for blocked threads after the node has stopped.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
-/// With fewer file descriptors, a site with a few hundred clients approaches the connection limit.
+/// Below this number of file descriptors, a site with a few hundred clients approaches the connection limit.
 const DESCRIPTORS_FEW: u64 = 2048;
 
 /// Set by the first SIGTERM or SIGINT.
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
 pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -> Outcome<Exit> {
     become_node();
     if args.own_session {
-        // Fails only if this process already leads a session, which is the goal.
+        // `setsid` fails only if this process already leads a session, and then there is nothing to do.
         let _leads = rustix::process::setsid();
     }
     access.new_admin = args.new_admin;
@@ -113,8 +113,8 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
     }
 }
 
-/// The number of worker threads: one per core, minus one to leave a core for disk writes. More threads would only add
-/// wake-ups.
+/// The number of worker threads: the number of cores minus one, which leaves a core for disk writes. More threads would
+/// only add wake-ups.
 fn workers() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     processors.saturating_sub(1).max(1)

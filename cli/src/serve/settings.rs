@@ -17,7 +17,7 @@ use super::args::ServeArgs;
 pub(crate) struct Setting {
     /// The key in the file. The matching flag has dashes instead of underscores.
     pub(crate) key: &'static str,
-    /// Constraints on the value beyond its type, or empty.
+    /// Describes any constraints on the value beyond its type. Empty if there are none.
     bound: &'static str,
     /// What the example file shows if there is no default.
     example: &'static str,

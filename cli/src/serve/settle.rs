@@ -81,7 +81,7 @@ fn default_data_dir() -> Outcome<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    //! The precedence of settings, and settings that are refused.
+    //! Tests of the precedence of settings, and of settings that are refused.
 
     use super::*;
 

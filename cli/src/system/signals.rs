@@ -4,7 +4,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::output::{Exit, Failure, Outcome};
 
-/// Catches both signals, from the creation of this value until the process ends.
+/// Catches SIGINT and SIGTERM from the creation of this value until the process ends.
 pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,

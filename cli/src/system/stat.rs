@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// The fields from the third on.
+/// The fields of `/proc/PID/stat`, starting with the third field.
 pub(crate) struct Stat(String);
 
 impl Stat {
@@ -12,7 +12,8 @@ impl Stat {
         Stat::parse(&std::fs::read(format!("/proc/{pid}/stat")).ok()?)
     }
 
-    /// The second field is a name in brackets. It may contain any bytes, so the rest starts after the last bracket.
+    /// The second field is a name in parentheses. The name may contain any bytes, so the remaining fields start after
+    /// the last closing parenthesis.
     pub(crate) fn parse(line: &[u8]) -> Option<Stat> {
         let name_end = line.iter().rposition(|byte| *byte == b')')?;
         Some(Stat(str::from_utf8(&line[name_end + 1..]).ok()?.to_owned()))

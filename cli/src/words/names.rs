@@ -43,7 +43,7 @@ impl fmt::Display for NodeRef {
 pub(crate) struct ObjectName {
     /// The class; `cli` if it was left out.
     pub(crate) class: String,
-    /// The name; may hold further slashes.
+    /// The object's name, which may contain further slashes.
     pub(crate) name: String,
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn measured(duration: Duration) -> String {
     format!("{} ms", duration.as_millis())
 }
 
-/// Formats a wall-clock time in the local time zone, with the date unless it is today.
+/// Formats a wall-clock time in the local time zone. Includes the date unless the date is today.
 pub(crate) fn clock_time(unix_ms: u64) -> String {
     clock_time_at(unix_ms, Timestamp::now(), TimeZone::system())
 }

@@ -21,14 +21,14 @@ pub struct Backup(Parts<proto::TakeBackupResponse>);
 pub struct BackupPart {
     /// The bytes to append to the file.
     pub data: Vec<u8>,
-    /// How much of the state has arrived, before compression.
+    /// Number of bytes of the state that have arrived, measured before compression.
     pub done_bytes: u64,
     /// The size of the state, before compression.
     pub total_bytes: u64,
 }
 
 impl Client {
-    /// Backups of the whole cluster.
+    /// Returns the API for backups of the whole cluster.
     #[must_use]
     pub fn backups(&self) -> Backups {
         Backups { client: self.clone() }
@@ -46,7 +46,8 @@ impl Backups {
         Ok(Backup(Parts::new("the backup", opened, self.client.pool())))
     }
 
-    /// Tells the cluster that a backup has been stored, for its status and metrics. Safe to repeat.
+    /// Tells the cluster that a backup has been stored. The cluster reports this in its status and metrics. Safe to
+    /// repeat.
     ///
     /// # Errors
     /// As for any write; refused as `UPGRADE_PENDING` while a node runs an older release.

@@ -22,13 +22,13 @@ pub struct ChangeSources {
 /// A change source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeSource {
-    /// Positive and never reused.
+    /// The object's id, which is positive and never reused.
     pub id: i64,
-    /// Its name, unique within the namespace.
+    /// The change source's name, unique within the namespace.
     pub name: String,
-    /// Its owner; `None` if it is free.
+    /// The owner; `None` if the change source is free.
     pub claimant: Option<Claimant>,
-    /// Its group. All change sources of a group have the same owner and token.
+    /// The change source's group. All change sources of a group have the same owner and token.
     pub group: Option<String>,
 }
 
@@ -75,7 +75,7 @@ pub enum Awaited {
 }
 
 impl Client {
-    /// Change sources and their owners.
+    /// Returns the API for change sources and their owners.
     #[must_use]
     pub fn change_sources(&self) -> ChangeSources {
         ChangeSources { client: self.clone() }
@@ -83,7 +83,7 @@ impl Client {
 }
 
 impl ChangeSources {
-    /// Returns the id of a change source, and creates the change source, unowned, if it does not exist.
+    /// Returns the id of a change source. A change source that does not exist is created without an owner.
     ///
     /// # Errors
     /// As for any write.
@@ -96,7 +96,7 @@ impl ChangeSources {
         Ok(self.client.write(request).await?.changesource_id)
     }
 
-    /// Gives a change source to a master, which needs no lease (Buildbot's own claim). Changes nothing if
+    /// Gives a change source to a master without requiring a lease, as Buildbot's own claim does. Changes nothing if
     /// the change source is already owned, even by the same master.
     ///
     /// # Errors
@@ -130,8 +130,8 @@ impl ChangeSources {
         Ok(self.read(change_source, false).await?.changesource.map(ChangeSource::from))
     }
 
-    /// Returns the live leases queued for a change source or its group, in the order in which they will get it. Returns
-    /// `None` if the answering node's release does not report them. Linearizable.
+    /// Returns the live leases that wait for a change source or its group, in queue order. Returns `None` if the
+    /// answering node runs a release that does not report the queue. Linearizable.
     ///
     /// # Errors
     /// As for any read.
@@ -207,7 +207,7 @@ impl ChangeSources {
         Ok(self.await_claim_at(lease, change_source).await?.0)
     }
 
-    /// As [`ChangeSources::await_claim`], with the revision of the answer.
+    /// Like [`ChangeSources::await_claim`], but also returns the revision of the answer.
     pub(crate) async fn await_claim_at(
         &self,
         lease: u64,
@@ -246,12 +246,12 @@ impl ChangeSources {
         Ok(self.client.write(request).await?.waited)
     }
 
-    /// Puts a change source into a group, which is created with its first member. Without a group, removes
-    /// the change source from its group. Returns whether anything changed. A group has at most 256 members.
+    /// Puts a change source into a group, and creates the group if needed. If no group is given, removes the change
+    /// source from its current group. Returns whether anything changed. A group has at most 256 members.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`, as `CHANGE_SOURCE_IN_USE` unless the
-    /// change source and the group to join are free, or as `TOO_MANY_MEMBERS`.
+    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE` or `TOO_MANY_MEMBERS`. Refused as `CHANGE_SOURCE_IN_USE` if
+    /// the change source or the group to join is owned.
     pub async fn set_group(&self, change_source: i64, group: Option<&str>) -> Result<bool, Error> {
         let request = proto::SetGroupRequest {
             context: None,

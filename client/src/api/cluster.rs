@@ -16,20 +16,20 @@ pub struct Cluster {
     client: Client,
 }
 
-/// The status of one node, as that node reports it without asking others.
+/// A node's own status, which the node reports without asking other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// The node that answered, with cluster, term and leader.
+    /// The response header: the answering node, its cluster, the term and the leader.
     pub header: Header,
-    /// Its Raft role.
+    /// The node's Raft role.
     pub role: Role,
     /// Whether the node can currently serve linearizable calls.
     pub ready: bool,
-    /// Raft index of its last log entry.
+    /// Raft index of the node's last log entry.
     pub last_log_index: u64,
     /// Raft index of the last entry that the node has applied.
     pub applied_index: u64,
-    /// Raft index up to which its log has been purged.
+    /// Raft index up to which the node's log has been purged.
     pub purged_index: u64,
     /// The cluster clock in the node's applied state, in milliseconds.
     pub clock_ms: u64,
@@ -82,15 +82,15 @@ pub enum Role {
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The node.
+    /// The member's node id.
     pub node_id: u64,
-    /// Where clients reach it, as `host:port`.
+    /// The address at which clients reach the node, as `host:port`.
     pub client_endpoint: String,
-    /// Where other nodes reach it, as `host:port`.
+    /// The address at which other nodes reach the node, as `host:port`.
     pub peer_endpoint: String,
-    /// Whether it has a vote.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether the member is the leader.
     pub leader: bool,
     /// Last log index known to be replicated to this member. Only the leader reports the index; other nodes give 0.
     pub matched_index: u64,
@@ -101,7 +101,7 @@ pub struct Member {
 /// The members of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
-    /// The node that answered, with cluster, term and leader.
+    /// The response header: the answering node, its cluster, the term and the leader.
     pub header: Header,
     /// The members, by node id.
     pub members: Vec<Member>,
@@ -115,25 +115,25 @@ pub struct JoinRequest {
     /// Random number, created once for each data directory. Repeating a join with the same number changes
     /// nothing.
     pub incarnation: u64,
-    /// Where clients reach it, as `host:port`.
+    /// The address at which clients reach the node, as `host:port`.
     pub client_endpoint: String,
-    /// Where other nodes reach it, as `host:port`.
+    /// The address at which other nodes reach the node, as `host:port`.
     pub peer_endpoint: String,
-    /// Whether it stays a learner, without a vote.
+    /// Whether the node stays a learner, without a vote.
     pub learner_only: bool,
 }
 
 /// A node that has joined.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
-    /// Its node id.
+    /// The id of the node.
     pub node_id: u64,
     /// The id of the cluster, a UUID in text form.
     pub cluster_id: String,
 }
 
 impl Client {
-    /// The cluster itself: status and members.
+    /// Returns the API for the cluster's status and members.
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         Cluster { client: self.clone() }
@@ -141,8 +141,8 @@ impl Client {
 }
 
 impl Cluster {
-    /// Asks the node at this address (`host:port`, not necessarily a known one) for its status. Makes one attempt,
-    /// within the client's call time-out, and tries no other node.
+    /// Asks the node at this address (`host:port`) for its status. The address need not be a known endpoint. Makes one
+    /// attempt, within the client's call time-out, and tries no other node.
     ///
     /// # Errors
     /// [`Error::Unavailable`] with the reason why the node did not answer.
@@ -178,8 +178,7 @@ impl Cluster {
         self.members_with(true).await
     }
 
-    /// Adds a node as a learner. It becomes a voter once it has caught up, unless it asked to stay a
-    /// learner.
+    /// Adds a node as a learner. The node becomes a voter once it has caught up, unless it asked to stay a learner.
     ///
     /// # Errors
     /// As for any write.
@@ -279,7 +278,7 @@ impl From<proto::Member> for Member {
 numbered! {
     OpenSessionRequest {}
     OpenSessionResponse {}
-    // Callers that keep or close a session already know its cluster.
+    // Callers that renew or close a session already know the session's cluster.
     KeepSessionRequest {}
     KeepSessionResponse {}
     CloseSessionRequest {}

@@ -25,7 +25,7 @@ use rustix::fs::{FlockOperation, flock};
 
 /// Length of a secret, in bytes.
 const SECRET_BYTES: usize = 32;
-/// Maximum file size to read, in bytes. A valid file has about 250.
+/// Maximum file size to read, in bytes. A valid file has about 250 bytes.
 const FILE_BYTES_MAX: u64 = 4096;
 /// How many times to reopen a file that other programs keep replacing.
 const TRIES_MAX: u32 = 16;
@@ -37,12 +37,12 @@ const MAGIC: &str = "holdfast-instance 1";
 pub struct Instance {
     secret: [u8; SECRET_BYTES],
     origin: Origin,
-    /// Keeps the lock.
+    /// Held open so that the file stays locked.
     _file: Option<Arc<File>>,
 }
 
-/// The origin of an instance's secret. It decides whether the program can take over its earlier lease at
-/// once, or has to wait until that lease expires.
+/// The origin of an instance's secret. The origin decides whether the program can take over its earlier lease at once,
+/// or has to wait until that lease expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// Random, and not stored.
@@ -51,21 +51,21 @@ pub enum Origin {
     Given,
     /// Read from the file, and unchanged since the previous run.
     Kept,
-    /// New, because the file did not exist.
+    /// The secret is new, because the file did not exist.
     Created,
-    /// New, because the file was created elsewhere: it was copied, restored or moved to other storage.
+    /// The secret is new, because the file was copied, restored or moved to other storage.
     Copied,
-    /// New, because the file was damaged.
+    /// The secret is new, because the file was damaged.
     Damaged,
-    /// Random, and not stored, because another running program holds the file, or because the file system
-    /// does not support locks.
+    /// The secret is random and not stored, because the file could not be locked. Either another running program holds
+    /// the lock, or the file system does not support locks.
     Unlocked,
 }
 
 /// Why a secret file could not be used.
 #[derive(Debug, thiserror::Error)]
 pub enum InstanceError {
-    /// The file system refused something.
+    /// A file system operation failed.
     #[error("{act} {}: {source}", path.display())]
     Io {
         /// The operation.
@@ -84,14 +84,14 @@ pub enum InstanceError {
 }
 
 impl Instance {
-    /// A random secret that is not stored: after a restart the old lease has to expire first.
+    /// Creates a random secret that is not stored. After a restart, the program must wait for its old lease to expire.
     #[must_use]
     pub fn random() -> Instance {
         Instance { secret: rand::random(), origin: Origin::Random, _file: None }
     }
 
-    /// A secret that the program stores itself. The program must make sure that no two running programs use
-    /// the same secret.
+    /// Uses a secret that the program stores itself. The program must make sure that no two running programs use the
+    /// same secret.
     #[must_use]
     pub fn from_bytes(secret: [u8; SECRET_BYTES]) -> Instance {
         Instance { secret, origin: Origin::Given, _file: None }
@@ -153,7 +153,7 @@ impl fmt::Debug for Instance {
     }
 }
 
-/// The identity of a file, which differs for any copy of it.
+/// The identity of a file. A copy of the file has a different identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
     machine: String,
@@ -221,7 +221,7 @@ fn parse(text: &str) -> Option<Found> {
 }
 
 fn open(path: &Path) -> Result<File, InstanceError> {
-    // The file may be replaced later, and a device or a pipe must never be replaced.
+    // Reject a device or a pipe, because a later step may replace the file.
     if path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(failed("open", path, std::io::Error::other("it is not a regular file")));
     }
@@ -237,7 +237,7 @@ fn open(path: &Path) -> Result<File, InstanceError> {
 
 /// Puts a new file at `path` and returns it, locked.
 fn replace(path: &Path, machine: &str, secret: &[u8; 32]) -> Result<File, InstanceError> {
-    // Keep a symlink, and replace its target.
+    // If the path is a symlink, replace the target and keep the link.
     let path = &path.canonicalize().map_err(|e| failed("write", path, e))?;
     let mut aside = path.as_os_str().to_owned();
     aside.push(format!(".new-{:016x}", rand::random::<u64>()));
@@ -272,8 +272,8 @@ fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Identifies this machine. Without a machine id (see `machine-id(5)`), falls back to an id for this boot, and then to
-/// a one-off value. A secret that cannot be tied to a machine is thus never reused.
+/// Identifies this machine by its machine id (see `machine-id(5)`). Falls back to the boot id, and then to a one-off
+/// value. A secret that cannot be tied to a machine is thus never reused.
 fn machine_id() -> String {
     ["/etc/machine-id", "/proc/sys/kernel/random/boot_id"]
         .iter()

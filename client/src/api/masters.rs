@@ -20,31 +20,31 @@ pub struct Masters {
 /// A master.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Master {
-    /// Positive and never reused.
+    /// The object's id, which is positive and never reused.
     pub id: i64,
-    /// Its name, unique within the namespace.
+    /// The change source's name, unique within the namespace.
     pub name: String,
-    /// Whether the master is active. Its lease or [`Masters::set_state`] makes it active.
+    /// Whether the master is active. A master becomes active through a lease or [`Masters::set_state`].
     pub active: bool,
-    /// Its live lease, if it has one.
+    /// The master's live lease, if any.
     pub lease: Option<u64>,
     /// Time until the lease expires by the cluster's clock; zero without a lease.
     pub lease_remaining: Duration,
     /// When the master was last active, by the leader's wall clock, in milliseconds since 1970. For display
     /// only.
     pub last_active_unix_ms: u64,
-    /// The number of change sources that it owns.
+    /// Number of change sources that the master owns.
     pub claims: u32,
 }
 
 /// A granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lease {
-    /// The id of the lease. It is a revision, so it rises with every lease and is never reused.
+    /// The id of the lease. Lease ids are revisions, so they always increase and are never reused.
     pub id: u64,
     /// The master that the lease makes active.
     pub master: i64,
-    /// How long it lasts after each renewal.
+    /// How long the lease lasts after each renewal.
     pub ttl: Duration,
 }
 
@@ -53,7 +53,7 @@ pub struct Lease {
 pub struct Renewal {
     /// How long the lease lasts, counted from before the renewal was sent.
     pub ttl: Duration,
-    /// The number of the renewal: 1 for the first one of a lease, rising by 1.
+    /// The sequence number of the renewal. Each lease counts its renewals from 1.
     pub number: u64,
 }
 
@@ -62,16 +62,16 @@ pub struct Renewal {
 pub enum OpenedLease {
     /// The lease was granted.
     Granted(Lease),
-    /// Another instance holds a live lease for that name; nothing changed.
+    /// Another instance holds a live lease for the master's name; nothing changed.
     HeldBy(HeldBy),
 }
 
 /// The current holder of the lease for a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldBy {
-    /// The master of that name.
+    /// The id of the master.
     pub master: i64,
-    /// Its name.
+    /// The name of the master.
     pub name: String,
     /// The live lease.
     pub lease: u64,
@@ -80,7 +80,7 @@ pub struct HeldBy {
 }
 
 impl Client {
-    /// Masters and their leases.
+    /// Returns the API for masters and their leases.
     #[must_use]
     pub fn masters(&self) -> Masters {
         Masters { client: self.clone() }
@@ -101,7 +101,7 @@ impl Masters {
         Ok(self.client.write(request).await?.master_id)
     }
 
-    /// Makes a master active or inactive. Making it inactive also ends its lease and all its claims. Returns whether
+    /// Makes a master active or inactive. Deactivating a master also ends its lease and all its claims. Returns whether
     /// the master's state changed.
     ///
     /// # Errors
@@ -140,9 +140,9 @@ impl Masters {
         Ok(response.masters.into_iter().map(Master::from).collect())
     }
 
-    /// Opens a lease, which makes the master of that name active while the lease is live. An earlier lease
-    /// of the same instance ends at once, with all its claims; the lease of another instance has to expire
-    /// first. `ttl` is 500 ms to 24 h, in whole milliseconds.
+    /// Opens a lease for the named master, which is active while the lease is live. An earlier lease of the same
+    /// instance ends at once, with all its claims. A lease of another instance has to expire first. `ttl` is 500 ms to
+    /// 24 h, in whole milliseconds.
     ///
     /// The ttl counts from before this call was sent.
     ///
@@ -157,9 +157,9 @@ impl Masters {
         self.open_lease_with_grace(name, instance, ttl, Duration::ZERO).await
     }
 
-    /// As [`Masters::open_lease`], for a lease with a connection grace: when the connection to which the
-    /// lease is attached breaks, the node shortens the lease to `grace`. `grace` is 500 ms to `ttl`, in
-    /// whole milliseconds, or zero for none. Only a [`LeaseHolder`](crate::LeaseHolder) attaches leases.
+    /// Like [`Masters::open_lease`], but the lease has a grace period. When the connection to which the lease is
+    /// attached breaks, the node shortens the lease to `grace`. `grace` is 500 ms to `ttl`, in whole milliseconds; zero
+    /// means no grace period. Only a [`LeaseHolder`](crate::LeaseHolder) attaches leases.
     ///
     /// # Errors
     /// As [`Masters::open_lease`]; refused as `OUT_OF_BOUNDS` if `grace` is out of range.
@@ -227,7 +227,7 @@ impl Masters {
     /// Ends a lease and releases all its claims at once; returns the number of claims.
     ///
     /// # Errors
-    /// As for any write; refused as `LEASE_LOST` if it has already ended.
+    /// As for any write; refused as `LEASE_LOST` if the lease has already ended.
     pub async fn close_lease(&self, lease: u64) -> Result<u32, Error> {
         let request = proto::CloseLeaseRequest {
             context: None,

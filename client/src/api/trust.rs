@@ -10,14 +10,14 @@ use crate::ground::{Error, millis};
 
 /// The calls behind `holdfast clients`, `holdfast trust` and `holdfast members invite`. Cloning is cheap.
 ///
-/// All but [`Trust::security`] need an admin. Only the hashes of tokens are sent.
+/// All calls except [`Trust::security`] need an admin credential. Only the hashes of tokens are sent.
 #[derive(Debug, Clone)]
 pub struct Trust {
     client: Client,
 }
 
 impl Client {
-    /// Credentials and invitations.
+    /// Returns the API for credentials and invitations.
     #[must_use]
     pub fn trust(&self) -> Trust {
         Trust { client: self.clone() }
@@ -25,7 +25,7 @@ impl Client {
 }
 
 impl Trust {
-    /// Asks one node, once, how it protects its connections.
+    /// Asks one node how that node protects its connections. Makes only one attempt.
     ///
     /// # Errors
     /// [`Error::Unavailable`]; refused as `UNIMPLEMENTED` by a release without TLS.
@@ -84,7 +84,7 @@ impl Trust {
             .map(drop)
     }
 
-    /// Lets one node join with this join line, for at most an hour.
+    /// Invites one node to join with this join line. The invitation is valid for at most an hour.
     ///
     /// # Errors
     /// As for any write.
@@ -105,7 +105,7 @@ impl Trust {
     /// Secures a cluster. The key of this CA travels in plain text, so call [`Trust::renew`] next.
     ///
     /// # Errors
-    /// As for any write. The nodes close this client's connections, possibly before they answer.
+    /// As for any write. The nodes close this client's connections, possibly before the call is answered.
     pub async fn secure(&self, authority: proto::Authority, admin: &Token) -> Result<(), Error> {
         let (authority, token_hash) = (Some(authority), admin.hash().to_vec());
         self.client.administer(proto::SecureRequest { authority, token_hash }).await.map(drop)
@@ -114,7 +114,7 @@ impl Trust {
     /// Replaces the CA. Each credential's token is replaced by the token in the new credential file.
     ///
     /// # Errors
-    /// As for any write. The nodes close this client's connections, possibly before they answer.
+    /// As for any write. The nodes close this client's connections, possibly before the call is answered.
     pub async fn renew(
         &self,
         authority: proto::Authority,
@@ -125,11 +125,12 @@ impl Trust {
         self.client.administer(proto::RenewTrustRequest { authority, token_hashes }).await.map(drop)
     }
 
-    /// Asks one node, once, to found the cluster of its seed. Changes nothing if a cluster exists.
+    /// Asks one node to create the cluster that the node's seed describes. Makes only one attempt. Changes nothing if a
+    /// cluster exists.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] while this or another listed node does not answer; refused as `INIT_REFUSED`. The
-    /// call is safe to repeat after any error.
+    /// [`Error::Unavailable`] while any node listed in the seed does not answer; refused as `INIT_REFUSED`. The call is
+    /// safe to repeat after any error.
     pub async fn init(&self, endpoint: &str) -> Result<proto::InitResponse, Error> {
         self.client.ask(endpoint, proto::InitRequest::default()).await
     }
@@ -142,7 +143,7 @@ impl Trust {
         self.client.read(proto::GetSeedRequest {}).await
     }
 
-    /// Adds and removes admitted names, and replaces the seed's secret if one is given.
+    /// Changes the list of names that the seed admits. Also replaces the seed's secret if a new secret is given.
     ///
     /// # Errors
     /// As for any write; refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.

@@ -1,4 +1,4 @@
-//! One node's answer to one attempt. A node turns refusals into gRPC statuses, and this module turns them back.
+//! One node's answer to one attempt. A node encodes refusals as gRPC statuses, and this module decodes them.
 //!
 //! Invariants:
 //! - A status is a definite answer only if it carries Holdfast's `ErrorInfo` with `applied = no`, or is `UNIMPLEMENTED`
@@ -53,7 +53,7 @@ pub(crate) enum Reach {
     Outcome,
     /// The cluster has forgotten the session or the seq, so no attempt will be answered again.
     Forgotten,
-    /// The refusal applies only to this attempt. Another may have a different outcome.
+    /// The refusal applies only to this attempt. Another attempt may have a different outcome.
     Copy,
 }
 
@@ -96,7 +96,7 @@ impl Answer {
         Answer::Unknown { reason: None, message, header: None }
     }
 
-    /// The reason, if a node gave one, and the message.
+    /// Returns the reason, if a node gave one, and the message.
     pub(crate) fn describe(&self) -> (Option<String>, String) {
         match self {
             Answer::Refused(Refusal { reason, message, .. })
@@ -106,8 +106,8 @@ impl Answer {
         }
     }
 
-    /// Reinterprets an answer from a node of another cluster. If that node did nothing, nothing changed in the client's
-    /// cluster either.
+    /// Reinterprets an answer from a node of another cluster. If that node did not execute the call, nothing changed in
+    /// the client's cluster either.
     pub(crate) fn in_foreign_cluster(self, message: String) -> Answer {
         let reason = "FOREIGN_CLUSTER".to_owned();
         match self {
@@ -121,7 +121,6 @@ impl Answer {
         }
     }
 
-    /// The header that came with the answer.
     pub(crate) fn header(&self) -> Option<&Header> {
         match self {
             Answer::Refused(Refusal { header, .. })
@@ -131,7 +130,7 @@ impl Answer {
         }
     }
 
-    /// A status without Holdfast's details: from the transport, or from another kind of server.
+    /// Interprets a status that lacks Holdfast's details, such as one from the transport or another kind of server.
     fn from_bare_status(status: &Status) -> Answer {
         if status.code() == Code::Unimplemented && std::error::Error::source(status).is_none() {
             return Answer::Refused(Refusal {
@@ -161,7 +160,8 @@ fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     }
 }
 
-/// Whether a new connection is needed, because the current one failed or the credential file may have been replaced.
+/// Whether this status requires a new connection. Either the current connection failed, or the credential file may have
+/// been replaced.
 pub(crate) fn spoils_connection(status: &Status) -> bool {
     status.code() == Code::Unauthenticated
         || (has_source::<tonic::transport::Error>(status)

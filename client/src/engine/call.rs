@@ -36,23 +36,24 @@ use super::retry::backoff;
 use super::rpc::{self, Call};
 use crate::ground::{Deadline, Error};
 
-/// Largest request that may be hedged early, in bytes. Larger ones take long to send on a slow link.
+/// Maximum size in bytes of a request that is hedged early. Larger requests are slow to send over a slow link.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 /// Fraction of a first run's time in which nodes may execute an attempt. A node without a leader holds the attempt for
-/// almost that long. The remaining time lets the node's "not applied" answer arrive. Without that answer, the outcome
-/// would be unknown.
+/// almost this whole period. The rest of the run leaves time for the node's "not applied" answer to arrive. Without
+/// that answer, the outcome would be unknown.
 const FIRST_SHARE: f64 = 0.8;
-/// The final fraction of a run, capped at `CLOSING_MAX`. A node's rejection of an attempt sent in this period might
-/// arrive too late, and turn *definitely not applied* into *unknown*.
+/// Length of a run's closing period as a fraction of the run, capped at `CLOSING_MAX`. If an attempt is sent in this
+/// period, the node's rejection might arrive too late. The outcome would then be *unknown* instead of *definitely not
+/// applied*.
 const CLOSING_SHARE: f64 = 0.1;
 const CLOSING_MAX: Duration = Duration::from_millis(100);
 
 /// Which run of the retry loop is being made. A call may take several runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Run {
-    /// The only run. It keeps trying until its deadline.
+    /// The call's only run, which keeps trying until the deadline.
     Only,
-    /// A short first run, without hedging. It waits for an answer longer than a node holds an attempt.
+    /// A short first run, without hedging. The client waits for an answer longer than a node holds an attempt.
     First,
     /// A later run. Attempts of an earlier run may be in flight or may have been executed.
     Further,
@@ -69,7 +70,7 @@ pub(crate) async fn run<C: Call>(
 ) -> Result<C::Response, Error> {
     let started = Instant::now();
     let result = run_again(pool, kind, Run::Only, cluster, deadline, request, |_, _| {}).await;
-    // Writes and admin calls check for a single cluster before they are sent, so only reads check here.
+    // Only reads check here that the endpoints belong to one cluster. Other calls check before they are sent.
     if kind == Kind::Read && matches!(result, Ok(_) | Err(Error::Refused { .. })) {
         pool.check_one_cluster(started.elapsed()).await?;
     }

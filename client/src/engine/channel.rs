@@ -3,7 +3,7 @@
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::interceptor::{InterceptedService, Interceptor};
 
-/// Maximum response size in bytes. It fits the largest read: 256 values of 1 MiB, plus their names.
+/// Maximum response size in bytes. Large enough for the largest read: 256 values of 1 MiB, plus their names.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 260 << 20;
 
 /// A connection whose calls carry the client's token, if it has one.

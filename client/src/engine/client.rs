@@ -17,7 +17,7 @@ use super::rpc::{Call, Write};
 use super::session::{Session, Sessions};
 use crate::ground::{BootTime, ClientConfig, Deadline, Error, locked};
 
-/// Maximum number of spare sessions. Each new lease takes one, so a few are enough for many tasks.
+/// Maximum number of spare sessions. Each new lease reuses a spare, so a few spares can serve many tasks.
 const SPARES_MAX: usize = 16;
 
 /// A client of one cluster. Clones are cheap, and share connections and the session.
@@ -49,9 +49,9 @@ struct Shared {
     queue: Arc<KeyQueue>,
     /// Sessions of closed leases, kept for reuse. A std lock, held only for a push or a pop.
     spares: Mutex<Vec<Arc<Session>>>,
-    /// Each task that frees a lock holds a receiver.
+    /// Tracks the tasks that are freeing locks. Each such task holds a receiver.
     closing: watch::Sender<()>,
-    /// When the runtime first dropped a task that frees a lock.
+    /// The time at which the runtime first dropped a task that was freeing a lock.
     exit_began: OnceLock<BootTime>,
 }
 
@@ -154,7 +154,7 @@ impl Client {
         self.call_timeout
     }
 
-    /// The namespace of this client's calls, as configured or as its credential says.
+    /// The namespace of this client's calls, taken from the configuration or from the credential.
     #[must_use]
     pub fn namespace(&self) -> &str {
         &self.namespace
@@ -190,7 +190,6 @@ impl Client {
         }
     }
 
-    /// The read consistency of this client.
     pub(crate) fn read_options(&self) -> Option<proto::ReadOptions> {
         self.reads_locally.then_some(proto::ReadOptions { local: true })
     }
@@ -213,7 +212,7 @@ impl Client {
     /// Makes an admin call, which changes the cluster itself and uses no session.
     pub(crate) async fn administer<C: Call>(&self, request: C) -> Result<C::Response, Error> {
         if !self.shared.pool.is_of_one_cluster() {
-            // Any answered read checks that the configured endpoints belong to one cluster.
+            // Make a read first: its answer triggers the check that the configured endpoints belong to one cluster.
             let read = Some(proto::ReadOptions { local: true });
             match self.read(proto::ListMembersRequest { read }).await {
                 Err(error) if error.reason() == Some("TWO_CLUSTERS") => return Err(error),
@@ -236,7 +235,7 @@ impl Client {
         call::run(&self.shared.pool, kind, cluster, deadline, &request).await
     }
 
-    /// Asks one node, once.
+    /// Sends a request to one node, without retries.
     pub(crate) async fn ask<C: Call>(
         &self,
         address: &str,
@@ -259,7 +258,7 @@ impl Client {
         self.shared.pool.clone()
     }
 
-    /// Opens the session if needed, so that the next write does not have to.
+    /// Opens the session in advance if needed, so that the next write can be sent at once.
     pub(crate) async fn open_session(&self) -> Result<(), Error> {
         self.session(Deadline::after(self.call_timeout)).await.map(drop)
     }

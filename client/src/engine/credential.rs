@@ -33,7 +33,8 @@ impl Credential {
         Ok(Credential { path: Arc::new(std::path::absolute(path)?), first })
     }
 
-    /// Reads the file that the variable `HOLDFAST_CREDENTIAL` names; `None` if it is empty or not set.
+    /// Reads the file named by the environment variable `HOLDFAST_CREDENTIAL`. Returns `None` if the variable is empty
+    /// or not set.
     ///
     /// # Errors
     /// As [`Credential::read`].
@@ -56,7 +57,7 @@ impl Credential {
         &self.first
     }
 
-    /// Opens one connection. The channel does not reconnect: the next channel reads the file again.
+    /// Opens one connection. The channel never reconnects, so that every new connection reads the file again.
     pub(crate) async fn connect(&self, address: &str, target: &Endpoint) -> io::Result<Channel> {
         // A pipe can be read only once, and a file may be missing while it is replaced.
         let file = match self.path.is_file() {

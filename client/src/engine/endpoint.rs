@@ -22,15 +22,16 @@ use super::credential::Credential;
 use super::pipeline::Pipeline;
 use crate::ground::{CALL_TIMEOUT_MAX, ClientConfig, locked};
 
-/// How long an endpoint is avoided after its first failure. Doubles with each further failure.
+/// How long an endpoint is avoided after its first failure. The time doubles with each further failure.
 const AVOID_FIRST: Duration = Duration::from_secs(1);
 /// Longest time for which an endpoint is avoided, so that a recovered node is used again soon.
 const AVOID_MAX: Duration = Duration::from_secs(10);
 
-/// Flow-control window of a stream, in bytes. It fits a page of values, each up to 1 MiB, without a window update.
+/// Flow-control window of a stream, in bytes. Large enough to receive a page of values, each up to 1 MiB, without a
+/// window update.
 const STREAM_WINDOW_BYTES: u32 = 3 << 19;
-/// The largest possible connection window (RFC 9113, section 6.9.1). Unread bytes count against the window. It has room
-/// for 1,024 unread watches, 256 other unread streams, and further responses.
+/// The largest possible connection window (RFC 9113, section 6.9.1). Unread bytes count against the window. The window
+/// has room for 1,024 unread watches, 256 other unread streams, and further responses.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const _: () = assert!((1024 + 256 + 1) * STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);
 
@@ -51,7 +52,7 @@ pub(crate) struct Endpoint {
     is_learned: bool,
     connect_timeout: Duration,
     credential: Option<Credential>,
-    /// How to connect, or why connecting is impossible.
+    /// The connection settings, or the reason why connecting is impossible.
     target: Result<tonic::transport::Endpoint, String>,
     // A std lock, held briefly and never across an await.
     state: Mutex<State>,
@@ -65,15 +66,15 @@ struct State {
     /// Whether the last handshake showed that the node does not match the credential.
     is_untrusted: bool,
     avoid_until: Option<Instant>,
-    /// When the current connection was established.
+    /// The period during which the current connection was being established.
     connecting: Option<Range<Instant>>,
-    /// Total time that calls have waited unanswered, since the endpoint last answered or was marked as failed.
+    /// Total time that calls have waited for an answer since the endpoint last answered or was marked as failed.
     silence: Duration,
-    /// When the last unanswered wait ended.
+    /// The time at which a call last stopped waiting without an answer.
     silent_until: Option<Instant>,
     /// The cluster that last answered at this address.
     cluster: Option<ClusterId>,
-    /// The last cluster that answered at this address while it was the client's cluster.
+    /// The most recent cluster that answered at this address while the client was using that cluster.
     own_cluster: Option<ClusterId>,
 }
 
@@ -163,7 +164,7 @@ impl Endpoint {
             }
         };
         let connection = async move {
-            // The channel's own time-out covers the TCP connection only, not name resolution before it.
+            // The channel's own time-out covers only the TCP connection, and not the preceding name resolution.
             let late = |_| io::Error::other(format!("no connection within {timeout:?}"));
             let channel = tokio::time::timeout(timeout, channel).await.map_err(late)??;
             Ok(Connection { pipeline: Pipeline::new(channel.clone()), channel, generation })
@@ -176,7 +177,7 @@ impl Endpoint {
         locked(&self.state).connecting.get_or_insert(connecting);
     }
 
-    /// When the current connection was established, or `None` while connecting.
+    /// The period during which the current connection was being established, or `None` while still connecting.
     pub(crate) fn connecting(&self) -> Option<Range<Instant>> {
         locked(&self.state).connecting.clone()
     }
@@ -211,8 +212,8 @@ impl Endpoint {
         state.silence = Duration::ZERO;
     }
 
-    /// Records a wait that got no answer. Marks the endpoint as failed once such waits add up to `limit`. Overlapping
-    /// waits count once.
+    /// Records a period in which a call waited without an answer. Marks the endpoint as failed once such periods add up
+    /// to `limit`. Overlapping periods count once.
     pub(crate) fn note_silence(&self, waited: Range<Instant>, limit: Duration) {
         let mut state = locked(&self.state);
         let counted = state.silent_until.replace(waited.end).unwrap_or(waited.start);
@@ -255,7 +256,7 @@ impl Endpoint {
         locked(&self.state).cluster.clone()
     }
 
-    /// The last cluster that answered at this address while it was the client's cluster.
+    /// The most recent cluster that answered at this address while the client was using that cluster.
     pub(crate) fn own_cluster(&self) -> Option<ClusterId> {
         locked(&self.state).own_cluster.clone()
     }

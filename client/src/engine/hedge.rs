@@ -17,15 +17,15 @@ use tokio::time::Instant;
 use super::endpoint::Endpoint;
 use crate::ground::{ATTEMPT_TIMEOUT, locked};
 
-/// Maximum attempts of one call in flight at once. Enough to get around two hung nodes.
+/// Maximum number of concurrent attempts of one call. Enough to get around two hung nodes.
 const ATTEMPTS_MAX: usize = 4;
 /// Shortest delay before an early attempt. A shorter delay would not help, because a follower holds the attempt until a
 /// new leader is elected.
 const EARLY_MIN: Duration = Duration::from_millis(350);
-/// A call gets an early attempt after this multiple of the peak latency.
+/// An early attempt is sent once a call has waited this many times the peak latency.
 const MARGIN: u32 = 3;
-/// Each answer lowers the peak latency by 1/`DECAY`, so a given latency causes an extra attempt at most once in 35
-/// calls. The peak does not decay with time, because an idle client would then forget that its nodes are distant.
+/// Each answer lowers the peak latency by 1/`DECAY`. A recurring slow answer thus causes an extra attempt at most once
+/// in 35 calls. The peak does not decay with time, because an idle client would then forget that its nodes are distant.
 const DECAY: u32 = 32;
 
 /// A class of calls with similar latency.
@@ -92,7 +92,7 @@ pub(crate) struct Hedge<'a> {
 }
 
 impl<'a> Hedge<'a> {
-    /// Creates the hedge for a call with `remaining` time left.
+    /// Creates the hedging state for a call that has `remaining` time left.
     pub(crate) fn new(
         latencies: &'a Latencies,
         class: Option<Class>,
@@ -114,7 +114,7 @@ impl<'a> Hedge<'a> {
         self.since = now;
     }
 
-    /// Records that an attempt has finished. `term` is the term of its answer or refusal, if any.
+    /// Records that an attempt has finished. `term` is the Raft term in the answer or refusal, if any.
     pub(crate) fn land(&mut self, endpoint: &Arc<Endpoint>, term: Option<u64>, now: Instant) {
         let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
         let position = found.expect("only an attempt that was sent lands");
@@ -137,7 +137,8 @@ impl<'a> Hedge<'a> {
         Some(latest.min(connecting.end.max(*sent) + (latency * MARGIN).max(EARLY_MIN)))
     }
 
-    /// Allows another attempt, unless a new connection or an answer to another call has postponed that attempt.
+    /// Allows another attempt, unless that attempt was postponed. A new connection or an answer to another call can
+    /// postpone the attempt.
     pub(crate) fn wake(&mut self, now: Instant) {
         if self.due().is_none_or(|due| now < due) {
             return;

@@ -16,8 +16,8 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use crate::ground::locked;
 
-/// Longest wait for locks: a few round trips of the transactions ahead. Without a limit, a nested transaction would
-/// deadlock.
+/// Maximum time to wait for locks: long enough for a few round trips of earlier transactions. Without a limit, a nested
+/// transaction would deadlock.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// An encoded key.
@@ -85,7 +85,7 @@ impl KeyQueue {
         tokio::time::timeout(WAIT_MAX, taking).await.ok()
     }
 
-    /// If another transaction holds or awaits this variable's write lock, queues for the write lock too.
+    /// Queues for this variable's write lock, but only if another transaction holds or awaits that lock.
     pub(crate) async fn join(
         self: &Arc<KeyQueue>,
         namespace: &Arc<str>,
@@ -163,7 +163,7 @@ mod tests {
         drop(two);
         let writer = writer.await.expect("its turn");
         assert!(writer.has_waited);
-        // Other namespaces have other variables.
+        // The same key in another namespace is a different variable.
         let other = queue.take(&Arc::from("other"), &footprint(&[(1, Touch::Writes)])).await;
         assert!(!other.expect("free").has_waited);
         drop(writer);

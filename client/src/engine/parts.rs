@@ -12,10 +12,10 @@ use super::pool::Pool;
 use super::rpc::{Opened, Part};
 use crate::ground::{Attempt, Cause, Error, Header};
 
-/// Silence after which a stream counts as broken.
+/// A stream counts as broken if it sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The parts of an answer. Dropping it ends the stream.
+/// A stream of the parts of an answer. Dropping this value ends the stream.
 #[derive(Debug)]
 pub(crate) struct Parts<R> {
     /// A name for error messages, such as "the export".
@@ -41,8 +41,8 @@ impl<R: Part> Parts<R> {
     /// Returns the next part, or `None` after the last one.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] if the node ended it, with reason
-    /// `SLOW_READER` if it was not read for 10 s.
+    /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] if the node ended the stream. The reason is
+    /// `SLOW_READER` if the stream was not read for 10 s.
     pub(crate) async fn next(&mut self) -> Result<Option<R>, Error> {
         let Some(part) = self.next.take() else { return Ok(None) };
         if !part.is_last() {

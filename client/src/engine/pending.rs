@@ -25,7 +25,7 @@ pub(crate) struct Pending<W> {
     session: Arc<Session>,
     /// Whether the write carries numbers that belong to its session's cluster.
     has_numbers: bool,
-    /// `None` once the write is decided.
+    /// The write's seq; `None` once the write is decided.
     seq: Option<Seq>,
     /// Whether an earlier run may have sent the write.
     may_have_left: bool,
@@ -38,8 +38,8 @@ pub(crate) enum Sent<R> {
     Decided(Result<R, Error>),
     /// The write may have been applied, or may be applied later. It can be sent again.
     Open(Error),
-    /// The write may have been applied. Its session is gone, so it cannot be applied later, and resending reveals
-    /// nothing.
+    /// The write may have been applied. Its session is gone, so the write cannot be applied later. Resending the write
+    /// would not reveal the outcome.
     Forgotten(Error),
 }
 
@@ -64,7 +64,8 @@ impl<W: Write> Pending<W> {
     pub(crate) async fn send(&mut self, nth: Run, deadline: Deadline) -> Sent<W::Response> {
         loop {
             match self.send_in_session(nth, deadline).await {
-                // Do not restart a write that carries numbers: the new cluster may use them for something else.
+                // Do not restart a write that carries ids or revisions, which may mean something else in the new
+                // cluster.
                 Sent::Decided(Err(error)) if error.is_of_other_cluster() && !self.has_numbers => {
                     match Pending::begin(&self.client, self.request.clone(), deadline).await {
                         Ok(anew) => *self = anew,
@@ -112,9 +113,9 @@ impl<W: Write> Pending<W> {
         self.client.pool().other_cluster(self.session.cluster.as_ref()).is_some()
     }
 
-    /// Tries to send the write until `budget`. If an attempt may have been sent by then, keeps trying until `deadline`.
-    /// May be called again until the write is decided. An undecided write does not block other writes, because they
-    /// move to a new session.
+    /// Tries to send the write until `budget` expires. If an attempt may have been sent by that time, keeps trying
+    /// until `deadline`. May be called again until the write is decided. An undecided write does not block later
+    /// writes, because later writes use a new session.
     pub(crate) async fn send_within(
         &mut self,
         budget: Deadline,
@@ -145,8 +146,8 @@ impl<W: Write> Pending<W> {
     }
 }
 
-/// A guard, so that the session is also left when the future is dropped. Otherwise the seq of the undecided write would
-/// block the 256th write after it.
+/// A guard that switches to a new session if the write is undecided, even when the future is dropped. Otherwise the
+/// undecided write's seq would block the 256th later write.
 struct LeaveIfOpen<'a, W> {
     pending: &'a mut Pending<W>,
 }

@@ -29,7 +29,7 @@ use crate::ground::{locked, millis};
 
 /// Maximum concurrent calls on one stream, matching the node's limit. Further calls are sent separately.
 const CALLS_MAX: usize = 256;
-/// Largest request sent on a stream, in bytes. A large request delays those queued after it.
+/// Maximum size of a request on a stream, in bytes. A large request delays the requests queued behind it.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of calls in one message.
 const MESSAGE_CALLS_MAX: usize = 64;
@@ -64,7 +64,7 @@ struct OpenStream {
 struct Unanswered {
     next_id: u64,
     calls: HashMap<u64, oneshot::Sender<Answer>>,
-    /// The stream's final status. Once it is set, no more calls may be added.
+    /// The stream's final status. Once the status is set, no more calls may be added.
     ended: Option<Status>,
 }
 
@@ -88,7 +88,7 @@ impl Pipeline {
             return None;
         }
         let answer = self.stream(cluster).put(method, timeout, message.encode_to_vec())?;
-        // The stream's task answers before it ends, unless its runtime is shut down.
+        // The stream's task answers every call before it ends, unless the runtime shuts down.
         let dropped =
             |_| Some(Err(Status::unknown("the runtime of the stream of calls has ended")));
         answer.await.unwrap_or_else(dropped)
@@ -134,7 +134,7 @@ impl OpenStream {
         unanswered.calls.insert(id, answer);
         let timeout_ms = millis(timeout).max(1);
         let call = proto::PipedCall { id, method, timeout_ms, message };
-        // This fails only if the stream has ended, which answers all outstanding calls.
+        // Sending fails only if the stream has ended. In that case all outstanding calls get the final status.
         let _ = self.queue.send(call);
         Some(wait)
     }
@@ -172,7 +172,8 @@ async fn run(
         unanswered.ended = Some(end.clone());
         std::mem::take(&mut unanswered.calls)
     };
-    // An unknown method fails only its own call. If the whole stream is unimplemented, the node lacks such streams.
+    // An unknown method fails only the call that uses it. If the whole stream is unimplemented, the node does not
+    // support pipelining.
     let is_unknown = end.code() == Code::Unimplemented;
     if let Some(shared) = shared.upgrade()
         && is_unknown

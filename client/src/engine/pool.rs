@@ -99,7 +99,7 @@ impl Pool {
         endpoints
     }
 
-    /// If no endpoint is usable, returns the reason for each.
+    /// If no endpoint is usable, returns the reason why each endpoint is unusable.
     pub(crate) fn faults(&self) -> Option<Attempts> {
         let mut faults = Attempts::default();
         for endpoint in &locked(&self.known).endpoints {
@@ -126,7 +126,6 @@ impl Pool {
             .collect()
     }
 
-    /// The configured endpoints.
     pub(crate) fn configured(&self) -> Vec<Arc<Endpoint>> {
         let known = locked(&self.known);
         known.endpoints.iter().filter(|endpoint| !endpoint.is_learned()).cloned().collect()
@@ -146,7 +145,7 @@ impl Pool {
         Some((cluster.clone(), endpoint.address().clone()))
     }
 
-    /// Forgets the client's cluster, so that the next answer chooses again.
+    /// Forgets the client's cluster, so that the next answer determines the cluster again.
     pub(crate) fn forget_cluster(&self) {
         locked(&self.known).tracker.forget();
     }
@@ -156,8 +155,8 @@ impl Pool {
         self.check.is_certain()
     }
 
-    /// Checks that the configured endpoints belong to one cluster. Call it after the first answer; `first_took` is how
-    /// long that answer took. Sends nothing once the check has passed.
+    /// Checks that the configured endpoints belong to one cluster. Call this after the first answer; `first_took` is
+    /// how long that answer took. Sends nothing once the check has passed.
     ///
     /// # Errors
     /// Refused as `TWO_CLUSTERS`.
@@ -168,7 +167,7 @@ impl Pool {
         self.check.run(self, first_took).await
     }
 
-    /// Returns the error for a call bound to `cluster`, if that is not the client's current cluster.
+    /// Returns an error for a call bound to `cluster`, unless `cluster` is the client's current cluster.
     pub(crate) fn other_cluster(&self, cluster: Option<&ClusterId>) -> Option<Error> {
         let meant = cluster?;
         let known = locked(&self.known);
@@ -198,13 +197,13 @@ impl Pool {
         locked(&self.known).tracker.of_watch(watched, request)
     }
 
-    /// Remembers the numbers in an answer, if needed to distinguish them from another cluster's.
+    /// Remembers the numbers in an answer, if they must be distinguished from another cluster's numbers.
     pub(crate) fn learn(&self, header: &Header, answer: &impl Numbered) {
         locked(&self.known).tracker.learn(header, answer);
     }
 
-    /// Records a node's answer to a call that it did not execute. Returns the answer, reinterpreted if it came from
-    /// another cluster.
+    /// Records the answer of a node that did not execute the call. Returns the answer, which is reinterpreted if the
+    /// node belongs to another cluster.
     pub(crate) fn hear(&self, from: &Endpoint, answer: Answer) -> Answer {
         match answer.header().map(|header| self.observe(from, header, false)) {
             Some(Err(message)) => answer.in_foreign_cluster(message),
@@ -212,8 +211,8 @@ impl Pool {
         }
     }
 
-    /// Records a node's view of the cluster, and whether it executed the call. Fails if the node belongs to another
-    /// cluster.
+    /// Records a node's view of the cluster, and whether the node executed the call. Fails if the node belongs to
+    /// another cluster.
     pub(crate) fn observe(
         &self,
         from: &Endpoint,
@@ -238,7 +237,7 @@ impl Pool {
 }
 
 impl Known {
-    /// Records which cluster answered. Fails if it is not the client's.
+    /// Records which cluster answered. Fails if that cluster is not the client's cluster.
     fn hear(&mut self, from: &Endpoint, cluster: &str) -> Result<(), String> {
         match self.tracker.hear(cluster, from, &self.endpoints) {
             Heard::Ours => {}

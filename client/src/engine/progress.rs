@@ -22,12 +22,12 @@ const STRAY: &str = "answered, but another copy of the write may still be in fli
 /// The kind of a call, which determines how a lost attempt is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Safe to repeat. It does not matter whether a lost attempt was executed.
+    /// A call that is safe to repeat. It does not matter whether a lost attempt was executed.
     Read,
-    /// A lost attempt may have been applied. Further attempts with the same seq return its outcome.
+    /// A write whose lost attempt may have been applied. Further attempts with the same seq return the outcome.
     Write,
-    /// A lost attempt may have been executed. Retrying is safe, but a refused retry proves nothing. At most one attempt
-    /// is in flight.
+    /// An admin call, whose lost attempt may have been executed. Retrying is safe, but a refused retry does not prove
+    /// that the call had no effect. At most one attempt is in flight.
     Admin,
 }
 
@@ -110,7 +110,7 @@ impl<'a, R: Headed> Progress<'a, R> {
             || self.attempts.by_address.values().any(|attempt| attempt.reason.is_some())
     }
 
-    /// Whether the credential matches none of the endpoints, so that retrying cannot help.
+    /// Whether the credential matches none of the endpoints, in which case retrying cannot help.
     pub(super) fn trusts_nobody(&self) -> bool {
         let is_untrusted = |address: &String| self.pool.at(address).is_untrusted();
         self.undecided() == 0
@@ -202,7 +202,7 @@ impl<'a, R: Headed> Progress<'a, R> {
     /// Returns the call's result, if it is decided.
     pub(super) fn verdict(&mut self) -> Option<Result<R, Error>> {
         let other_cluster = self.pool.other_cluster(self.cluster);
-        // An attempt also cannot take effect any more once its session or its cluster is gone.
+        // An attempt can no longer take effect once its session or its cluster is gone.
         let is_forgotten = other_cluster.is_some()
             || self.refused.as_ref().is_some_and(|(r, _)| r.reach == Reach::Forgotten);
         if self.answered.is_some() && (self.is_final || self.undecided() == 1 || is_forgotten) {
@@ -241,8 +241,8 @@ impl<'a, R: Headed> Progress<'a, R> {
         }
     }
 
-    /// Records the outcome of the last attempt at an endpoint. After an unanswered attempt, also keeps the earlier
-    /// outcome.
+    /// Records the outcome of the last attempt at an endpoint. If that attempt got no answer, the previous outcome is
+    /// kept as well.
     fn note(&mut self, address: &str, mut reason: Option<String>, mut message: String) {
         if message == SILENCE
             && let Some(before) = self.attempts.by_address.remove(address)

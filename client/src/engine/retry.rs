@@ -7,13 +7,13 @@ use super::answer::Answer;
 use super::endpoint::Endpoint;
 use crate::ground::{Attempt, Cause, Error};
 
-/// Pause after all endpoints have failed once. Doubles with each round.
+/// Pause after all endpoints have failed once. The pause doubles with each round.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between rounds: about the duration of an election.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// The pause after a round; rounds count from 0. The pause has jitter, so that clients that failed together do not
-/// retry together.
+/// Returns the pause after a round; rounds count from 0. The pause has jitter, so that clients that failed together do
+/// not retry together.
 pub(crate) fn backoff(round: u32) -> Duration {
     let longest = (PAUSE_FIRST * (1 << round.min(8))).min(PAUSE_MAX);
     longest.mul_f64(rand::random_range(0.5..1.0))

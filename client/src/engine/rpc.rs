@@ -17,7 +17,7 @@ type Sent<C> = Result<Response<<C as Call>::Response>, Status>;
 /// A request that can be sent to a node.
 pub(crate) trait Call: prost::Message + Numbered + Clone + Send + Sync + 'static {
     type Response: Headed;
-    /// Name for messages, as `service.call`.
+    /// The call's name in error messages, in the form `service.call`.
     const NAME: &'static str;
     /// Whether the answer is a stream of parts.
     const HAS_PARTS: bool = false;
@@ -49,7 +49,7 @@ pub(crate) async fn send<C: Call>(
     Ok(C::send(connection.channel.clone(), request).await?.into_inner())
 }
 
-/// A request that is executed at most once per seq of its session.
+/// A request that is executed at most once for each combination of session and seq.
 pub(crate) trait Write: Call {
     fn set_context(&mut self, context: proto::WriteContext);
 }

@@ -76,7 +76,7 @@ impl Sessions {
         locked(&self.current).take()
     }
 
-    /// Stops using this session if it is the current one, and lets it expire.
+    /// Stops using this session if it is the current session. The session then expires unused.
     pub(crate) fn leave(&self, session: &Arc<Session>) {
         let mut current = locked(&self.current);
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, session)) {
@@ -160,8 +160,8 @@ impl Session {
         self.idle / 2
     }
 
-    /// How long after the session's last use a write may still begin. This limit is the idle time, minus the longest
-    /// write, minus a margin for clock drift of 1 % plus 10 ms.
+    /// How long after the session's last use a write may still begin. The limit is the session's idle time, minus the
+    /// maximum duration of a write, minus a margin. The margin allows for clock drift and is 1 % plus 10 ms.
     fn age_max(&self) -> Duration {
         let margin = self.idle / 100 + Duration::from_millis(10);
         self.idle.saturating_sub(self.call_timeout_max()).saturating_sub(margin)
@@ -188,7 +188,7 @@ impl Session {
         })
     }
 
-    /// Returns a new seq. If its write must go through the log, also returns the lowest `first_incomplete` that the
+    /// Returns a new seq. If the write must go through the log, also returns the lowest `first_incomplete` that the
     /// write will report.
     fn next_seq(&self) -> Option<(u64, Option<u64>)> {
         let mut window = locked(&self.window);
@@ -249,9 +249,9 @@ impl Session {
 pub(crate) struct Seq {
     number: u64,
     session: Arc<Session>,
-    /// `first_incomplete` at the time of allocation. Set only if all attempts go through the log.
+    /// The value of `first_incomplete` when the seq was allocated. Set only if all attempts go through the log.
     told: Option<u64>,
-    /// Whether no attempt of the write can be executed from now on.
+    /// Whether it is certain that no attempt of the write will be executed from now on.
     is_decided: bool,
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -339,8 +339,8 @@ mod tests {
         Ok(())
     }
 
-    // G4: after a cancelled write, no later write is answered until the cluster will refuse the cancelled write's
-    // attempts.
+    // G4: after a write is cancelled, a later write is answered only once the cluster is certain to refuse the
+    // cancelled write's attempts.
     #[tokio::test]
     async fn writes_after_one_given_up_go_through_the_log() -> Result<(), Error> {
         let session = session(600 * SECOND);

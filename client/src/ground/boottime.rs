@@ -17,7 +17,7 @@ const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const CLOCK: ClockId = ClockId::Monotonic;
 
-/// A moment on CLOCK_BOOTTIME: the time since the machine started, including suspends. It is meaningless on
+/// A moment on CLOCK_BOOTTIME: the time since the machine started, including suspends. The value is meaningless on
 /// another machine or after a reboot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BootTime(Duration);

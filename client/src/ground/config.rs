@@ -17,7 +17,7 @@ pub struct ClientConfig {
     /// Namespace of every call, 1 to 1024 bytes. Empty means `default`. If the credential is limited to a single
     /// namespace, both an empty name and `default` mean that namespace.
     pub namespace: String,
-    /// Time-out of a call, including retries, elections and queueing. For writes it is limited to half of
+    /// Time-out of a call, including retries, elections and queueing. For writes, the time-out is limited to half of
     /// the session's idle time, so that the session outlives the write.
     pub call_timeout: Duration,
     /// Time-out of one attempt to connect to one node.
@@ -37,8 +37,11 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
-    /// Returns the defaults for these endpoints: 30 s per call, 1 s to connect, at most 1 s before the second attempt,
-    /// 10 min of session idle time, and a probe every second with 2 s to answer.
+    /// Returns the default configuration for these endpoints:
+    /// - Calls time out after 30 s, and connecting times out after 1 s.
+    /// - The second attempt is sent after at most 1 s.
+    /// - An idle session expires after 10 min.
+    /// - Connections are probed every second, and a probe times out after 2 s.
     pub fn new<I, S>(endpoints: I) -> ClientConfig
     where
         I: IntoIterator<Item = S>,

@@ -10,8 +10,8 @@ use super::config::CALL_TIMEOUT_MAX;
 /// Longest sleep between checks of CLOCK_BOOTTIME, which keeps running during suspend.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A call's deadline on two clocks: tokio's, for timers, and CLOCK_BOOTTIME, so that a call that expired during a
-/// suspend sends nothing afterwards.
+/// A call's deadline on two clocks. Timers use tokio's clock. CLOCK_BOOTTIME ensures that a call sends nothing more if
+/// its deadline passed while the machine was suspended.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     timer: Instant,
@@ -32,13 +32,13 @@ impl Deadline {
         Deadline { reach_by: Some(Instant::now() + timeout.min(CALL_TIMEOUT_MAX)), ..self }
     }
 
-    /// How long a call that has reached no node may still try.
+    /// Remaining time for a call that has not reached any node yet.
     pub(crate) fn remaining_to_reach(self) -> Duration {
         let reach_by = self.reach_by.unwrap_or(self.timer);
         reach_by.saturating_duration_since(Instant::now())
     }
 
-    /// The earlier of this deadline and `timeout` from now.
+    /// Returns this deadline, shortened if needed to at most `timeout` from now.
     pub(crate) fn at_most(self, timeout: Duration) -> Deadline {
         let other = Deadline::after(timeout);
         Deadline { timer: self.timer.min(other.timer), boot: self.boot.min(other.boot), ..self }

@@ -1,7 +1,7 @@
 //! Errors of calls, grouped by the outcomes that a caller must tell apart.
 //!
 //! A call was *applied* (it returned `Ok`), *definitely not applied*, or its *outcome is unknown*. [`Error::applied`]
-//! tells the last two apart.
+//! distinguishes *definitely not applied* from *unknown*.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use std::fmt;
 use holdfast_proto::v1 as proto;
 use tonic::Code;
 
-/// Why a call failed. If a node was involved, the variant carries the header of its answer.
+/// Why a call failed. If a node was involved, the variant carries the header of the node's answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The cluster refused the call: it was definitely not applied, and the same call will be refused
@@ -27,8 +27,8 @@ pub enum Error {
         /// The node that refused the call.
         header: Option<Box<Header>>,
     },
-    /// The write was definitely not applied, although no node refused it. Either the write reached no node, or every
-    /// node that received it reported not having executed it. Safe to retry.
+    /// The write was definitely not applied, although no node refused it. Either the write reached no node, or each
+    /// node that received the write reported that the write was not executed. Safe to retry.
     #[error("not applied: {cause}")]
     NotApplied {
         /// What happened at each endpoint.
@@ -36,8 +36,8 @@ pub enum Error {
         /// The last node that answered.
         header: Option<Box<Header>>,
     },
-    /// The write was sent and may have been applied, or may still be applied. Repeating it is a new write,
-    /// which is safe only if the operation is idempotent.
+    /// The write was sent and may have been applied, or may still be applied. Repeating the call makes a new write, so
+    /// a repeat is safe only if the operation is idempotent.
     #[error("outcome unknown: {cause}")]
     OutcomeUnknown {
         /// What happened at each endpoint.
@@ -53,8 +53,8 @@ pub enum Error {
         /// The last node that answered.
         header: Option<Box<Header>>,
     },
-    /// The session of the write had expired; the write was definitely not applied. The library never moves
-    /// a write to another session; the next write opens a new one.
+    /// The write's session had expired, so the write was definitely not applied. The library never moves a write to
+    /// another session. The next write opens a new session.
     #[error("session {session} has expired; the write was not applied; send it again")]
     SessionExpired {
         /// The expired session.
@@ -62,7 +62,7 @@ pub enum Error {
         /// The node that refused the call.
         header: Option<Box<Header>>,
     },
-    /// The [`LeaseHolder`](crate::LeaseHolder) stopped the call because it no longer holds its lease.
+    /// The [`LeaseHolder`](crate::LeaseHolder) stopped the call because the lease was lost.
     #[error("lease {lease} is lost; open a new one")]
     LeaseLost {
         /// The lost lease.
@@ -186,8 +186,8 @@ impl Error {
         Error::OutcomeUnknown { cause: Cause { summary, attempts: Vec::new() }, header }
     }
 
-    /// Whether any node answered, even if only to say that it could not execute the call. Distinguishes a cluster that
-    /// cannot commit (true) from an unreachable one (false).
+    /// Whether any node answered, even if only to report that it could not execute the call. On a failed call, true
+    /// indicates a cluster that cannot commit, and false indicates an unreachable cluster.
     #[must_use]
     pub fn has_answer(&self) -> bool {
         let is_answered = |attempt: &Attempt| attempt.reason.is_some();
@@ -198,7 +198,7 @@ impl Error {
 /// Why a call got no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
-    /// The call, and how far it got.
+    /// The name of the call, and how far the call got.
     pub summary: String,
     /// The last event at each endpoint that was tried, by address.
     pub attempts: Vec<Attempt>,
@@ -220,7 +220,7 @@ impl fmt::Display for Cause {
 pub struct Attempt {
     /// The address of the endpoint, as `host:port`.
     pub endpoint: String,
-    /// The reason given by the node, such as `NO_LEADER`; `None` if it did not answer.
+    /// The reason given by the node, such as `NO_LEADER`; `None` if the node did not answer.
     pub reason: Option<String>,
     /// A human-readable message.
     pub message: String,
@@ -229,7 +229,7 @@ pub struct Attempt {
 /// The header of every response: the node that answered, and its view of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The cluster, a UUID in text form; empty if the node did not say.
+    /// The cluster id, a UUID in text form; empty if the node did not report the id.
     pub cluster_id: String,
     /// The node that answered.
     pub node_id: u64,

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Ignores poisoning: no code under this crate's locks panics half-way through a change.
+/// Locks a mutex and ignores poisoning. No code in this crate panics half-way through a change under a lock.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

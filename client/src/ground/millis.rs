@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Whole milliseconds, at most `u64::MAX`.
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

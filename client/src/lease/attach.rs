@@ -34,15 +34,15 @@ use super::renewal::{Held, Span, pause};
 use crate::engine::{Answer, Endpoint, meant_for, stub};
 use crate::ground::BootTime;
 
-/// Messages sent per grace period. The holder tolerates a stall of one and a half message intervals before it switches
-/// nodes. More than half of the grace period is then left for the switch.
+/// Number of messages sent per grace period. The holder tolerates a stall of one and a half message intervals before it
+/// switches nodes. More than half of the grace period is then left for the switch.
 const MESSAGES_PER_GRACE: u32 = 8;
-/// The holder leaves a node that has not answered for the grace period divided by this number.
+/// The grace period divided by this number is how long the holder waits for an answer before it switches nodes.
 const SILENCE_SHARE: u32 = 4;
 /// Maximum number of messages queued for the connection.
 const AHEAD_MAX: usize = 16;
 
-/// Runs until the lease is lost.
+/// Keeps the lease attached to a node until the lease is lost.
 pub(super) async fn keep(held: Arc<Held>) {
     let mut attachment =
         Attachment { renewed: held.renewed.subscribe(), told: None, last: None, held };
@@ -108,7 +108,7 @@ impl Attachment {
     async fn renew_untold(&mut self) {
         self.held.span.send_replace(Span::Grace);
         let told = self.told;
-        // The sender lives in `held`.
+        // The channel cannot close, because `held` owns the sender.
         if self.renewed.wait_for(|renewed| told < Some(*renewed)).await.is_ok() {
             self.held.expiry.detach(BootTime::now());
         }
@@ -167,8 +167,8 @@ impl Attachment {
         link.messages.try_send(message).is_ok()
     }
 
-    /// Keeps reporting until the stream ends or the node is silent for too long. Returns the stream's error status, if
-    /// any.
+    /// Keeps reporting renewals until the stream ends or the node is silent for too long. Returns the stream's error
+    /// status, if any.
     async fn stay(
         &mut self,
         link: &mut Link,

@@ -24,7 +24,7 @@ impl Grantable for Source {
     }
 
     fn grant_in(_: &Event) -> Option<u64> {
-        // The event names the master, but not its lease.
+        // The event names the master, but not the master's lease.
         None
     }
 

@@ -28,7 +28,7 @@ struct Closing {
 }
 
 impl LeaseHolder {
-    /// As [`LeaseHolder::close`], in a task; see [`Closing`].
+    /// Like [`LeaseHolder::close`], but runs in a background task; see [`Closing`].
     pub(super) fn close_on(self, runtime: &Handle) -> Result<JoinHandle<Result<(), Error>>, Error> {
         self.check()?;
         self.held.expiry.end(Loss::Closed);
@@ -39,7 +39,6 @@ impl LeaseHolder {
 }
 
 impl Closing {
-    /// The body of the task.
     async fn run(mut self) -> Result<(), Error> {
         self.began = Some(BootTime::now());
         let closed = self.holder.held.close().await;

@@ -30,11 +30,11 @@ const WAIT_MIN: Duration = Duration::from_millis(10);
 /// Options of an exclusive create. Start from [`ExclusiveOptions::default`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExclusiveOptions {
-    /// How long the right to create lasts without a renewal. Other callers wait this long for a creator that has died.
-    /// The client renews the right after every third of this time. 500 ms to 60 s; 2 s by default.
+    /// How long the right to create lasts without a renewal: 500 ms to 60 s, and 2 s by default. If a creator dies,
+    /// other callers wait this long. The client renews the right at intervals of one third of this time.
     pub ttl: Duration,
-    /// How long to wait for the value or the right to create it, at most 1 h; 60 s by default. The run time of the
-    /// callback is not limited. With zero, the client asks only once, within its call time-out.
+    /// How long to wait for the value or for the right to create the value: at most 1 h, and 60 s by default. The run
+    /// time of the callback is not limited. If the wait is zero, the client asks only once, within its call time-out.
     pub wait: Duration,
 }
 
@@ -50,7 +50,7 @@ pub enum ExclusiveError<E> {
     /// A call failed. [`Error::applied`] says whether the value may have been written.
     #[error(transparent)]
     Call(#[from] Error),
-    /// Other callers held the right during the whole waiting time; this caller wrote nothing.
+    /// Other callers held the right to create during the whole waiting time; this caller wrote nothing.
     #[error("another caller was still creating the value after {0:?}")]
     Waited(Duration),
     /// The callback failed. Nothing was written, and the next caller in the queue gets the right.
@@ -65,14 +65,14 @@ pub struct Creator {
 }
 
 impl Creator {
-    /// The token of the right. The token increases with each new creator of a value, so that late effects of an earlier
-    /// callback can be recognised.
+    /// The token of the right to create. The token increases with each new creator of a value, so that late effects of
+    /// an earlier callback can be recognised.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.right.token
     }
 
-    /// Whether the right is still held. Only reads the clock and never waits.
+    /// Whether the right to create is still held. Only reads the clock and never waits.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.right.expiry.loss().is_none()
@@ -146,7 +146,7 @@ impl State {
         let made = match create(creator).await {
             Ok(made) => made,
             Err(error) => {
-                // Release now rather than in the background, because the program may exit on this error.
+                // Release the right now rather than in the background, because the program may exit on this error.
                 tenure.give_up().await;
                 return Err(ExclusiveError::Callback(error));
             }
@@ -163,7 +163,7 @@ enum Outcome {
     Right(Tenure),
 }
 
-/// A guard for the right to create. Dropping it gives up the right.
+/// A guard for the right to create. Dropping the guard gives up the right.
 struct Tenure {
     right: Arc<Right>,
     renewals: tokio::task::JoinHandle<()>,
@@ -171,7 +171,7 @@ struct Tenure {
 }
 
 impl Tenure {
-    /// Passes the right to the next caller in the queue, who would otherwise have to wait for the right to expire.
+    /// Passes the right to create to the next waiting caller, who would otherwise have to wait until the right expires.
     async fn give_up(&mut self) {
         self.right.expiry.end(Loss::Closed);
         let Right { key, token, ttl, .. } = &*self.right;
@@ -187,7 +187,7 @@ impl Drop for Tenure {
     }
 }
 
-/// A guard for a place in the queue, or for the right itself. Dropping the guard gives up whichever is still held.
+/// A guard for a place in the queue, or for the right to create. Dropping the guard gives up the place or the right.
 struct Place {
     key: Key,
     token: u64,
@@ -222,7 +222,7 @@ enum Status {
     Waiting {
         token: u64,
     },
-    /// The caller is not queued and does not have the right, and the key has no value.
+    /// The key has no value, and the caller neither waits in the queue nor has the right to create.
     Nothing,
 }
 
@@ -243,7 +243,7 @@ struct Caller {
 }
 
 impl Caller {
-    /// Waits for the value or the right. Returns `None` on timeout.
+    /// Waits for the value or for the right to create the value. Returns `None` on timeout.
     async fn wait(&self) -> Result<Option<Outcome>, Error> {
         // No callback has run yet, so no value was written.
         self.wait_in_queue().await.map_err(|error| match error {
@@ -286,7 +286,8 @@ impl Caller {
                     }
                     place = Some(own);
                 }
-                // The place expires after `WAIT_MIN`, but the caller may get the right before then.
+                // The queue entry expires after `WAIT_MIN`, but the caller may get the right to create before that
+                // time.
                 Status::Waiting { token } if self.options.wait.is_zero() => {
                     place = Some(self.place(token));
                 }
@@ -315,7 +316,8 @@ impl Caller {
         Ok(None)
     }
 
-    /// Returns a client for one call. If there is a waiting time, the call's timeout is limited to what is left of it.
+    /// Returns a client for one call. If the caller has a waiting time, the call's timeout is limited to the remaining
+    /// waiting time.
     fn client(&self) -> Key {
         if self.options.wait.is_zero() {
             return self.key.clone();
@@ -406,7 +408,7 @@ impl Key {
         Key { client: self.client.with_timeout(timeout), ..self.clone() }
     }
 
-    /// Renews the right, or gets the status of a waiting caller.
+    /// Renews the right to create, or gets the status of a waiting caller.
     async fn keep(&self, token: u64) -> Result<Status, Error> {
         use proto::keep_creating_response::Outcome;
         let request = proto::KeepCreatingRequest {
@@ -458,7 +460,7 @@ impl Status {
     }
 }
 
-/// Renews the right until it is lost.
+/// Renews the right to create until the right is lost.
 async fn renew(right: Arc<Right>, mut began: BootTime) {
     let mut wait = right.ttl / 3;
     loop {

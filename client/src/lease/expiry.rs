@@ -19,7 +19,8 @@ use crate::ground::{BootTime, locked};
 
 /// Longest sleep between two checks of the clock.
 const TICK: Duration = Duration::from_millis(100);
-/// Fixed allowance for the difference between the client's and the cluster's clocks. 1 % of the TTL is added.
+/// Fixed part of the margin for drift between the client's and the cluster's clocks. The margin also includes 1 % of
+/// the TTL.
 const MARGIN: Duration = Duration::from_millis(10);
 
 /// Why a lease ended.
@@ -27,8 +28,8 @@ const MARGIN: Duration = Duration::from_millis(10);
 pub enum Loss {
     /// As far as the holder can tell, the lease was not renewed in time.
     Expired,
-    /// The cluster ended the lease, because the master was set inactive or its installation opened another lease. Also
-    /// used when the cluster that granted the lease was replaced.
+    /// The cluster ended the lease, because the master was set inactive or the same installation opened another lease.
+    /// This variant is also used when the cluster that granted the lease was replaced.
     Ended,
     /// The holder closed or dropped the lease.
     Closed,
@@ -39,7 +40,7 @@ pub(super) fn counted(ttl: Duration) -> Duration {
     ttl.saturating_sub(ttl / 100).saturating_sub(MARGIN)
 }
 
-/// Tracks when one lease expires by the holder's clock, and whether it is lost.
+/// Tracks when a lease expires by the holder's clock, and whether the lease is lost.
 #[derive(Debug)]
 pub(super) struct Expiry {
     // A std lock: held for a comparison, never across an await.
@@ -53,12 +54,11 @@ pub(super) struct Status {
     until: BootTime,
     /// The connection deadline, set while a node can shorten the lease.
     graced: Option<BootTime>,
-    /// Once set, never changed.
+    /// Why the lease was lost. Never changes once set.
     loss: Option<Loss>,
 }
 
 impl Status {
-    /// The earlier of the two deadlines.
     fn end(&self) -> BootTime {
         self.graced.map_or(self.until, |graced| graced.min(self.until))
     }
@@ -113,7 +113,7 @@ impl Expiry {
         });
     }
 
-    /// When the lease will be lost if no further answer arrives, or when it was lost.
+    /// The time at which the lease will be lost if no further answer arrives. For a lost lease, the time of the loss.
     pub(super) fn until(&self) -> BootTime {
         locked(&self.status).end()
     }
@@ -123,7 +123,7 @@ impl Expiry {
         self.wait(None, TICK).await.expect("only a loss ends this wait")
     }
 
-    /// Like [`Expiry::lost`], but relies on another task to check the clock. This keeps a thousand waiters cheap.
+    /// Like [`Expiry::lost`], but relies on another task to check the clock. Even a thousand waiters are thus cheap.
     pub(super) async fn found_lost(&self) -> Loss {
         self.wait(None, Duration::MAX).await.expect("only a loss ends this wait")
     }
@@ -257,7 +257,7 @@ mod tests {
         let end = start + Duration::from_secs(3600);
         let expiry = Expiry::new(end);
         expiry.attach(proof);
-        // A second attachment proves nothing by itself.
+        // Attaching the lease a second time does not extend the connection deadline.
         expiry.attach(later);
         assert_eq!(expiry.until(), proof);
         expiry.prove(start, later);

@@ -24,9 +24,9 @@ pub struct HeldLock {
 /// A lease for one lock. The lease is closed on drop, so that a caller that is gone does not block waiters.
 #[derive(Debug)]
 pub(super) struct LockLease {
-    /// `None` only while the `LockLease` is being consumed.
+    /// The lease holder. `None` only while the `LockLease` is being consumed.
     holder: Option<LeaseHolder>,
-    /// Kept because the lease may be dropped on a thread without a runtime.
+    /// The handle is stored because the lease may be dropped on a thread without a runtime.
     runtime: Handle,
 }
 
@@ -48,7 +48,7 @@ impl HeldLock {
         self.grant
     }
 
-    /// The proof for writes, such as [`State::set_fenced`](crate::State::set_fenced).
+    /// Returns the proof that the lock is held, for writes such as [`State::set_fenced`](crate::State::set_fenced).
     #[must_use]
     pub fn fence(&self) -> LockFence {
         LockFence { lock: self.name.clone(), token: self.grant.token }
@@ -74,14 +74,14 @@ impl HeldLock {
     /// Frees the lock at once. First stop everything that depends on the lock.
     ///
     /// # Errors
-    /// As for any write: the lock is then free when its ttl has passed. [`Error::LeaseLost`] if the lock was already
-    /// lost.
+    /// As for any write. After such an error, the lock becomes free when its ttl has passed. [`Error::LeaseLost`] if
+    /// the lock was already lost.
     pub async fn release(self) -> Result<(), Error> {
         self.lease.close().await
     }
 
-    /// Stops renewing the lock without freeing it, as if this program had died. Use it when the work under
-    /// the lock may still be running.
+    /// Stops renewing the lock without freeing it, as if this program had died. Use this method when the work under the
+    /// lock may still be running.
     pub fn abandon(mut self) {
         self.lease.holder = None;
     }

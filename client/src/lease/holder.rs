@@ -33,10 +33,11 @@ use crate::api::{AnyFence, Claimed, Grant, HeldBy, Instance, Lease, OpenedLease,
 use crate::engine::Client;
 use crate::ground::{Applied, BootTime, Deadline, Error};
 
-/// Shortest TTL that the cluster grants. A request for a shorter TTL must still reach the cluster, to be refused there.
+/// Shortest TTL that the cluster grants. A request for a shorter TTL is still sent, so that the cluster can refuse the
+/// request.
 const TTL_MIN: Duration = Duration::from_millis(500);
 
-/// A master's live lease. A background task renews the lease every third of its ttl.
+/// A master's live lease. A background task renews the lease at intervals of one third of the ttl.
 ///
 /// Dropping the holder stops the renewals, and the lease expires. [`LeaseHolder::close`] ends the lease at once.
 #[derive(Debug)]
@@ -52,7 +53,7 @@ pub struct LeaseHolder {
 pub enum Opened {
     /// The lease was granted.
     Granted(LeaseHolder),
-    /// Another instance holds a live lease for that name. Try again when that lease has expired.
+    /// Another instance holds a live lease for the master's name. Try again when that lease has expired.
     HeldBy(HeldBy),
 }
 
@@ -71,12 +72,12 @@ impl LeaseHolder {
         LeaseHolder::open_with_grace(client, name, instance, ttl, Duration::ZERO).await
     }
 
-    /// As [`LeaseHolder::open`], but the lease ends early if this process dies or loses its connection. The lease then
-    /// ends within `grace` after a node notices, instead of after the ttl. See
+    /// Like [`LeaseHolder::open`], but the lease ends early if this process dies or loses its connection. Once a node
+    /// notices the broken connection, the lease ends within `grace` instead of after the ttl. See
     /// [`Masters::open_lease_with_grace`](crate::Masters::open_lease_with_grace).
     ///
-    /// The cost is that the holder treats its lease as lost after almost `grace` without reaching a node or a leader.
-    /// So choose a `grace` well above the length of an election and of short network failures.
+    /// The drawback: if the holder reaches no node or no leader for almost `grace`, the holder treats its lease as
+    /// lost. So choose a `grace` well above the length of an election and of short network failures.
     ///
     /// # Errors
     /// As for any write; refused as `OUT_OF_BOUNDS` if `grace` is neither zero nor 500 ms to `ttl`.
@@ -115,14 +116,14 @@ impl LeaseHolder {
         // Use a separate session, so that renewals never queue behind the program's writes.
         let own = client.with_own_session();
         let deadline = Deadline::after(client.call_timeout());
-        // The error of an attempt that may have been granted. It takes precedence over later errors.
+        // The error of an attempt that may have been granted a lease. This error takes precedence over later errors.
         let mut doubt: Option<Error> = None;
         loop {
             if let Err(error) = own.with_timeout(deadline.remaining()).open_session().await {
                 return Err(doubt.unwrap_or(error));
             }
             let began = BootTime::now();
-            // The lease would have expired before a slower answer arrived.
+            // Wait at most one TTL, because the lease would already have expired when a later answer arrived.
             let timeout = deadline.remaining().min(ttl.max(TTL_MIN));
             let caller = own.with_timeout(timeout);
             let opened = match master {
@@ -205,8 +206,9 @@ impl LeaseHolder {
         self.held.expiry.lost().await
     }
 
-    /// When the lease will be lost unless another answer arrives. The answer needed is a renewal or, for a lease with a
-    /// grace period, a confirmation of its connection. For a lost lease, returns the time of the loss.
+    /// The time at which the lease will be lost unless another answer arrives. A lease needs answers to its renewals. A
+    /// lease with a grace period also needs confirmations of its connection. For a lost lease, returns the time of the
+    /// loss.
     #[must_use]
     pub fn lost_at(&self) -> BootTime {
         self.held.expiry.until()
@@ -222,8 +224,8 @@ impl LeaseHolder {
         self.held.guard(sources.claim(self.held.lease.id, change_source)).await
     }
 
-    /// Queues for a change source, first come, first served, and claims it. Waits as long as the lease is live, even
-    /// while no node can be reached or the cluster has no leader.
+    /// Waits in the queue of a change source, and then claims the change source. The queue is first come, first served.
+    /// Waits as long as the lease is live, even while no node can be reached or the cluster has no leader.
     ///
     /// Dropping the future leaves the queue, and releases the change source if it was granted at the same moment. So
     /// while this call waits, do not use another call to claim the same change source or a member of its group.
@@ -261,7 +263,7 @@ impl LeaseHolder {
         self.held.guard(request.acquire(&self.held.client(), self.held.lease.id, waits)).await
     }
 
-    /// Waits for a lock that the lease was queued for at `revision`.
+    /// Waits for a lock to be granted. The lease joined the lock's queue at `revision`.
     pub(super) async fn await_grant(
         &self,
         request: &LockRequest,
@@ -303,7 +305,8 @@ impl LeaseHolder {
     /// depends on the claims, because the lease counts as lost as soon as this method is called.
     ///
     /// # Errors
-    /// As for any write: the lease then expires by itself. [`Error::LeaseLost`] if the lease was already lost.
+    /// As for any write. After such an error, the lease expires by itself. [`Error::LeaseLost`] if the lease was
+    /// already lost.
     pub async fn close(self) -> Result<u32, Error> {
         self.check()?;
         self.held.expiry.end(Loss::Closed);

@@ -1,4 +1,4 @@
-//! A request for a lock: its slots or units, who asks, and how it is sent and withdrawn.
+//! A request for a lock: the slots or units, the requester, and the calls that send and withdraw the request.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::ground::Error;
 
 /// The largest capacity that a lock can have. A shared lock without a limit has this capacity.
 pub const UNLIMITED: u64 = 1 << 63;
-/// Maximum bytes in a host name or default label. The cluster accepts both at this length.
+/// Maximum length of a host name or default label, in bytes. The cluster accepts this length for both.
 const DEFAULT_BYTES_MAX: usize = 255;
 
 /// A lease's request for a lock.
@@ -25,7 +25,7 @@ pub(super) struct LockRequest {
     pub(super) slots: Slots,
     pub(super) capacity: Option<u64>,
     pub(super) share: Option<Share>,
-    /// `None` means the name of the program.
+    /// The requester's label; `None` means the name of the program.
     pub(super) label: Option<String>,
     /// The lease under which the wait began, if that lease has since been lost; otherwise 0.
     pub(super) first_lease: u64,
@@ -44,7 +44,7 @@ impl LockRequest {
         LockRequest { name, slots, capacity: None, share: None, label: None, first_lease: 0 }
     }
 
-    /// Asks for the lock. If it is taken and `waits` is set, the lease joins the queue.
+    /// Asks for the lock. If the lock is taken and `waits` is set, the lease joins the queue.
     pub(super) async fn acquire(
         &self,
         client: &Client,
@@ -54,8 +54,8 @@ impl LockRequest {
         use proto::acquire_response::Outcome;
         let units = self.units();
         let (slots, slot_names) = match &self.slots {
-            // Older nodes ignore the capacity. Asking for zero slots makes them refuse rather than grant an exclusive
-            // lock.
+            // Older nodes ignore the capacity and would grant an exclusive lock. Ask for zero slots, so that such nodes
+            // refuse the request.
             _ if units.is_some() => (0, Vec::new()),
             Slots::Count(count) => (*count, Vec::new()),
             Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
@@ -99,7 +99,7 @@ impl LockRequest {
         }
     }
 
-    /// Rejects a combination of slots and a share of the lock, because a request cannot express both.
+    /// Rejects options that specify both slots and a share of the lock, because a request cannot express both.
     pub(super) fn check(&self) -> Result<(), Error> {
         if self.slots == Slots::Count(1) || (self.capacity.is_none() && self.share.is_none()) {
             return Ok(());
@@ -159,7 +159,8 @@ impl Grantable for LockRequest {
     }
 }
 
-/// Converts an older node's refusal of a capacity into the refusal that a newer node gives during an upgrade.
+/// Older nodes refuse a request with a capacity. Converts that refusal into the one that newer nodes give during an
+/// upgrade.
 fn explain_old_node(error: Error) -> Error {
     let is_about_slots = matches!(&error, Error::Refused { reason, fields, .. }
         if reason == "OUT_OF_BOUNDS" && fields.get("field").is_some_and(|field| field == "slots"));

@@ -19,8 +19,8 @@ use crate::api::{LockOptions, Locks};
 use crate::engine::Client;
 use crate::ground::Error;
 
-/// A lock, and how to hold it; see [`Locks::lock`]. The lock can be held any number of times, and by several tasks. The
-/// tasks wait for each other just as separate programs do. The lock is not reentrant.
+/// A lock's name and the options for holding the lock; see [`Locks::lock`]. The lock can be held any number of times,
+/// and by several tasks. The tasks wait for each other just as separate programs do. The lock is not reentrant.
 ///
 /// ```no_run
 /// # async fn example(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -102,8 +102,8 @@ impl NamedLock {
         self.weight(1)
     }
 
-    /// Takes all units of the lock, which is the default for a lock without a capacity. An exclusive request waits for
-    /// shared holders, regardless of the capacity that they specified.
+    /// Takes all units of the lock. This mode is the default for a lock without a capacity. An exclusive request waits
+    /// for shared holders, regardless of the capacity that those holders specified.
     pub fn exclusive(mut self) -> NamedLock {
         self.request.share = Some(Share::All);
         self
@@ -123,8 +123,8 @@ impl NamedLock {
         self
     }
 
-    /// Sets the text that others see beside this host and process, up to 256 bytes. The default is the name of
-    /// the program, without its arguments.
+    /// Sets the label that other clients see next to this holder's host and process, up to 256 bytes. The default is
+    /// the name of the program, without its arguments.
     pub fn label(mut self, label: &str) -> NamedLock {
         self.request.label = Some(label.to_owned());
         self
@@ -147,8 +147,8 @@ impl NamedLock {
         Ok(held.expect("the wait has no end"))
     }
 
-    /// As [`NamedLock::hold`], but waits at most `wait`, and asks only once if that is zero. Returns `None` if the lock
-    /// did not become free in time.
+    /// Like [`NamedLock::hold`], but waits at most `wait`. If `wait` is zero, asks only once. Returns `None` if the
+    /// lock did not become free in time.
     ///
     /// # Errors
     /// As [`NamedLock::hold`].

@@ -68,8 +68,8 @@ pub(super) async fn wait<T: Grantable>(held: &Arc<Held>, wanted: T) -> Result<T:
     result
 }
 
-/// Waits for a resource to be granted. The lease stays queued if the future is dropped. `asked_at` is the revision of
-/// the answer, if the lease has already asked.
+/// Waits for a resource to be granted. The lease stays queued if the future is dropped. If the resource was already
+/// requested, `asked_at` is the revision of the answer.
 pub(super) async fn wait_in_place<T: Grantable>(
     held: &Held,
     wanted: &T,
@@ -134,7 +134,7 @@ async fn event_of_grant<T: Grantable>(held: &Held, wanted: &T, after: u64) -> Re
     }
 }
 
-/// A place in a queue. Dropping it leaves the queue.
+/// A guard for a place in a queue. Dropping the guard removes the lease from the queue.
 struct Place<T: Grantable> {
     held: Arc<Held>,
     wanted: Arc<T>,
@@ -151,7 +151,7 @@ impl<T: Grantable> Place<T> {
 impl<T: Grantable> Drop for Place<T> {
     fn drop(&mut self) {
         if !self.is_left || self.held.expiry.loss().is_some() {
-            // A lost lease has lost its place in the queue too.
+            // A lost lease is no longer in the queue.
             return;
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {

@@ -12,7 +12,7 @@ use crate::api::{Instance, Lease, Renewal};
 use crate::engine::{Client, ClusterId};
 use crate::ground::{Applied, BootTime, Error};
 
-/// Renewals stop this long before the lease expires, so that none is sent after expiry.
+/// Renewals stop this long before the lease expires, so that no renewal is sent after expiry.
 pub(super) const RENEWAL_MIN: Duration = Duration::from_millis(1);
 /// Longest pause after a renewal that failed early.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 pub(super) enum Span {
     /// The full TTL.
     Full,
-    /// Only the grace period, because no node would currently notice the holder's death.
+    /// Extends the lease only by the grace period, because no node would currently notice the holder's death.
     Grace,
 }
 
@@ -35,14 +35,14 @@ pub(super) struct Held {
     /// A client of the same cluster, with a session used only for this lease.
     pub(super) renewer: Client,
     pub(super) lease: Lease,
-    /// Zero means no grace period.
+    /// The grace period; zero means that the lease has none.
     pub(super) grace: Duration,
     pub(super) expiry: Expiry,
     /// The number of the last renewal that succeeded.
     pub(super) renewed: watch::Sender<u64>,
     /// How long renewals extend the lease. Setting the span triggers a renewal at once.
     pub(super) span: watch::Sender<Span>,
-    /// The lock that the lease was opened for, once it is granted.
+    /// The name of the lock that the lease was opened for. Set once the lock is granted.
     pub(super) lock: OnceLock<String>,
     pub(super) loss_logged: Once,
     /// Keeps the secret file locked while the lease is held. Another program with the secret could end this lease at
@@ -72,7 +72,7 @@ impl Held {
         }
     }
 
-    /// Logs the loss of the lease once, unless its holder closed it.
+    /// Logs the loss of the lease once, unless the holder closed the lease.
     pub(super) fn log_loss(&self) {
         let cause = match self.expiry.loss() {
             None | Some(Loss::Closed) => return,
@@ -154,7 +154,7 @@ impl Held {
         }
     }
 
-    /// Runs a call, and fails if the lease is lost before or during it.
+    /// Runs a call, and fails if the lease is lost before or during the call.
     pub(super) async fn guard<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,
@@ -190,15 +190,15 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
         tokio::select! {
             biased;
             loss = held.expiry.sleep_until(began + wait) => if loss.is_some() { return },
-            // The sender lives in `held`.
+            // The channel cannot close, because `held` owns the sender.
             _ = wanted.changed() => {}
         }
         began = BootTime::now();
         let span = *wanted.borrow_and_update();
         wait = tokio::select! {
             biased;
-            // The renewal in flight has the wrong span. Drop it; once the next renewal is answered, the dropped one is
-            // stale.
+            // The renewal in flight has the wrong span, so drop it. The dropped renewal becomes stale once the next
+            // renewal is answered.
             _ = wanted.changed() => {
                 wanted.mark_changed();
                 continue;

@@ -20,7 +20,7 @@ pub enum Error {
         /// The store.
         store: String,
     },
-    /// The store could not be reached within the time-out. Never means that an object does not exist.
+    /// The store could not be reached within the time-out. This error never means that an object does not exist.
     #[error("store unavailable: {store} did not answer within {:.1} s: {reason}", .waited.as_secs_f64())]
     Unavailable {
         /// The store, with its hosts.
@@ -29,14 +29,14 @@ pub enum Error {
         waited: Duration,
         /// What happened at each host.
         reason: String,
-        /// Whether a write may have been applied. Saving the same objects again is safe: they keep their
+        /// Whether a write may have been applied. Saving the same objects again is safe, because the objects keep their
         /// ids.
         applied: Applied,
         /// The failed call, for a store on a cluster.
         source: Option<Box<crate::Error>>,
     },
-    /// A stream of ids or records broke off half-way, and could not resume because the store had changed. The items
-    /// returned so far are correct for their revision; list again.
+    /// A stream of ids or records was interrupted, and could not resume because the store had changed. The items
+    /// returned so far are correct for their revision. Start a new listing to get all items.
     #[error(
         "the listing of {store} broke off after {handed_out} {}, and the store has changed since; list \
          again: {source}",
@@ -73,15 +73,15 @@ pub enum Error {
     BadUri {
         /// The URI.
         uri: String,
-        /// What is wrong with it, and what is allowed.
+        /// What is wrong with the URI, and what is allowed.
         reason: String,
     },
     /// Something exceeds its limit; nothing was sent or written.
     #[error("{what} {}; the limit is {}", grouped(.actual), grouped(.allowed))]
     TooLarge {
-        /// What is too large. The text begins a sentence, and the error message completes it with the size.
+        /// Describes what is too large. The error message starts with this text and continues with the size.
         what: String,
-        /// Its size.
+        /// The actual size.
         actual: u64,
         /// The limit.
         allowed: u64,
@@ -89,12 +89,12 @@ pub enum Error {
     /// The object cannot be stored; nothing was sent or written.
     #[error("cannot store an object of class {class_name:?}: {reason}")]
     Unstorable {
-        /// Its class.
+        /// The object's class.
         class_name: String,
         /// The reason.
         reason: String,
     },
-    /// The store never issued the id of an object to be saved.
+    /// An object to be saved has an id that this store never issued.
     #[error("{store} never issued id {id}")]
     UnissuedId {
         /// The id.
@@ -123,10 +123,10 @@ pub enum Error {
     Damaged {
         /// The object or file.
         what: String,
-        /// What is wrong with it.
+        /// A description of the damage.
         reason: String,
     },
-    /// The file system refused something.
+    /// A file system operation failed.
     #[error("{act} {}: {source}", .path.display())]
     Io {
         /// The operation.
@@ -147,7 +147,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether this is a load error: the object, or one that it refers to, does not exist.
+    /// Whether this is a load error, which means that the requested object or a referenced object does not exist.
     #[must_use]
     pub fn is_load_error(&self) -> bool {
         matches!(self, Error::Load { .. })

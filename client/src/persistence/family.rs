@@ -14,7 +14,7 @@ use super::record::{Encoded, Record};
 
 /// An object and all objects it refers to, in encoded form.
 pub(super) struct Family<'a> {
-    /// The root first.
+    /// All objects, with the root first.
     members: Vec<Member<'a>>,
 }
 
@@ -40,10 +40,10 @@ impl Relative<'_> {
 }
 
 impl<'a> Family<'a> {
-    /// Walks and encodes the objects. Blocks while they encode themselves.
+    /// Walks and encodes the objects. Blocks while the objects are being encoded.
     pub(super) fn of(root: &'a dyn Persistable) -> Result<Family<'a>, Error> {
         let mut objects = vec![Relative::Root(root)];
-        // Used only for lookups, so its iteration order does not matter.
+        // This map is used only for lookups, so its iteration order does not matter.
         let mut places = HashMap::from([(address(root), 0)]);
         let mut members = Vec::new();
         let mut next = 0;
@@ -76,16 +76,16 @@ impl<'a> Family<'a> {
         }
     }
 
-    /// The number of objects that need an id. The root needs none if `root` is given.
+    /// Number of objects that need an id. The root object needs no id if `root` is given.
     pub(super) fn unnamed(&self, root: Option<Id>) -> usize {
         let is_unnamed = |member: &&Member<'_>| member.object.get().identity().get().is_none();
         let without_root = self.members.iter().skip(usize::from(root.is_some()));
         without_root.filter(is_unnamed).count()
     }
 
-    /// Returns all records, with the root last. Objects without an id take one from `fresh`, which must hold
-    /// [`Family::unnamed`] ids. If `root` is given, the root object is stored under that id, but its own id does not
-    /// change.
+    /// Returns all records, with the root last. Objects without an id get an id from `fresh`, which must hold
+    /// [`Family::unnamed`] ids. If `root` is given, the root object is stored under that id, but the object's own id
+    /// does not change.
     pub(super) fn name(self, root: Option<Id>, fresh: Vec<Id>) -> Result<Vec<(Id, Record)>, Error> {
         let mut fresh = fresh.into_iter();
         let mut ids = Vec::with_capacity(self.members.len());
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(records.len(), 100_000);
     }
 
-    /// Refers back to its parent.
+    /// A test object that refers back to its parent.
     struct Child {
         parent: Mutex<Weak<Child>>,
         children: Mutex<Vec<Arc<Child>>>,

@@ -7,7 +7,7 @@ use std::str::FromStr;
 const LOWEST: u64 = 1_000_000_000_000_000;
 /// The highest id.
 const HIGHEST: u64 = 9_999_999_999_999_999;
-/// Digits of an id.
+/// Number of digits in an id.
 const DIGITS: usize = 16;
 
 /// The id of a stored object: a number of 16 digits that a store assigns once and never reuses.
@@ -28,7 +28,7 @@ impl Id {
     /// Converts a number to an id.
     ///
     /// # Errors
-    /// If it does not have 16 digits.
+    /// If the number does not have 16 digits.
     pub fn new(number: u64) -> Result<Id, BadId> {
         let is_id = (LOWEST..=HIGHEST).contains(&number);
         if is_id { Ok(Id(number)) } else { Err(BadId(number.to_string())) }

@@ -24,7 +24,7 @@ impl<T> PerProcess<T> {
         PerProcess { first: OnceLock::new() }
     }
 
-    /// This process's value.
+    /// Returns this process's value, and creates the value with `make` on first use.
     pub(super) fn get(&self, make: impl Fn() -> T) -> &T {
         self.of(process::id(), make)
     }

@@ -22,13 +22,13 @@ pub trait Persistable: Send + Sync {
     /// The class of the object: 1 to 1,024 bytes.
     fn class_name(&self) -> &str;
 
-    /// Searchable metadata: up to 64 entries (63 if the object has children) with names of 1 to 1,024
-    /// bytes, 8 KiB in total. Names that begin with `_` are reserved for the library.
+    /// Searchable metadata, at most 8 KiB in total. Up to 64 entries are allowed, or 63 if the object has children.
+    /// Names are 1 to 1,024 bytes long. Names that begin with `_` are reserved for the library.
     fn metadata(&self) -> BTreeMap<String, String> {
         BTreeMap::new()
     }
 
-    /// The objects that it refers to, in a fixed order.
+    /// The objects that this object refers to, in a fixed order.
     fn children(&self) -> Vec<Arc<dyn Persistable>> {
         Vec::new()
     }
@@ -45,11 +45,11 @@ pub trait Persistable: Send + Sync {
 
 /// Holds the id of an object. The object's first save assigns the id.
 ///
-/// The object keeps its id even if the save fails or has an unknown outcome, so that saving it again writes to the same
+/// The object keeps its id even if the save fails or has an unknown outcome. A repeated save thus writes to the same
 /// place. The next save assigns a new id only if the cluster that issued the old id has been replaced.
 #[derive(Debug, Default)]
 pub struct Identity(
-    // Held to read or replace an id.
+    // The mutex is held only to read or replace the id.
     Mutex<Option<Id>>,
 );
 
@@ -66,7 +66,7 @@ impl Identity {
         Identity(Mutex::new(Some(id)))
     }
 
-    /// The id, if it has one.
+    /// The object's id, if one has been assigned.
     #[must_use]
     pub fn get(&self) -> Option<Id> {
         *self.lock()
@@ -90,13 +90,13 @@ impl Identity {
 /// A plain object: any bytes, with children of the same type.
 #[derive(Debug)]
 pub struct Object {
-    /// Its class.
+    /// The object's class.
     pub class_name: String,
-    /// Its searchable metadata.
+    /// The object's searchable metadata.
     pub metadata: BTreeMap<String, String>,
-    /// Its body.
+    /// The object's body.
     pub body: Vec<u8>,
-    /// The objects that it refers to.
+    /// The objects that this object refers to.
     pub children: Vec<Arc<Object>>,
     identity: Identity,
 }
@@ -121,7 +121,7 @@ impl Object {
         self
     }
 
-    /// Its id, if it has one.
+    /// The object's id, if one has been assigned.
     #[must_use]
     pub fn id(&self) -> Option<Id> {
         self.identity.get()

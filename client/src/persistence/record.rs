@@ -10,18 +10,18 @@ use super::error::Error;
 use super::id::Id;
 use super::persistable::Persistable;
 
-/// Maximum body size in bytes, including references (64 MiB). A node accepts this much, and a client can hold it in
-/// memory.
+/// Maximum body size in bytes, including references (64 MiB). A node accepts a body of this size, and a client can hold
+/// such a body in memory.
 pub(crate) const BODY_BYTES_MAX: usize = 64 << 20;
 /// Longest name of a class or a metadata entry, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
 /// Maximum number of metadata entries, including `_children`.
 const METADATA_MAX: usize = 64;
-/// Maximum total bytes of all metadata names and values.
+/// Maximum total size of all metadata names and values, in bytes.
 const METADATA_BYTES_MAX: usize = 8 << 10;
 /// The metadata entry that says how many children there are.
 const CHILDREN: &str = "_children";
-/// Bytes of one reference.
+/// Size of one reference, in bytes.
 const REFERENCE_BYTES: usize = 8;
 
 /// An object in its stored form.
@@ -84,7 +84,8 @@ impl Encoded {
         )
     }
 
-    /// Completes the record with the ids of its children. There must be as many ids as the object was encoded for.
+    /// Completes the record with the ids of its children. The number of ids must equal the number of children given
+    /// when the object was encoded.
     pub(super) fn with_children(self, children: impl IntoIterator<Item = Id>) -> Record {
         let Encoded { mut record, children: expected } = self;
         let mut references = Vec::with_capacity(expected * REFERENCE_BYTES + record.body.len());
@@ -103,7 +104,7 @@ impl Encoded {
 }
 
 impl Record {
-    /// Splits off the references. Returns the children's ids, and the object as its class encoded it.
+    /// Splits off the references. Returns the children's ids, and the object's record without the references.
     pub(super) fn split(self) -> Result<(Vec<Id>, Record), String> {
         let Record { class_name, mut metadata, mut body } = self;
         let Some(count) = metadata.remove(CHILDREN) else {

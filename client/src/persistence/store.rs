@@ -17,7 +17,7 @@ use super::tree::Tree;
 pub struct Filter {
     /// Objects of this class; `None` for any class.
     pub class_name: Option<String>,
-    /// Objects whose metadata contains all of these entries; up to 64.
+    /// Selects objects whose metadata contains all of these entries. At most 64 entries are allowed.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -31,30 +31,31 @@ impl Filter {
 /// An object in a listing, without its body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// Its id.
+    /// The object's id.
     pub id: Id,
-    /// Its class.
+    /// The object's class.
     pub class_name: String,
-    /// Its searchable metadata.
+    /// The object's searchable metadata.
     pub metadata: BTreeMap<String, String>,
-    /// The size of its body in bytes, including 8 bytes for each child.
+    /// The size of the object's body in bytes, including 8 bytes for each child.
     pub body_bytes: u64,
 }
 
 /// A store of objects. All calls need a tokio runtime.
 ///
-/// If the future of a save, replace or remove is dropped, the operation may or may not be applied.
-/// Repeating it is safe.
+/// If the future of a save, replace or remove is dropped, the operation may or may not be applied. Repeating the
+/// operation is safe.
 pub trait Store: fmt::Debug + Send + Sync {
-    /// The name of the store in messages: its URI.
+    /// The store's URI, which identifies the store in messages.
     fn name(&self) -> String;
 
-    /// Saves an object and all objects that it refers to, atomically, and returns its id. Objects without
-    /// an id get one, which they keep even if the save fails; objects with an id are overwritten.
+    /// Atomically saves an object and all objects that it refers to. Returns the id of the top-level object. An object
+    /// without an id gets one, and keeps that id even if the save fails. An object with an id overwrites its stored
+    /// version.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] and [`Error::Unstorable`], before anything is sent or written;
-    /// [`Error::UnissuedId`] for an id of another store; [`Error::Unavailable`].
+    /// [`Error::TooLarge`] and [`Error::Unstorable`], before anything is sent or written; [`Error::UnissuedId`] for an
+    /// id of another store; [`Error::Unavailable`].
     fn save<'a>(&'a self, object: &'a dyn Persistable) -> BoxFuture<'a, Result<Id, Error>>;
 
     /// As [`Store::save`], but stores the top-level object under the given id. The object's own id does not change.
@@ -70,35 +71,35 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Loads an object and all objects that it refers to, as they were at one moment.
     ///
     /// # Errors
-    /// [`Error::Load`] if one of them does not exist; [`Error::Damaged`]; [`Error::Unavailable`].
+    /// [`Error::Load`] if one of the objects does not exist; [`Error::Damaged`]; [`Error::Unavailable`].
     fn load(&self, id: Id) -> BoxFuture<'_, Result<Tree, Error>>;
 
-    /// Removes an object, but not the objects that it refers to. Succeeds if the object does not exist, so
-    /// it can be repeated. Its id is not reused.
+    /// Removes an object, but not the objects that it refers to. Succeeds if the object does not exist, so the call can
+    /// be repeated. The object's id is not reused.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
     fn remove(&self, id: Id) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Returns the ids of all objects that match a filter, in order, as they were at one moment.
+    /// Returns the ids of all objects that match a filter, in order. The list shows the store at one moment.
     ///
     /// # Errors
-    /// [`Error::NotImplemented`] if this kind of store does not support it; [`Error::Unavailable`].
+    /// [`Error::NotImplemented`] if this kind of store does not support listing; [`Error::Unavailable`].
     fn list<'a>(&'a self, filter: &'a Filter) -> BoxFuture<'a, Result<Vec<Id>, Error>> {
         Box::pin(self.ids(filter.clone()).try_collect())
     }
 
-    /// As [`Store::list`], but returns a stream, for stores with more objects than fit in memory.
+    /// Like [`Store::list`], but returns a stream, for stores with more objects than fit in memory.
     ///
     /// # Errors
-    /// An error is the last item of the stream. The errors are those of [`Store::list`], and [`Error::BrokenOff`] if
-    /// the stream cannot continue with the objects as they were when the listing began.
+    /// An error is the last item of the stream. The stream can fail with any error of [`Store::list`]. The stream fails
+    /// with [`Error::BrokenOff`] if it cannot continue from the state in which the listing began.
     fn ids(&self, filter: Filter) -> BoxStream<'_, Result<Id, Error>> {
         let _unused = filter;
         cannot(self.name(), "list")
     }
 
-    /// As [`Store::ids`], with class, metadata and size of each object.
+    /// Like [`Store::ids`], but also returns each object's class, metadata and size.
     fn records(&self, filter: Filter) -> BoxStream<'_, Result<Listed, Error>> {
         let _unused = filter;
         cannot(self.name(), "list")
@@ -108,7 +109,7 @@ pub trait Store: fmt::Debug + Send + Sync {
     fn invalidate_cache(&self) {}
 
     /// Releases resources that a child process must not share. Call this method before the program forks. Forking
-    /// without the call is also safe: ids, connections and sessions are never used in two processes.
+    /// without this call is also safe, because ids, connections and sessions are never used in two processes.
     fn pre_fork(&self) {}
 
     /// Call this method after a fork, in both the parent and the child.

@@ -10,15 +10,15 @@ use super::record::Record;
 /// An object as it was stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
-    /// Its id.
+    /// The object's id.
     pub id: Id,
-    /// Its class.
+    /// The object's class.
     pub class_name: String,
-    /// Its searchable metadata.
+    /// The object's searchable metadata.
     pub metadata: BTreeMap<String, String>,
-    /// Its body, byte for byte.
+    /// The object's body, exactly as it was saved.
     pub body: Vec<u8>,
-    /// The ids of the objects that it refers to, in order.
+    /// The ids of the objects that this object refers to, in order.
     pub children: Vec<Id>,
 }
 
@@ -49,13 +49,13 @@ impl Tree {
         self.get(self.root).expect("a tree has its root")
     }
 
-    /// Returns one of its objects.
+    /// Returns the object with this id, if the tree contains that object.
     #[must_use]
     pub fn get(&self, id: Id) -> Option<&Stored> {
         self.objects.get(&id)
     }
 
-    /// All its objects, in order of their ids.
+    /// All objects of the tree, ordered by id.
     pub fn objects(&self) -> impl Iterator<Item = &Stored> {
         self.objects.values()
     }

@@ -11,7 +11,7 @@ pub struct Uri {
     pub scheme: String,
     /// The hosts, between `//` and the path.
     pub authority: String,
-    /// The path, from its first `/` on, decoded.
+    /// The decoded path, starting at its first `/`.
     pub path: String,
     /// The parameters after `?`, decoded, in order.
     pub query: Vec<(String, String)>,
@@ -69,7 +69,7 @@ impl fmt::Display for Uri {
     }
 }
 
-/// RFC 3986, section 3.1.
+/// Whether the text is a valid URI scheme (RFC 3986, section 3.1).
 pub(super) fn is_scheme(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))

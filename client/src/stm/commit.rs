@@ -21,7 +21,7 @@ use crate::ground::{Deadline, Error, grouped};
 
 /// Maximum number of variables that one commit compares and writes.
 pub(super) const TRANSACTION_KEYS_MAX: usize = 4096;
-/// Maximum size of a commit (8 MiB), counting its values and every occurrence of a key.
+/// Maximum size of a commit (8 MiB). The size includes all values and every occurrence of a key.
 pub(super) const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 /// Longest value, in bytes (1 MiB).
 pub(super) const VALUE_BYTES_MAX: usize = 1 << 20;
@@ -38,10 +38,10 @@ pub struct Plan {
 /// Which copies a commit writes. A commit always compares all copies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Writes {
-    /// All copies, so that every version rises, as in Axon's store.
+    /// Writes all copies, so that every version increases. Axon's store behaves this way.
     #[default]
     All,
-    /// Only changed copies. Two callers that only read a common variable never conflict.
+    /// Writes only changed copies. Two callers never conflict over a variable that both only read.
     Changed,
 }
 
@@ -150,14 +150,14 @@ fn check(reason: &str, what: &str, unit: &str, actual: usize, allowed: usize) ->
     Err(Error::refused(reason, Code::InvalidArgument, message, &fields))
 }
 
-/// A prepared commit. It is applied at most once, so it can be sent again to resolve an unknown outcome.
+/// A prepared commit. The commit is applied at most once, so it can be sent again to resolve an unknown outcome.
 #[derive(Debug)]
 pub struct Commit {
     client: Client,
     budget: Duration,
     plan: Plan,
     fence: Option<LockFence>,
-    /// Set while the commit may be applied.
+    /// The pending write. Set as long as the commit may still be applied.
     pending: Option<Pending<proto::CommitRequest>>,
     /// The revision of the commit, once the commit has been applied.
     applied: Option<u64>,
@@ -166,8 +166,8 @@ pub struct Commit {
 /// Why a commit was not applied, or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
-    /// Definitely not applied: the cluster could not be reached or had no leader for longer than the
-    /// budget. Committing again is safe.
+    /// The commit was definitely not applied, because the cluster was unreachable or had no leader for longer than the
+    /// retry budget. Committing again is safe.
     #[error("busy; nothing was committed: {cause}")]
     BusyRetry {
         /// The error of the last attempt.
@@ -184,7 +184,7 @@ pub enum CommitError {
         /// The error of the last attempt.
         cause: Error,
     },
-    /// Nothing was written, because the cluster refused the commit or it is too large to send.
+    /// Nothing was written, because the cluster refused the commit or the commit is too large to send.
     #[error(transparent)]
     Refused(Error),
 }
@@ -201,11 +201,12 @@ fn advice(cause: &Error) -> &'static str {
 /// The comparisons that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
-    /// The current variables: up to 256, with up to 1 MiB of values. Further values are left out.
+    /// The current state of the conflicting variables. Holds up to 256 variables and up to 1 MiB of values; further
+    /// values are left out.
     pub variables: Vec<Variable>,
     /// The total number of failed comparisons.
     pub total: u32,
-    /// The revision at which the variables were read, or a later one.
+    /// The revision at which the variables were read, or a later revision.
     pub revision: u64,
 }
 
@@ -280,8 +281,8 @@ impl Commit {
         result
     }
 
-    /// Whether the variables prove that the commit was not applied. Valid only once the commit can no longer be
-    /// applied.
+    /// Whether the current variables prove that the commit was not applied. The result is valid only once the commit
+    /// can no longer be applied.
     async fn is_unapplied(&self, deadline: Deadline) -> bool {
         let telling = self.plan.telling();
         let keys: Vec<Key> = telling.iter().map(|(key, _)| key.clone()).collect();
@@ -331,7 +332,7 @@ pub(super) async fn read(
     get(client, Deadline::after(client.call_timeout()), keys, local, false).await
 }
 
-/// As [`read`], linearizable; fails after `budget` if no node can be reached.
+/// Like [`read`], but linearizable. Fails after `budget` if no node can be reached.
 pub(super) async fn read_within(
     client: &Client,
     budget: Duration,
@@ -425,7 +426,7 @@ mod tests {
         );
     }
 
-    // A variable that was absent may have been written and deleted again, so it proves nothing.
+    // An absent variable proves nothing about a commit, because the variable may have been written and then deleted.
     #[test]
     fn only_what_was_there_and_is_written_tells_of_a_commit() {
         let found = |n, mod_revision| Variable {

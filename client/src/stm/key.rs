@@ -23,16 +23,16 @@ use crate::ground::grouped;
 
 /// Longest encoded key, in bytes: the cluster's limit for names.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// Maximum nesting depth of tuples: more than any key needs, and safe for any client's stack.
+/// Maximum nesting depth of tuples. The limit is more than any key needs, and low enough for any client's stack.
 pub(super) const DEPTH_MAX: usize = 64;
 
 const NONE: u8 = 0x01;
 const TEXT: u8 = 0x20;
 const BYTES: u8 = 0x21;
 const TUPLE: u8 = 0x30;
-/// Ends texts, byte strings and tuples.
+/// The terminator byte of strings, byte strings and tuples.
 const END: u8 = 0x00;
-/// Follows a zero byte that is not a terminator.
+/// The escape byte, which follows every zero byte that is not a terminator.
 const ESCAPE: u8 = 0xff;
 
 /// The value of a key. Different values can be the same key: a bool equals the int 0 or 1, and a float
@@ -76,7 +76,7 @@ pub enum KeyError {
     /// An int with more than 8,192 bits.
     #[error("an int in a key has {} bits; the limit is 8,192", grouped(.bits))]
     IntTooLarge {
-        /// Its number of bits.
+        /// The number of bits in the int.
         bits: u64,
     },
     /// Tuples nested more than 64 levels deep.
@@ -85,7 +85,7 @@ pub enum KeyError {
     /// The encoded key exceeds the cluster's limit.
     #[error("the key is {} bytes; the limit is {}", grouped(.actual), grouped(KEY_BYTES_MAX))]
     TooLong {
-        /// Its length, in bytes.
+        /// The length of the encoded key, in bytes.
         actual: usize,
     },
     /// The text is not a Python literal of a key.
@@ -131,7 +131,7 @@ impl Key {
     /// Decodes the key to its simplest value: whole numbers become ints.
     ///
     /// # Errors
-    /// If its bytes are not an encoded key.
+    /// If the key's bytes are not a valid encoding.
     pub fn part(&self) -> Result<Part, KeyError> {
         let mut reader = Reader { rest: &self.bytes };
         let part = decode(&mut reader, 0)?;
@@ -155,9 +155,9 @@ impl Prefix {
         Prefix::default()
     }
 
-    /// Matches `part` itself and all keys that start with it. A text matches longer texts, and a byte string matches
-    /// longer byte strings. A tuple matches the tuples that start with its elements. `None` and numbers match only
-    /// themselves.
+    /// Matches `part` itself and all keys that start with `part`. A text or byte string matches the longer values of
+    /// its type that start with it. A tuple matches the tuples that start with its elements. `None` and numbers match
+    /// only themselves.
     ///
     /// # Errors
     /// As [`Key::new`].
@@ -321,7 +321,7 @@ impl<const N: usize> From<&[u8; N]> for Part {
 }
 
 impl From<Vec<Part>> for Part {
-    /// A tuple.
+    /// Converts a vector of parts to a tuple.
     fn from(parts: Vec<Part>) -> Part {
         Part::Tuple(parts)
     }
@@ -343,7 +343,7 @@ from_ints! { i8 i16 i32 i64 i128 isize u8 u16 u32 u64 u128 usize BigInt }
 macro_rules! from_tuples {
     ($(($($kind:ident $name:ident),*);)*) => {$(
         impl<$($kind: Into<Part>),*> From<($($kind,)*)> for Part {
-            /// A tuple.
+            /// Converts a Rust tuple to a tuple key.
             fn from(($($name,)*): ($($kind,)*)) -> Part {
                 Part::Tuple(vec![$($name.into()),*])
             }
@@ -360,7 +360,7 @@ from_tuples! {
 
 #[cfg(test)]
 mod tests {
-    //! Tests with the shared vectors, and of cases that they cannot express.
+    //! Tests that use the shared test vectors, and tests of cases that the vectors cannot express.
 
     use rand::rngs::SmallRng;
     use rand::{RngExt as _, SeedableRng as _};

@@ -7,7 +7,7 @@ use super::value::Variable;
 use crate::engine::{Client, Parts};
 use crate::ground::{Error, Header};
 
-/// A stream of variables by key, all at one revision. Dropping it ends the listing.
+/// A stream of variables in key order, all at one revision. Dropping the stream ends the listing.
 #[derive(Debug)]
 pub struct Listing {
     parts: Parts<proto::ListVariablesResponse>,
@@ -39,8 +39,8 @@ impl Listing {
     /// Returns the next variables, or `None` at the end.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] with reason `SLOW_READER` if it was
-    /// not read for 10 s. In both cases start a new listing.
+    /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] with reason `SLOW_READER` if the stream was not
+    /// read for 10 s. After either error, start a new listing.
     pub async fn next(&mut self) -> Result<Option<Vec<Variable>>, Error> {
         let part = self.parts.next().await?;
         let variable = |found| Variable::from_wire(found, !self.only_keys);

@@ -126,7 +126,7 @@ fn begins_literal(word: &str) -> bool {
 impl FromStr for Key {
     type Err = KeyError;
 
-    /// Parses a word as a literal, or else as a plain string.
+    /// Parses a word as a literal. A word that is not a literal becomes a plain string.
     ///
     /// # Errors
     /// If the word starts like a literal but is malformed (for example, an unclosed quote), or is not a valid key.
@@ -284,7 +284,7 @@ impl Reader {
             Some('u') if kind == Kind::Text => self.digits(4)?,
             Some('U') if kind == Kind::Text => self.digits(8)?,
             Some(c @ '0'..='7') => {
-                // As in C, up to three digits.
+                // As in C, an octal escape has up to three digits.
                 let mut point = c.to_digit(8).unwrap_or(0);
                 for _ in 0..2 {
                     let Some(digit) = self.peek().and_then(|c| c.to_digit(8)) else { break };
@@ -357,7 +357,7 @@ fn number(word: &str) -> Option<Result<Part, KeyError>> {
     Some(Ok(Part::Float(if is_negative { -number } else { number })))
 }
 
-/// A lower bound on the bits of an int with this many digits, ignoring the first digit.
+/// A lower bound on the number of bits in an int with this many digits. The first digit is not counted.
 fn at_least_bits(digits: usize, radix: u32) -> u64 {
     let bits_of_a_digit = u64::from(radix.ilog2());
     u64::try_from(digits - 1).unwrap_or(u64::MAX).saturating_mul(bits_of_a_digit)

@@ -101,12 +101,12 @@ impl Value {
     /// Writes the value of the copy, if the variable has not changed since it was read. Updates the copy and returns
     /// the revision.
     ///
-    /// After [`CommitError::CommitUncertain`], or if the future was dropped, the next call first resolves that commit,
-    /// and then commits the changes made since.
+    /// If a call ends with [`CommitError::CommitUncertain`] or is dropped, the next call first resolves the earlier
+    /// commit. That call then commits any later changes.
     ///
     /// # Errors
     /// See [`CommitError`]. After [`CommitError::ConcurrentUpdate`] the copy can no longer be committed, so read a new
-    /// one.
+    /// copy.
     pub async fn commit(&mut self) -> Result<u64, CommitError> {
         self.members.commit(&self.store).await
     }
@@ -143,13 +143,13 @@ impl Collection {
         Collection { store, members: Members::new(variables) }
     }
 
-    /// Returns the copy of a variable, if it is in the collection.
+    /// Returns the copy of a variable, if the variable is in the collection.
     #[must_use]
     pub fn get(&self, key: &Key) -> Option<&Member> {
         self.members.by_key.get(key)
     }
 
-    /// Returns the copy of a variable, if it is in the collection.
+    /// Returns the copy of a variable for modification, if the variable is in the collection.
     pub fn get_mut(&mut self, key: &Key) -> Option<&mut Member> {
         self.members.by_key.get_mut(key)
     }

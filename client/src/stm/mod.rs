@@ -86,12 +86,12 @@ pub struct Store {
     client: Client,
     budget: Duration,
     writes: Writes,
-    /// The lock that every commit depends on.
+    /// The lock that must still be held for a commit to be applied.
     fence: Option<LockFence>,
 }
 
 impl Client {
-    /// Software transactional memory: variables with versions.
+    /// Returns the API for software transactional memory, which provides variables with versions.
     #[must_use]
     pub fn stm(&self) -> Store {
         Store { client: self.clone(), budget: BUDGET, writes: Writes::All, fence: None }
@@ -108,7 +108,7 @@ impl Store {
         Store { budget, ..self.clone() }
     }
 
-    /// Returns the same store, set to write either all copies or only changed ones on commit.
+    /// Returns the same store with a different choice of which copies a commit writes: all, or only changed ones.
     #[must_use]
     pub fn with_writes(&self, writes: Writes) -> Store {
         Store { writes, ..self.clone() }
@@ -151,8 +151,7 @@ impl Store {
         self.read_with(keys, false).await
     }
 
-    /// As [`Store::read`], but from the state of the node that answers, which may be out of date. Needs no
-    /// quorum.
+    /// Like [`Store::read`], but reads the answering node's local state, which may be out of date. Needs no quorum.
     ///
     /// # Errors
     /// As [`Store::read`].
@@ -273,7 +272,7 @@ impl Store {
         self.collect(prefix, true).await
     }
 
-    /// As [`Store::snapshot`], as a stream, so that not all variables have to fit in memory.
+    /// Like [`Store::snapshot`], but returns a stream, so that the variables need not all fit in memory.
     ///
     /// # Errors
     /// As for any read.

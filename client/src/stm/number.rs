@@ -16,7 +16,7 @@ use num_bigint::{BigInt, BigUint, Sign};
 
 use super::key::{KeyError, Part, Reader};
 
-/// Maximum number of bits in an int. Not counting trailing zeros, only about 7,100 bits fit into a key.
+/// Maximum number of bits in an int. A key has room for only about 7,100 bits, but trailing zeros take no space.
 pub(super) const INT_BITS_MAX: u64 = 8192;
 
 pub(super) const NEGATIVE_INFINITY: u8 = 0x10;
@@ -25,7 +25,7 @@ pub(super) const ZERO: u8 = 0x12;
 pub(super) const POSITIVE: u8 = 0x13;
 pub(super) const INFINITY: u8 = 0x14;
 
-/// Added to exponents, so that they sort correctly as unsigned numbers.
+/// The bias added to exponents, so that they sort correctly as unsigned numbers.
 const BIAS: i64 = 0x8000;
 /// Number of mantissa bits per byte.
 const GROUP_BITS: usize = 7;
@@ -133,7 +133,7 @@ fn float(mantissa: &BigUint, lowest: i64) -> Result<f64, KeyError> {
     let (Some(digits), true) = (digits, lowest >= FLOAT_LOWEST) else {
         return Err(KeyError::Malformed("a number is neither whole nor a float"));
     };
-    // Exact: the mantissa is below 2^53, and the product is representable.
+    // The result is exact, because the mantissa is below 2^53 and the product is representable.
     #[expect(clippy::cast_precision_loss, reason = "below 2^53")]
     let digits = digits as f64;
     let unit = match lowest {

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// A Python string. Unlike a Rust string it can contain surrogates (U+D800 to U+DFFF), alone or in pairs; a
-/// pair counts as two code points, not as the character that it encodes in UTF-16.
+/// A Python string. Unlike a Rust string, a Python string can contain surrogates (U+D800 to U+DFFF), alone or in pairs.
+/// A pair counts as two code points, not as the character that the pair encodes in UTF-16.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text {
     /// UTF-8, with surrogates encoded like any other code point. The bytes sort in the same order as the code points.
@@ -45,7 +45,7 @@ impl Text {
         })
     }
 
-    /// Adds a code point; false if it is beyond U+10FFFF.
+    /// Appends a code point. Returns false if the code point is beyond U+10FFFF.
     pub(super) fn push(&mut self, point: u32) -> bool {
         if let Some(character) = char::from_u32(point) {
             self.bytes.extend(character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -79,7 +79,7 @@ impl fmt::Debug for Text {
     }
 }
 
-/// Returns the bytes after the first code point, or `None` if they do not start with a valid one.
+/// Returns the bytes after the first code point, or `None` if the input does not start with a valid code point.
 fn after_code_point(bytes: &[u8]) -> Option<&[u8]> {
     // The ranges for the second byte exclude overlong forms and values beyond U+10FFFF (RFC 3629, section 4). Unlike in
     // the RFC, the range after 0xed includes surrogates.

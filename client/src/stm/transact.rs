@@ -20,11 +20,12 @@ use crate::api::{Event, ROUNDS_AT_ONCE, WatchFilter, WatchOptions};
 use crate::engine::{Client, Footprint, Turn};
 use crate::ground::{Cause, Deadline, Error};
 
-/// Pause after a conflict, with jitter. Doubles up to 64 times this value.
+/// First pause after a conflict, with jitter. The pause doubles, up to 64 times this value.
 const CONFLICT_PAUSE: Duration = Duration::from_micros(500);
-/// Pause while the cluster is unreachable or has no leader, with jitter. Doubles up to 64 times this value.
+/// First pause while the cluster is unreachable or has no leader, with jitter. The pause doubles, up to 64 times this
+/// value.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
-/// Maximum number of watch filters when waiting for a change. Beyond this, all variables are watched.
+/// Maximum number of watch filters when waiting for a change. If more are needed, all variables are watched.
 const FILTERS_MAX: usize = 64;
 
 /// Options of a transaction. Start from [`TransactOptions::default`].
@@ -34,8 +35,8 @@ pub struct TransactOptions {
     pub isolation: Isolation,
     /// Whether a value is written even if the variable already has that value. By default, such a value is written.
     pub writes: Writes,
-    /// How long the transaction may be retried, including waits in [`Transaction::retry`]. By default those waits have
-    /// no limit, and the runs between the waits are retried until the client's call time-out. Zero means a single run,
+    /// How long the transaction may be retried, including waits in [`Transaction::retry`]. By default, those waits have
+    /// no time limit, and retries between two waits are limited by the client's call time-out. Zero means a single run,
     /// limited by the call time-out.
     pub timeout: Option<Duration>,
 }
@@ -79,7 +80,7 @@ struct Runner<'a> {
     options: TransactOptions,
     timeout: Duration,
     deadline: Deadline,
-    /// What the last run touched.
+    /// The variables that the last run accessed.
     footprint: Footprint,
     turn: Option<Turn>,
     /// Number of failed runs since the start, or since the last wait for a change.
@@ -94,7 +95,7 @@ enum Ended<T, E> {
     Failed(TransactError<E>),
 }
 
-/// Runs `function` until its writes are committed or it fails.
+/// Runs `function` until its writes are committed or the transaction fails.
 pub(super) async fn transact<T, E, Fut>(
     store: &Store,
     options: TransactOptions,
@@ -143,11 +144,11 @@ impl Runner<'_> {
         transaction: &Transaction,
         returned: Result<T, E>,
     ) -> Ended<T, E> {
-        // At this level, written variables must be unchanged too.
+        // At this isolation level, the commit also checks that written variables are unchanged.
         if self.options.isolation == Isolation::SerializableSnapshot && returned.is_ok() {
             let unread = transaction.run().unread_writes();
             if !unread.is_empty() && transaction.run().interrupt.is_none() {
-                // A failure is recorded in the run.
+                // The result can be ignored, because `fetch` records any failure in the run.
                 let _noted = transaction.fetch(&unread).await;
             }
         }
@@ -197,8 +198,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Takes the local locks, so that no overlapping transaction of this program commits concurrently. Returns false
-    /// after waiting for a lock, because this run is then probably stale.
+    /// Takes the local locks, so that no overlapping transaction of this program commits concurrently. Returns false if
+    /// the call had to wait for a lock, because this run's reads are then probably stale.
     async fn take_turn(&mut self) -> bool {
         if self.turn.as_ref().is_some_and(|turn| turn.covers(&self.footprint)) {
             return true;

@@ -31,13 +31,13 @@ pub enum Isolation {
     /// Repeated reads of a variable return the same value. The commit fails if the variable has changed since it was
     /// read. The values of two variables may come from different revisions.
     RepeatableReads,
-    /// Each read returns the latest committed value, and the commit compares nothing: it applies all writes
-    /// at once, whatever has changed.
+    /// Each read returns the latest committed value. The commit makes no comparisons, and applies all writes at once
+    /// regardless of concurrent changes.
     ReadCommitted,
 }
 
 /// Why a run of a transaction cannot continue. The function must return the interrupt at once. The result of the run is
-/// then ignored. The exception is [`Interrupt::Codec`], which counts as an error of the function.
+/// then ignored, unless the interrupt is [`Interrupt::Codec`]. That interrupt counts as an error of the function.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Interrupt {
     /// A variable that was read has changed: the function runs again.
@@ -54,7 +54,7 @@ pub enum Interrupt {
     Codec(#[from] CodecError),
 }
 
-/// One run of a transaction, passed to its function. Clones refer to the same run.
+/// One run of a transaction, passed to the transaction's function. Clones refer to the same run.
 #[derive(Debug, Clone)]
 pub struct Transaction {
     client: Client,
@@ -66,17 +66,18 @@ pub struct Transaction {
 /// What a run has done so far.
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    /// The revision of the prefetched variables and, at the serializable levels, of all reads.
+    /// The revision of the prefetched variables. At the serializable levels, all reads are from this revision.
     snapshot: Option<u64>,
     /// The revision of the oldest read.
     pub(super) oldest: Option<u64>,
     pub(super) reads: BTreeMap<Key, Variable>,
-    /// Variables prefetched because the previous run used them. They count as reads only once this run asks for them.
+    /// Variables that were prefetched because the previous run used them. A prefetched variable counts as read only
+    /// once this run asks for it.
     beforehand: BTreeMap<Key, Variable>,
     writes: BTreeMap<Key, Option<Content>>,
     /// Whether this run is the transaction's first and has not read anything yet. Such a run holds no locks.
     has_done_nothing: bool,
-    /// The local lock on the first variable read, if the run queued for it.
+    /// The local lock on the first variable that was read, if the run queued for that lock.
     pub(super) turn: Option<Turn>,
     pub(super) interrupt: Option<Interrupt>,
 }
@@ -153,8 +154,8 @@ impl Transaction {
         self.run().writes.insert(key.clone(), None);
     }
 
-    /// Waits until another transaction changes a variable that this run has read, and then runs the
-    /// function again. Use it as `return Err(transaction.retry().into())`.
+    /// Waits until another transaction changes a variable that this run has read, and then runs the function again. Use
+    /// this method as `return Err(transaction.retry().into())`.
     #[must_use = "the function is to return with it"]
     pub fn retry(&self) -> Interrupt {
         self.run().interrupt = Some(Interrupt::Blocked);
@@ -194,7 +195,7 @@ impl Transaction {
         let (revision, found) = self.read(keys).await?;
         {
             let mut run = self.run();
-            // An absent variable does not show when it was deleted.
+            // An absent variable has no revision, so there is no way to tell when it was deleted.
             let was_so = |found: &Variable, at| found.mod_revision > 0 && found.mod_revision <= at;
             let is_consistent = run.snapshot.is_none_or(|at| {
                 revision == at || revision > at && found.iter().all(|found| was_so(found, at))
@@ -278,7 +279,7 @@ impl Run {
 
     pub(super) fn plan(&self, isolation: Isolation, writes: Writes) -> Plan {
         let mut plan = Plan::new();
-        // A variable that is not compared may have changed, so its write is never skipped.
+        // Never skip the write of a variable that the commit does not compare, because the variable may have changed.
         let compared = match isolation {
             Isolation::ReadCommitted => &BTreeMap::new(),
             Isolation::SerializableSnapshot
@@ -288,7 +289,7 @@ impl Run {
         plan = compared.values().fold(plan, Plan::expect);
         for (key, content) in &self.writes {
             let is_there_already = compared.get(key).is_some_and(|read| read.content == *content);
-            // Deleting an absent variable is skipped in both modes.
+            // The deletion of an absent variable is skipped regardless of the `Writes` setting.
             if is_there_already && (writes == Writes::Changed || content.is_none()) {
                 continue;
             }
@@ -320,7 +321,7 @@ mod tests {
         Variable { key: key(name), version: mod_revision.min(1), mod_revision, content }
     }
 
-    /// Reads x and an absent y, writes x and z and deletes y.
+    /// Builds a run that reads x and the absent y, writes x and z, and deletes y.
     fn run(x: u32) -> Run {
         let mut run = Run::default();
         run.note(9, vec![variable("x", 7), variable("y", 0)], true);

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::key::Key;
 
-/// The encoding of a value. The cluster does not interpret it.
+/// The encoding of a value. The cluster does not interpret the encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Codec {
     /// Plain bytes, whose meaning is up to the programs.
@@ -30,7 +30,7 @@ pub struct Content {
 /// Why a value cannot be decoded or encoded as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// The value has another codec than JSON.
+    /// The value's codec is not JSON.
     #[error("the value has codec {0:?}, not Json; read its bytes instead")]
     NotJson(Codec),
     /// The value is invalid JSON, or JSON of another type.
@@ -71,7 +71,7 @@ impl Content {
     /// Decodes the value from JSON.
     ///
     /// # Errors
-    /// [`CodecError::NotJson`] if it has another codec; [`CodecError::Decode`] if it has another type.
+    /// [`CodecError::NotJson`] if the value's codec is not JSON; [`CodecError::Decode`] if the value has another type.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, CodecError> {
         match self.codec {
             Codec::Json => {
@@ -94,11 +94,11 @@ impl fmt::Debug for Content {
 /// A variable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Variable {
-    /// Its name.
+    /// The variable's key.
     pub key: Key,
-    /// Its version: the number of writes since it was created; 0 if it does not exist.
+    /// The number of writes since the variable was created; 0 if the variable does not exist.
     pub version: u64,
-    /// The revision that last wrote it; 0 if it does not exist.
+    /// The revision that last wrote the variable; 0 if the variable does not exist.
     pub mod_revision: u64,
     /// The variable's value; `None` if the variable does not exist, or if the value was not requested or was left out.
     pub content: Option<Content>,

@@ -42,7 +42,7 @@ async fn lost_reply_is_asked_for_again() -> Result<(), Error> {
     Ok(())
 }
 
-// Like a commit, the read fails after the budget rather than the client's time-out.
+// Like a commit, the read fails once the retry budget is used up, rather than after the client's time-out.
 #[tokio::test]
 async fn reading_a_copy_fails_within_the_budget_if_no_node_can_be_reached() {
     let store = client_of(vec![closed_address()]).with_timeout(Duration::from_secs(600)).stm();
@@ -56,13 +56,13 @@ async fn reading_a_copy_fails_within_the_budget_if_no_node_can_be_reached() {
     assert!(errors.iter().all(|e| matches!(e, Error::Unavailable { .. })), "{errors:?}");
 }
 
-// T3: busy is reported promptly, and only for a commit that no node can apply.
+// T3: a busy error is reported promptly, and only for a commit that no node can apply.
 #[tokio::test]
 async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let node = Node::start(1).await;
     node.on("commit", [node.no_leader()]);
     let client = client(&[&node]);
-    // Opening the session would count against the budget.
+    // Open the session first, so that opening does not use up the retry budget.
     client.state().set(1, "key", "value").await?;
     let mut x = client.stm().with_budget(BUDGET).usevar(&key("x")).await?;
     x.set(&7).expect("a number is JSON");
@@ -72,8 +72,8 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let took = began.elapsed();
     assert!(took >= BUDGET && took < bound(BUDGET + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
-    // A node may hold the commit for almost the whole timeout, and the rejection must arrive within the budget. In a
-    // past bug, a rejection came 10 ms late and left the commit uncertain.
+    // A node may hold the commit for almost the whole timeout, and the node's rejection must still arrive within the
+    // retry budget. In a past bug, a rejection came 10 ms late and left the commit uncertain.
     let told = node.seen("commit")[0].timeout;
     assert!(
         told <= BUDGET - Duration::from_millis(20) && (told > BUDGET / 2 || !is_timed()),
@@ -154,7 +154,7 @@ async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: after a lost attempt, a definite answer to a later attempt does not make the commit busy.
+// T3: once an attempt was lost, the commit is not reported as busy, even if a later attempt gets a definite answer.
 #[tokio::test]
 async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -166,7 +166,8 @@ async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: once the session is gone the outcome is forgotten, but an unchanged variable proves that nothing was applied.
+// T3: the cluster forgets a commit's outcome together with the session. An unchanged variable still proves that the
+// commit was not applied.
 #[tokio::test]
 async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error> {
     for was_applied in [false, true] {
@@ -181,7 +182,7 @@ async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error>
         let error = in_time(x.commit()).await.expect_err("the session is gone");
         match was_applied {
             false => assert!(matches!(&error, CommitError::BusyRetry { .. }), "{error:?}"),
-            // The change may also be another client's write.
+            // The variable's change could also be another client's write.
             true => {
                 assert!(matches!(&error, CommitError::CommitUncertain { .. }), "{error:?}");
                 assert!(error.to_string().contains("read the variables again"), "{error}");

@@ -54,7 +54,7 @@ async fn hint_of_an_older_term_is_passed_over() -> Result<(), Error> {
     Ok(())
 }
 
-// G5: nothing was sent to a node that could not be reached.
+// G5: a request to an unreachable node counts as never sent.
 #[tokio::test]
 async fn unreachable_node_costs_no_attempt() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -120,7 +120,7 @@ async fn answers_of_another_cluster_are_thrown_away() -> Result<(), Error> {
     Ok(())
 }
 
-// UX: which endpoints failed, and why.
+// UX: the error says which endpoints failed, and why.
 #[tokio::test]
 async fn unavailable_names_endpoints_and_reasons() {
     let (closed, wrong) = (closed_address(), "no address at all".to_owned());

@@ -34,7 +34,8 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     let opened = node.seen("open_lease");
     assert_eq!(opened.len(), 1);
     assert_eq!(in_time(holder.lost()).await, Loss::Expired);
-    // The cluster's countdown began at the grant: after the holder's countdown began, and before `open` returned.
+    // The cluster's countdown began at the grant. The grant came after the holder's countdown began, and before `open`
+    // returned.
     let told = begun.elapsed();
     assert!(told >= TTL - TTL / 100 - Duration::from_millis(10), "too early: {told:?}");
     assert!(!holder.is_live() && holder.check().is_err());
@@ -42,7 +43,7 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     Ok(())
 }
 
-// M5: the holder's expiry is less than one TTL after the grant, regardless of when it is checked.
+// M5: the holder's expiry time is less than one TTL after the grant, no matter when the holder checks.
 #[tokio::test]
 async fn count_begins_before_the_first_transmission() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -145,7 +146,7 @@ async fn claim_that_the_lease_does_not_outlive_is_lost_with_it() -> Result<(), E
     let client = client(&[&node]);
     let holder = open(&client, TTL).await?;
     let error = in_time(holder.claim(3)).await.expect_err("it hangs");
-    // Whether the claim or the lease ends first, the holder does not believe that it owns anything.
+    // The holder never believes that it owns the claim, regardless of whether the call or the lease ends first.
     assert_eq!(error.applied(), Applied::Unknown);
     in_time(holder.lost()).await;
     Ok(())
@@ -155,7 +156,7 @@ async fn claim_that_the_lease_does_not_outlive_is_lost_with_it() -> Result<(), E
 async fn claims_and_close_go_through_while_the_lease_lives() -> Result<(), Error> {
     let node = Node::start(1).await;
     let client = client(&[&node]);
-    // On another thread, as a program would.
+    // Open the lease on another thread, as a real program would.
     let holder = tokio::spawn(async move { open(&client, Duration::from_secs(60)).await });
     let holder = holder.await.expect("it does not panic")?;
     assert_eq!(holder.claim(3).await?, Claimed::Granted { token: 9 });
@@ -214,7 +215,7 @@ async fn other_instance_is_named() -> Result<(), Error> {
     Ok(())
 }
 
-// L6: a loss used to be reported only if the program asked for it.
+// L6: in a past bug, the loss of a lease was reported only if the program checked the lease.
 #[tokio::test]
 async fn loss_is_logged_once_even_if_the_runtime_was_blocked() -> Result<(), Error> {
     tracing::subscriber::set_global_default(Warnings).expect("no other test sets one");

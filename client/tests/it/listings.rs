@@ -12,7 +12,7 @@ use crate::fake::{Node, Seen, in_time};
 use crate::uploads::{break_streams, cluster, store};
 
 const LIST: &str = "list_stored_objects";
-/// The fake node lists these in three parts of at most a thousand each, and an empty last part.
+/// Number of objects. The fake node lists them in three parts of at most a thousand each, and an empty last part.
 const COUNT: usize = 2500;
 
 /// Saves many objects; returns their ids in order.

@@ -1,5 +1,5 @@
-//! A client belongs to one cluster. It names that cluster in its calls, and switches if the cluster is replaced. // G4,
-//! G5
+//! A client belongs to one cluster and names that cluster in its calls. If the cluster is replaced, the client switches
+//! to the new one. // G4, G5
 
 use std::time::Duration;
 
@@ -165,7 +165,7 @@ async fn cluster_that_may_be_out_of_reach_is_not_left() -> Result<(), Error> {
     two.replace(OTHER);
     let client = client.with_timeout(HANG);
     let moves = async {
-        // The third node may cut off an attempt of the first call, which leaves its outcome unknown.
+        // The third node may cut off an attempt of the first call. The outcome of that call is then unknown.
         while let Err(error) = client.state().get_object_id("name", "class").await {
             assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
         }

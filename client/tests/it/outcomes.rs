@@ -22,7 +22,8 @@ async fn silence_until_the_deadline_is_unknown() {
     assert!(error.to_string().contains(&format!("{}: no answer", node.address)), "{error}");
 }
 
-// G5: an endpoint's last answer before it went silent is kept, because it may explain the failure.
+// G5: the error keeps the last answer of an endpoint that then went silent, because that answer may explain the
+// failure.
 #[tokio::test]
 async fn silence_does_not_hide_what_was_said_before() {
     let node = Node::start(1).await;
@@ -125,8 +126,8 @@ async fn refusal_waits_for_the_attempts_in_flight() -> Result<(), Error> {
     Ok(())
 }
 
-/// Holds the first attempt at `one` behind a gate, and takes the action `later` for further attempts. The first attempt
-/// at `two` hangs.
+/// Holds the first attempt at node `one` behind a gate, and takes the action `later` for further attempts. The first
+/// attempt at node `two` hangs.
 fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     let gate = Gate::default();
     one.on("set_state", [gate.then(Action::Grant), later]);
@@ -134,7 +135,8 @@ fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     gate
 }
 
-// G4, S3: the first attempt may have been answered without storing an outcome, so the second could still be executed.
+// G4, S3: a node may answer the first attempt without storing an outcome, so the second attempt could still be
+// executed.
 #[tokio::test]
 async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
@@ -202,7 +204,7 @@ async fn dropped_write_is_given_up() -> Result<(), Error> {
     in_time(client.state().set(1, "key", "next")).await?;
     let seen = node.seen("set_state");
     assert_eq!(seen.iter().map(Seen::value).collect::<Vec<_>>(), ["dropped", "next"]);
-    // Any attempt still in flight is now stale, which the cluster can learn only through the log.
+    // Any attempt still in flight is now stale. The cluster can learn this only from a write that goes through the log.
     assert_eq!(seen[1].context.map(|c| (c.seq, c.first_incomplete)), Some((2, 2)));
     assert!(seen[1].is_resent());
     in_time(client.state().set(1, "key", "last")).await?;

@@ -101,7 +101,7 @@ async fn update_counts_every_call_once() -> Result<(), Error> {
     let node = Node::start(1).await;
     let mut updates = JoinSet::new();
     for _ in 0..8 {
-        // Separate clients, so that they race.
+        // Use separate clients, so that their updates race.
         let state = client(&[&node]).with_timeout(Duration::from_secs(60)).state();
         updates.spawn(async move {
             for _ in 0..10 {

@@ -26,7 +26,7 @@ pub(crate) fn store(address: &str, wait: Duration) -> ClusterStore {
     ClusterStore::new(ClientConfig { call_timeout: wait, ..ClientConfig::new([address]) })
 }
 
-/// Breaks the next answers to a call after these numbers of parts.
+/// Breaks the next response streams of a method. `parts` gives the number of parts before each break.
 pub(crate) fn break_streams(node: &Node, call: &'static str, parts: &[usize]) {
     node.on(call, parts.iter().copied().map(Action::BreakAfter).chain([Action::Grant]));
 }
@@ -77,7 +77,7 @@ async fn broken_upload_goes_on_behind_what_was_answered() {
     let streams: Vec<Vec<u64>> =
         streams.map(|stream| stream.iter().map(number).collect()).collect();
     let firsts: Vec<u64> = streams.iter().map(|stream| stream[0]).collect();
-    // 20 chunks. The object that refers to them follows on a separate stream.
+    // The body has 20 chunks. The object that refers to the chunks follows on a separate stream.
     assert_eq!(firsts, [1, 4, 7, 10, 13, 16, 19, 21]);
     for stream in &streams {
         assert!(stream.windows(2).all(|pair| pair[1] == pair[0] + 1), "{stream:?}");
@@ -166,7 +166,7 @@ async fn nobody_there_is_no_load_error() {
     assert_eq!(object.id(), None, "there was nobody to give it one");
 }
 
-// P6: an upload fails for lack of progress, not for taking long.
+// P6: an upload fails when it makes no progress, not when it merely takes long.
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_that_goes_nowhere_is_given_up() {
     let node = Node::start(1).await;
@@ -179,7 +179,7 @@ async fn upload_that_goes_nowhere_is_given_up() {
     assert!(error.to_string().contains(&node.address), "{error}");
 }
 
-// G5: an unknown outcome of a preparatory step does not make the save's outcome unknown.
+// G5: if a preparatory step has an unknown outcome, the save is still reported as not applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn save_that_got_no_ids_was_not_carried_out() {
     let node = Node::start(1).await;

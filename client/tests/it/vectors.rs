@@ -1,4 +1,4 @@
-//! The scripts of `proto/vectors/outcomes.json`, which the Python client runs, too. // G4, G5
+//! Runs the scripts in `proto/vectors/outcomes.json`. The Python client runs the same scripts. // G4, G5
 
 use std::collections::BTreeMap;
 

@@ -25,24 +25,24 @@ pub struct Call {
 pub enum Op {
     /// A linearizable read.
     Get,
-    /// Overwrite, unless a concurrent write of another session wins.
+    /// Overwrites the value, unless a concurrent write of another session wins.
     Set {
         /// The new value.
         value: Value,
     },
-    /// Overwrite only if the key has the expected revision.
+    /// Overwrites the value only if the key has the expected revision.
     SetIf {
         /// The new value.
         value: Value,
         /// The expected revision. 0 means that the key must be absent.
         if_revision: u64,
     },
-    /// Write if the key is absent.
+    /// Writes the value if the key is absent.
     Create {
         /// The new value.
         value: Value,
     },
-    /// Remove.
+    /// Removes the key.
     Delete,
 }
 
@@ -56,7 +56,7 @@ pub enum Outcome {
         /// The answer.
         answer: Answer,
     },
-    /// Definitely not applied, now or later.
+    /// The call was not applied and never will be.
     NotApplied,
     /// No answer. The call may take effect at any time after it was sent, or never.
     Unknown,
@@ -85,7 +85,8 @@ pub enum Answer {
     },
     /// For [`Op::Set`], [`Op::SetIf`] and [`Op::Create`]: the key now has the given value.
     Written {
-        /// The revision that wrote the value. If the key already had that value, this is the earlier write's revision.
+        /// The revision that wrote the value. If the key already had that value, the earlier write's revision is
+        /// reported.
         mod_revision: u64,
         /// The revision at which the outcome was decided.
         revision: u64,

@@ -7,9 +7,9 @@
 //! revision is unknown until a later answer reveals it.
 //!
 //! # What it leaves out
-//! A `Set` may lose a race against another session's write. The check judges such a loss by which session wrote the
-//! current value. If the losing call's own session wrote that value, the check only requires that another session wrote
-//! at about the same time.
+//! A `Set` may lose a race against another session's write. Whether the check accepts a lost race depends on which
+//! session wrote the current value. If the losing call's own session wrote the current value, the check only requires
+//! that another session wrote at about the same time.
 
 use crate::call::{Answer, Call, Held, Op, Value};
 
@@ -24,7 +24,7 @@ pub struct Key {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Present {
     value: Value,
-    /// `None` if the revision is above `floor` but no answer has reported it yet.
+    /// The value's revision, or `None` if it is above `floor` but no answer has reported it yet.
     mod_revision: Option<u64>,
     writer: Writer,
 }
@@ -77,7 +77,7 @@ impl Key {
         }
     }
 
-    /// Returns the key's state after an unanswered call takes effect, which may change nothing.
+    /// Returns the key's state after an unanswered call takes effect. The state may be unchanged.
     #[must_use]
     pub fn unanswered(&self, call: &Call) -> Key {
         let overwrite = |key: &Key, value: &Value| {
@@ -163,9 +163,9 @@ impl Key {
         }
     }
 
-    /// Returns the state if a `Set` may lose a race against the current value (S3). A `Set` never loses to another
-    /// session's value that was acknowledged before the `Set` began. It loses to its own session's value only if
-    /// another session's write overlaps the `Set`.
+    /// Returns the key's state if a `Set` may lose a race against the current value (S3). A `Set` never loses to
+    /// another session's write that was acknowledged before the `Set` began. A `Set` loses to a value from its own
+    /// session only if another session's write overlaps the `Set`.
     fn lost_race(&self, call: &Call, raced: bool) -> Option<&Key> {
         let writer = self.present.as_ref()?.writer;
         let is_race = match writer.client == call.client {

@@ -1,27 +1,28 @@
 //! Checks recorded client histories (calls, answers and their times) against Holdfast's guarantees.
 //!
 //! # The model
-//! A recorder, outside this crate, notes every call with the time before it was sent and the time its answer arrived,
-//! all on one clock. A history is valid if the calls could have been executed one at a time, each between those two
-//! times, with exactly these answers. An unanswered call may have taken effect at any time after it began, or never.
+//! A recorder outside this crate notes two times for every call: just before the call was sent, and when its answer
+//! arrived. All times come from one clock. A history is valid if the calls could have run one at a time and produced
+//! exactly the recorded answers. Each call must run between its two recorded times. An unanswered call may have taken
+//! effect at any time after it began, or never.
 //!
 //! # Invariants
 //! - The checks read only their arguments: no clock and no files.
 //! - A history that a correct cluster can produce is never reported as broken.
-//! - A check that exhausts its budget fails with [`Error::Undecided`]. "Not shown to be wrong" never counts as "right".
+//! - A check that exhausts its step budget fails with [`Error::Undecided`]. An undecided history never counts as valid.
 //!
 //! # Where things are
 //! - `call`: recorded state calls.
 //! - `key`: the specification of one key (S1–S4).
 //! - `linear`: the search for a valid order of the calls on a key.
-//! - `revisions`: revisions against real time.
+//! - `revisions`: the check of revisions against real time.
 //! - `tenures`: leases, claims and fences.
 //! - `streams`: watches.
 //! - `error`: which rule was broken.
 //!
 //! The order between keys is checked only through revisions. Linearizability is local (Herlihy and Wing,
-//! *Linearizability: a correctness condition for concurrent objects*, 1990, theorem 1): if each key is linearizable, so
-//! is the whole.
+//! *Linearizability: a correctness condition for concurrent objects*, 1990, theorem 1): if each key's history is
+//! linearizable, so is the whole history.
 
 #![forbid(unsafe_code)]
 

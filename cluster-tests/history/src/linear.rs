@@ -23,13 +23,13 @@ use crate::call::{Answer, Call, Outcome};
 use crate::error::{Error, Rule};
 use crate::key::Key;
 
-/// Step budget for checking one key in a test. This many steps take a few seconds. A valid history needs about one step
-/// per call.
+/// Step budget for checking one key in a test. Using the whole budget takes a few seconds. A valid history needs about
+/// one step per call.
 pub const STEPS_MAX: u64 = 5_000_000;
-/// Memory limit for the dead ends of one search (256 MiB). It is far more than a valid history needs, and still
+/// Memory limit for the dead ends of one search (256 MiB). The limit is far more than a valid history needs, and still
 /// affordable on a test machine.
 const DEAD_BYTES_MAX: usize = 256 << 20;
-/// How many calls the error for a broken history lists.
+/// Maximum number of calls listed in the error for a broken history.
 const NAMED_MAX: usize = 12;
 
 /// Checks the calls of each key with [`check_key`]. Returns the number of steps taken.
@@ -63,9 +63,9 @@ struct Search<'a> {
     answered: Vec<Candidate<'a>>,
     unanswered: Vec<&'a Call>,
     is_taken: Taken,
-    /// The first answered call that is not taken.
+    /// Index of the first answered call that the search has not taken yet.
     first: usize,
-    /// How many answered calls are taken.
+    /// Number of answered calls that the search has taken.
     taken: usize,
     dead: HashSet<DeadEnd>,
     /// The approximate memory used by the dead ends.
@@ -234,7 +234,7 @@ impl<'a> Search<'a> {
     }
 
     /// The answered calls that may come next: those that began before the earliest return among the remaining calls.
-    /// The most promising one is last.
+    /// The most promising call is last in the list.
     fn answered_options(&self) -> Vec<usize> {
         let mut options = Vec::new();
         let mut first_return = u64::MAX;
@@ -259,7 +259,7 @@ impl<'a> Search<'a> {
     }
 
     /// The unanswered calls that may come next. If the last step also took an unanswered call, `before` is the state
-    /// before that step. Then only calls that may depend on that step qualify.
+    /// before that step. In that case, only calls that may depend on the last step are returned.
     fn unanswered_options(&self, before: Option<&Key>) -> Vec<Step> {
         let left = self.answered[self.first..].iter().zip(&self.is_taken.answered[self.first..]);
         let returns = left.filter(|(_, is_taken)| !**is_taken).map(|(left, _)| left.returned_us);
@@ -314,7 +314,7 @@ impl<'a> Search<'a> {
         let taken = |flags: &[bool], from: usize| {
             (from..flags.len()).filter(|index| flags[*index]).collect::<Vec<usize>>()
         };
-        // A call that began after the earliest remaining return cannot have been taken, so only a short range matters.
+        // Only a short range matters: no call that began after the earliest remaining return has been taken.
         let reach = self.reach();
         let answered = taken(&self.is_taken.answered[..reach], self.first);
         let unanswered = taken(&self.is_taken.unanswered, 0);

@@ -23,10 +23,10 @@ pub fn check_revisions(calls: &[Call]) -> Result<(), Error> {
     check_writes(&answers)
 }
 
-/// Tracks which calls may have written which values. A `Set` that finds its value already present is answered as if it
-/// had written, but the answer has the original writer's revision.
+/// Tracks which calls may have written which values. If the key already has the value, a `Set` is answered as if it had
+/// written. That answer carries the revision of the original write.
 struct Writers<'a> {
-    /// How many calls were told that a key's value was written at a given revision.
+    /// For each key and revision, the number of calls whose answer reported a write at that revision.
     told: BTreeMap<(&'a str, u64), usize>,
     /// Keys and values of unanswered calls.
     open: BTreeSet<(&'a str, &'a [u8])>,
@@ -164,7 +164,7 @@ mod tests {
             rule(&[set("a", (0, 10), 5, 5), set("b", (11, 20), 4, 4)]),
             Some(Rule::RealTime)
         );
-        // A change needs a new revision, even if the previous one was seen only by a read.
+        // A change needs a new revision, even if only a read has seen the previous revision.
         let read = found("c", (0, 10), 3, 5);
         assert_eq!(rule(&[read, set("b", (11, 20), 5, 5)]), Some(Rule::RealTime));
     }

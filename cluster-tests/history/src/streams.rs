@@ -1,9 +1,9 @@
 //! Checks watches: every change arrives once and in order, with none missing or invented (W1).
 //!
 //! # The model
-//! A *stream* is what one watcher received, across any number of connections, with the range of revisions that it
-//! claims to cover. Together the streams give the *changes*: what was written to each key at each revision. The answers
-//! to all calls are checked against these changes.
+//! A *stream* is what one watcher received, across any number of connections. Each stream also states the range of
+//! revisions that it covers. Together the streams give the *changes*: what was written to each key at each revision.
+//! The answers to all calls are checked against these changes.
 //!
 //! # What it leaves out
 //! A delete's answer has no revision, so deletes are only counted per key.
@@ -42,12 +42,12 @@ pub struct Stream {
 /// Changes of one key by revision.
 type Changes<'a> = BTreeMap<&'a str, BTreeMap<u64, Option<&'a Value>>>;
 
-/// Checks that the streams are ordered, complete and correct, against each other and against the answers to all calls.
-/// Together the streams must extend from before the first call to after the last.
+/// Checks that the streams are ordered, complete and correct. The streams are compared with each other and with the
+/// answers to all calls. Together the streams must extend from before the first call to after the last call.
 ///
 /// # Errors
-/// [`Rule::InOrder`], [`Rule::Complete`], [`Rule::True`] or [`Rule::ReadsAgree`]; [`Error::Undecided`] if no stream
-/// covers some revisions in between.
+/// [`Rule::InOrder`], [`Rule::Complete`], [`Rule::True`] or [`Rule::ReadsAgree`]; [`Error::Undecided`] if the streams
+/// leave a gap in the revisions.
 pub fn check_streams(calls: &[Call], streams: &[Stream]) -> Result<(), Error> {
     for stream in streams {
         check_order(stream)?;
@@ -130,7 +130,7 @@ fn check_complete(stream: &Stream, changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that every write that an answer reports was seen by a watcher at that revision.
+/// Checks that a watcher saw each write reported by an answer, at the reported revision.
 fn check_answers(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     for call in calls {
         let Some((value, mod_revision)) = held(call) else { continue };
@@ -145,7 +145,8 @@ fn check_answers(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that some call wrote every watched value: either a call answered with that revision, or an unanswered call.
+/// Checks that every watched value was written by a call that was answered with the value's revision, or by an
+/// unanswered call.
 fn check_origins(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     let mut acknowledged: BTreeMap<(&str, u64), &[u8]> = BTreeMap::new();
     let mut open: BTreeMap<(&str, &[u8]), usize> = BTreeMap::new();

@@ -1,10 +1,10 @@
 //! Checks leases and fences: which client believed that it owned which change source, and when (C4, C5, M5, S8).
 //!
 //! # The model
-//! A *tenure* is one grant as its owner saw it. A tenure starts with the granting answer. It ends just before the owner
-//! sent the release, or when the lease expired by the owner's clock. That expiry includes a safety margin (M5). The
-//! cluster is correct if owners are never mistaken: tenures of one change source do not overlap, and no client sees
-//! another owner during a tenure.
+//! A *tenure* is one grant as its owner saw it. A tenure starts when the owner receives the grant. A tenure ends just
+//! before the owner sends the release, or when the lease expires by the owner's clock. The owner's expiry time includes
+//! a safety margin (M5). The cluster is correct if owners are never mistaken: tenures of one change source do not
+//! overlap, and no client sees another owner during a tenure.
 
 use std::collections::BTreeMap;
 
@@ -36,8 +36,8 @@ pub struct Sighting {
     pub token: Option<u64>,
     /// The revision at which the ownership changed, if reported.
     pub revision: Option<u64>,
-    /// The earliest time that the observation can describe, in microseconds on the history's clock. 0 if the
-    /// observation may be arbitrarily old.
+    /// The earliest time that the observation can describe, in microseconds on the history's clock. The value is 0 if
+    /// the observation may be arbitrarily old.
     pub since_us: u64,
     /// When the client received the observation.
     pub by_us: u64,

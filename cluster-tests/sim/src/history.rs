@@ -124,7 +124,7 @@ pub struct Segment {
     pub after: u64,
     /// All revisions with their events, in order of arrival.
     pub revisions: Vec<(u64, Vec<Event>)>,
-    /// The node reported that there are no further events up to this revision.
+    /// The revision up to which the node reported that it had sent all events.
     pub through: u64,
 }
 
@@ -137,7 +137,7 @@ pub struct LeadSeen {
     pub node: u64,
 }
 
-/// When a node was seen to lead a term.
+/// The times at which a node was seen as the leader of a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Led {
     /// When the node was first seen to lead.
@@ -168,7 +168,7 @@ pub struct Ended {
 pub struct History {
     /// The object that all items belong to.
     pub object: i64,
-    /// The change sources; all but the first share a group.
+    /// The change sources. All except the first belong to one group.
     pub sources: Vec<i64>,
     /// Whether every clock is accurate to within half a percent.
     pub clocks_are_good: bool,
@@ -208,7 +208,7 @@ impl History {
         self.segments.iter().any(|segment| segment.after < revision && revision <= segment.through)
     }
 
-    /// The change source that represents its whole group.
+    /// Returns the change source that represents the group of `changesource`.
     #[must_use]
     pub fn head(&self, changesource: i64) -> i64 {
         match self.sources.as_slice() {
@@ -226,7 +226,7 @@ impl History {
     }
 }
 
-/// A history being recorded. Clones share it.
+/// A history that is being recorded. All clones of a recorder share one history.
 #[derive(Clone, Default)]
 pub(crate) struct Recorder(Arc<Mutex<History>>);
 

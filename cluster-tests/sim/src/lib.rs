@@ -4,13 +4,13 @@
 //! # The model
 //! A `Plan` describes a run, and the seed determines the plan and everything else. `run` forms a cluster, and runs
 //! `clients` against it while the `nemesis` injects faults. `run` then heals everything and waits for the nodes to
-//! catch up. The `History` records what clients and watchers saw. Its times come from the simulation's clock, which no
-//! node can read. Each of the `invariants` then checks the history.
+//! catch up. The `History` records what clients and watchers saw. The recorded times come from the simulation's clock,
+//! which no node can read. Each of the `invariants` then checks the history.
 //!
 //! # Invariants
 //! - The same seed gives the same run, event by event.
 //! - A client records only what it knows: a call without an answer is recorded as unanswered.
-//! - Planted defects (`Plant`) are compiled only here, never into shipped code.
+//! - Planted defects (`Plant`) are compiled only into the simulation, never into shipped code.
 #![cfg(feature = "sim")]
 
 pub mod clients;
@@ -21,7 +21,7 @@ mod moves;
 pub mod nemesis;
 mod plan;
 mod run;
-/// Shared with the tests of real processes.
+/// This module is shared with the tests that run real processes.
 #[path = "../../src/scale.rs"]
 pub mod scale;
 mod story;

@@ -52,7 +52,7 @@ impl<'a> Losses<'a> {
             4..8 if is_whole => {
                 let older = self.copies.remove(&victim).filter(|_| random.random_bool(0.8));
                 self.exchange(victim, older, random);
-                // The nodes that still have the lost data may be down too.
+                // Sometimes also crash the nodes that still have the lost data.
                 for id in &nodes[1..] {
                     if random.random_bool(0.3) {
                         self.nemesis.crash(*id, random);
@@ -83,7 +83,7 @@ impl<'a> Losses<'a> {
         self.exchange(nodes[0], Some(older), random);
     }
 
-    /// Gives a machine an older copy of its disk, or an empty one, and starts the operator's repair.
+    /// Gives a machine an older copy of its disk or an empty disk, and starts the operator's repair.
     fn exchange(&self, victim: u64, older: Option<Disk>, random: &mut SmallRng) {
         let world = self.nemesis.world;
         let is_wiped = older.is_none();
@@ -167,8 +167,9 @@ impl Repair {
         self.world.start(id, false).await;
     }
 
-    /// Restarts a node until the cluster admits it. Admission can fail, for example at a wrong address. Returns false
-    /// if the node's disk lacks data. That lack may have been detected only after the disk was taken out.
+    /// Restarts a node until the cluster admits it. Admission can fail, for example if the node has a wrong address.
+    /// Returns false if the node's disk lacks data. The missing data may have been detected only after the disk was
+    /// taken out.
     async fn comes_back(&self, id: u64) -> bool {
         while !self.takes_part(id).await {
             if matches!(self.world.away(id), Some(Away::Forgot(_))) {

@@ -1,8 +1,8 @@
 //! Address faults: nodes restart at new addresses, at each other's addresses, or at a shared address.
 //!
-//! A node is restarted to advertise some address, which may or may not route to that node. Before the next move, an
-//! operator corrects wrong addresses, and a leader must know where all nodes are. A node that cannot know the address
-//! of any peer is given one peer's address.
+//! A restarted node advertises an address that may or may not route to that node. Before the next move, an operator
+//! corrects wrong addresses, and a leader must know where all nodes are. A node that cannot know the address of any
+//! peer is given one peer's address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl<'a> Moves<'a> {
     }
 
     /// Corrects all addresses. The only node that knew all addresses may be gone, so the nodes may be unable to find
-    /// each other. In that case, also tells them the addresses.
+    /// each other. If so, this function also gives the nodes each other's addresses.
     pub(crate) fn finish(&mut self, random: &mut SmallRng) {
         let are_in_touch = self.are_in_touch();
         self.correct(random);
@@ -104,7 +104,7 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// Routes a dead node's address to a live node, which may also restart at that address.
+    /// Routes a dead node's address to a live node. The live node may also restart at that address.
     fn take_over(&mut self, dead: u64, living: u64, random: &mut SmallRng) {
         let world = self.nemesis.world;
         let address = world.address(dead);
@@ -134,7 +134,7 @@ impl<'a> Moves<'a> {
         self.misplaced.insert(id);
     }
 
-    /// Sometimes makes a node's old address unreachable when it moves.
+    /// When a node moves, sometimes makes the node's old address unreachable.
     fn leave(&self, id: u64, random: &mut SmallRng) {
         let world = self.nemesis.world;
         if world.is_in_place(id) && random.random_bool(0.5) {
@@ -151,7 +151,7 @@ impl<'a> Moves<'a> {
     fn restart(&self, id: u64, address: &str, random: &mut SmallRng) {
         self.nemesis.crash(id, random);
         self.nemesis.world.set_address(id, address);
-        // This does nothing if the node has been started by then.
+        // The delayed start does nothing if the node is already running by that time.
         self.nemesis.start_after(id, Duration::from_secs(1));
     }
 }

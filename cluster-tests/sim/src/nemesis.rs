@@ -171,7 +171,7 @@ impl Nemesis<'_> {
     }
 }
 
-/// The duration of a fault. It ranges from very short to long enough to break connections.
+/// Picks the duration of a fault. Some faults are very short, and others are long enough to break connections.
 fn lasts(random: &mut SmallRng) -> Duration {
     Duration::from_millis(match random.random_range(0..3) {
         0 => random.random_range(10..200),

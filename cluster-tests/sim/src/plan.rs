@@ -1,4 +1,4 @@
-//! The parameters of a run. The seed determines all of them, and tests override those that they need.
+//! The parameters of a run. The seed determines all parameters, but a test can override any of them.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ pub const MOVING: u64 = 1_000_000;
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Determines everything that is not specified here.
+    /// The seed, which determines everything that the other fields do not specify.
     pub seed: u64,
     /// How many voters there are.
     pub nodes: u64,
     /// How long faults are injected, in simulated time.
     pub lasts: Duration,
-    /// Whether every clock is accurate to within half a percent. Otherwise some run a third too fast or slow.
+    /// Whether every clock is accurate to within half a percent. If false, some clocks run a third too fast or slow.
     pub clocks_are_good: bool,
-    /// After how many entries a node takes a snapshot.
+    /// Number of entries between two snapshots of a node.
     pub snapshot_every: u64,
-    /// How many entries covered by a snapshot are kept.
+    /// Number of log entries that a node keeps although a snapshot covers them.
     pub log_keep: u64,
     /// The mean time between two faults.
     pub fault_every: Duration,
     /// Whether nodes also restart at other addresses, with empty disks, or with older copies of their disks.
     pub moves: bool,
-    /// The probability that a client gives up sooner than an election takes.
+    /// The probability that a client uses a write timeout shorter than an election.
     pub gives_up: f64,
     /// The longest round trip between two nodes; zero if all are near.
     pub round_trip_max: Duration,
@@ -68,8 +68,8 @@ impl Plan {
         self.place(world, id, random);
     }
 
-    /// Picks a random round-trip time between one machine and each other machine. Some times are short, and some are
-    /// the maximum.
+    /// Picks a random round-trip time between machine `id` and each other machine. Some round trips are short, and some
+    /// take the maximum time.
     pub(crate) fn place(&self, world: &World, id: u64, random: &mut SmallRng) {
         let others = world.ids().into_iter().filter(|other| *other != id);
         for other in others.filter(|_| !self.round_trip_max.is_zero()) {

@@ -15,7 +15,7 @@ use crate::clients::{self, Client, NAMESPACE, Shared, transactions};
 use crate::history::{History, LeadSeen, Led, Recorder};
 use crate::{Plan, Violation, invariants, nemesis};
 
-/// How many change sources there are; all but the first share a group.
+/// Number of change sources. All except the first belong to one group.
 const SOURCES: usize = 4;
 /// How long a cluster may take to form without faults.
 const FORM_MAX: Duration = Duration::from_secs(30);
@@ -229,8 +229,8 @@ async fn set_up(
     Ok(shared)
 }
 
-/// Records the leader of each term, even if no other node knows that leader. Also records entries that too few voters
-/// have.
+/// Records the leader of each term, even if no other node knows that leader. Also records entries that were applied
+/// although too few voters had them on disk.
 async fn look_who_leads(shared: Shared) {
     while !shared.stop.load(Ordering::Relaxed) {
         for node in shared.world.ids() {

@@ -1,4 +1,4 @@
-//! Scripted scenarios on a healthy cluster. Each reproduces a bug that a seed once found.
+//! Scripted scenarios on a healthy cluster. Each scenario reproduces a bug that a seeded run once found.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 
 use crate::{Plan, run};
 
-/// Time limit for something that should happen by itself.
+/// Time limit for a condition that should come true without intervention.
 const SOON: Duration = Duration::from_secs(10);
 /// The polling interval, which is shorter than one step of a node.
 const LOOK_EVERY: Duration = Duration::from_micros(100);
@@ -40,7 +40,7 @@ pub fn story(nodes: u64, tell: impl AsyncFnOnce(&Arc<World>)) {
 /// Waits until a condition holds.
 ///
 /// # Panics
-/// If that takes longer than ten seconds.
+/// If the wait takes longer than ten seconds.
 pub async fn until(what: &str, is_so: impl Fn() -> bool) {
     let given_up = sim::now() + SOON;
     while !is_so() {

@@ -1,4 +1,5 @@
-//! Clusters simulated from seeds. A failing seed prints how to rerun it alone: `scripts/simulate SEED`.
+//! Tests of clusters simulated from seeds. A failure prints the command that reruns its seed alone: `scripts/simulate
+//! SEED`.
 
 mod distance;
 mod stories;
@@ -26,7 +27,7 @@ fn wanted_seed() -> Option<u64> {
     std::env::var("HOLDFAST_SIM_SEED").ok().map(|seed| seed.parse().unwrap())
 }
 
-/// How many seeds to run with moving nodes, and equally how many without.
+/// Number of seeds to run with moving nodes. The same number of seeds runs without moving nodes.
 fn seed_count() -> u64 {
     scale(1000, 5)
 }
@@ -153,7 +154,7 @@ const PLANTED: [(Plant, &str, u64); 18] = [
     (Plant::LightOvertakes, "locks_are_fair", 1),
     (Plant::LockNotChecked, "locks_have_their_slots", 1),
     (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 6),
-    // Reads miss the lost data long before the end of the run. Few runs reach their end.
+    // Reads miss the lost data early in a run. With this defect, few runs reach their end.
     (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 6),
 ];
 /// Each defect must be found within this many seeds.
@@ -186,7 +187,7 @@ fn each_planted_defect_is_found() {
 fn search(plant: Plant, invariant: &str, first: u64) -> Result<u64, BTreeSet<&'static str>> {
     let mut broken = BTreeSet::new();
     for seed in first..first + SEEDS_MAX {
-        // Disable giving up, because an abandoned write could explain away the defect's effects.
+        // Clients must not give up early, because an abandoned write could hide the defect's effects.
         let plan = Plan { plant: Some(plant), gives_up: 0.0, ..Plan::of(seed, PLANTED_LAST) };
         broken.extend(run(&plan).violations.iter().map(|violation| violation.invariant));
         if broken.contains(invariant) {

@@ -1,8 +1,8 @@
 //! Saves trees of objects in a separate process, so that tests can kill it midway.
 //!
-//! `holdfast-saver URI NAME COUNT` saves COUNT trees in sequence. It prints `saved ROUND ID` as each is acknowledged,
-//! and then `done`. A tree's content is derived from the name and the round ([`mod@holdfast_cluster_tests::saver`]). It
-//! exits when standard input is closed.
+//! `holdfast-saver URI NAME COUNT` saves COUNT trees in sequence. The program prints `saved ROUND ID` after each
+//! acknowledged save, and `done` at the end. A tree's content is derived from the name and the round
+//! ([`mod@holdfast_cluster_tests::saver`]). The program exits when standard input is closed.
 
 use anyhow::{Context as _, bail};
 use holdfast_client::persistence::make_store;

@@ -65,7 +65,8 @@ async fn run() -> anyhow::Result<()> {
     std::future::pending().await
 }
 
-/// Writes after the lease is lost: first through the holder, which reports the loss, then directly with the old fence.
+/// Makes writes after the lease is lost. The first write goes through the holder, which reports the loss. The second
+/// write bypasses the holder and uses the old fence.
 async fn write_after_loss(
     args: &StandInOptions,
     client: &Client,
@@ -76,7 +77,7 @@ async fn write_after_loss(
     let began_us = boot_us();
     let result = text_of(holder.set_fenced(object, "work", "after the loss", fence).await);
     say(&Event::Wrote { began_us, at_us: boot_us(), result });
-    // The fence protects nothing until another master owns the change source.
+    // Wait until another master owns the change source, because the fence protects nothing before that.
     loop {
         let source = client.change_sources().get(fence.change_source).await;
         let owner = source.ok().flatten().and_then(|source| source.claimant);
@@ -89,7 +90,8 @@ async fn write_after_loss(
     say(&Event::StaleWrite { result: text_of(written) });
 }
 
-/// Reports renewals. The holder counts the ttl from when a renewal was first sent, so the expiry reveals that time.
+/// Reports renewals. The holder counts the ttl from when a renewal was first sent, so the sending time can be computed
+/// from the expiry.
 async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     let counted = ttl - ttl / 100 - Duration::from_millis(10);
     let mut last = Duration::ZERO;
@@ -103,7 +105,8 @@ async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     }
 }
 
-/// Reports attachment. With a grace period, the lease's expiry advances with every answer on its connection.
+/// Reports when the lease is attached to a node. If a lease has a grace period, every answer on the lease's connection
+/// moves the expiry forward.
 async fn watch_attachment(holder: &LeaseHolder, grace: Duration) {
     let mut last = None;
     loop {

@@ -9,7 +9,7 @@ use super::Cluster;
 use crate::{Ended, HANG, PATIENCE, run_holdfast, scale};
 
 impl Cluster {
-    /// Runs a command against this cluster, with its credential.
+    /// Runs a command against this cluster, using the cluster's credential.
     pub fn command(&self, args: &[&str]) -> anyhow::Result<Ended> {
         let credential =
             self.credential().map(|it| it.path().display().to_string()).unwrap_or_default();
@@ -49,7 +49,7 @@ impl Cluster {
         self.run(line)?.refused(exit, code, why).with_context(|| line.to_owned())
     }
 
-    /// Runs node `index` with [`Cluster::serve_args`] and these flags, until it ends by itself.
+    /// Runs node `index` with [`Cluster::serve_args`] and these flags, until the node exits by itself.
     pub fn serve_until_end(&self, index: usize, flags: &[&str]) -> anyhow::Result<Ended> {
         let args = self.serve_args(index);
         let args = args.iter().map(OsStr::new).chain(flags.iter().map(OsStr::new));

@@ -14,12 +14,12 @@ use super::Cluster;
 use crate::{HANG, Proxy, wait_for};
 
 impl Cluster {
-    /// Sends SIGKILL and waits for the process to exit. Does nothing if it is not running.
+    /// Sends SIGKILL to node `index` and waits for the exit. Does nothing if the node is not running.
     pub fn kill(&self, index: usize) {
         self.node(index).lock().kill();
     }
 
-    /// Kills node `index` and starts it again; waits for nothing.
+    /// Kills node `index` and starts it again, without waiting for the node to be ready.
     pub fn restart(&self, index: usize) -> anyhow::Result<()> {
         self.kill(index);
         self.start_node(index)
@@ -40,7 +40,7 @@ impl Cluster {
     /// Sends SIGTERM to node `index`; see [`Cluster::wait_end`].
     ///
     /// # Errors
-    /// If it does not run.
+    /// If the node is not running.
     pub fn term(&self, index: usize) -> anyhow::Result<()> {
         self.node(index).lock().signal(Signal::TERM)
     }
@@ -48,7 +48,7 @@ impl Cluster {
     /// Waits for node `index` to exit after [`Cluster::term`].
     ///
     /// # Errors
-    /// If it has not exited within this time.
+    /// If the node has not exited within the given time.
     pub async fn wait_end(&self, index: usize, within: Duration) -> anyhow::Result<ExitStatus> {
         let node = self.node(index);
         wait_for(&format!("n{} ends", index + 1), within, || async {
@@ -65,10 +65,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Freezes a node with SIGSTOP. Its connections stay open.
+    /// Freezes a node with SIGSTOP. The node's connections stay open.
     ///
     /// # Errors
-    /// If it is not running.
+    /// If the node is not running.
     pub fn pause(&self, index: usize) -> anyhow::Result<()> {
         self.node(index).lock().signal(Signal::STOP)
     }
@@ -84,7 +84,7 @@ impl Cluster {
     /// The network between the nodes. In that network, node `index` has the id `index + 1`.
     ///
     /// # Panics
-    /// Without [`Options::network`](super::Options::network).
+    /// If [`Options::network`](super::Options::network) is not set.
     #[must_use]
     pub fn network(&self) -> &Network {
         self.network.as_ref().expect("the cluster was started with a network")
@@ -108,7 +108,7 @@ impl Cluster {
         self.network().change(|rules| rules.cut(&ids(group), &ids(rest)));
     }
 
-    /// Delays everything that node `index` sends or receives by this time.
+    /// Adds the given delay to everything that node `index` sends or receives.
     pub fn slow(&self, index: usize, by: Duration) -> anyhow::Result<()> {
         let slowed = self.network().change(|rules| rules.slow(index as u64 + 1, by));
         ensure!(slowed.is_ok(), "{slowed:?}");
@@ -134,7 +134,6 @@ impl Cluster {
     }
 }
 
-/// The ids of these nodes.
 fn ids(indices: Vec<usize>) -> BTreeSet<u64> {
     indices.into_iter().map(|index| u64::try_from(index + 1).expect("a few nodes")).collect()
 }

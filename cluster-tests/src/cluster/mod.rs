@@ -24,9 +24,9 @@ use crate::wait::wait_for;
 
 /// How long a leader lookup waits for one node, which may be paused.
 const LOOK_MAX: Duration = Duration::from_secs(1);
-/// The maximum number of attempts to start, when the chosen ports turn out to be taken.
+/// Maximum number of attempts to start a cluster. A start is retried if the chosen ports turn out to be taken.
 const STARTS_MAX: usize = 3;
-/// How much of each log a failed test prints.
+/// Number of lines that a failed test prints from the end of each log.
 const TAIL_LINES: usize = 60;
 
 /// Options for a test cluster. Start from `Options::default()`.
@@ -38,27 +38,29 @@ pub struct Options {
     pub args: Vec<String>,
     /// More environment variables for every node.
     pub env: Vec<(String, String)>,
-    /// The hard limit of file descriptors of every node (`ulimit -n`); by default that of the test.
+    /// The hard limit on file descriptors for every node (`ulimit -n`). By default, nodes inherit the test's limit.
     pub descriptors_max: Option<u64>,
-    /// The nodes' data directories, one each. By default they are temporary.
+    /// The data directory of each node. By default, the directories are temporary.
     pub data_dirs: Option<Vec<PathBuf>>,
-    /// Nodes advertise closed ports instead of their own, so that a client knows only the endpoints it was given. Use
-    /// it for clients behind a [`Proxy`](crate::Proxy), and for clients that must stay with one node.
+    /// Nodes advertise closed ports instead of their real ports, so that a client knows only the endpoints it was
+    /// given. Use this option for clients behind a [`Proxy`](crate::Proxy), and for clients that must stay with one
+    /// node.
     pub hide_endpoints: bool,
     /// The nodes reach each other through a [`Network`] that cuts and delays traffic on command: see
     /// [`Cluster::network`], [`Cluster::partition`] and [`Cluster::heal`].
     pub network: bool,
     /// The cluster is secured, and its clients are admins.
     pub secured: bool,
-    /// The nodes have [`slow_elections`], for tests that kill, pause or isolate a leader, or restart a majority. Such a
-    /// test must expect an election at any time. If this is false, the nodes use [`without_elections`].
+    /// The nodes use [`slow_elections`]. Set this option in tests that kill, pause or isolate a leader, or restart a
+    /// majority. Such a test must expect an election at any time. If the option is false, the nodes use
+    /// [`without_elections`].
     pub elections: bool,
-    /// The nodes use production timers at every scale. For benchmarks.
+    /// The nodes use production timers at every scale. This option is for benchmarks.
     pub default_timers: bool,
 }
 
 impl Options {
-    /// The defaults with [`Options::elections`].
+    /// The default options, but with [`Options::elections`] set.
     #[must_use]
     pub fn electing() -> Options {
         Options { elections: true, ..Options::default() }
@@ -74,12 +76,12 @@ impl Options {
 }
 
 /// The nodes of one cluster. Index 0 is the node with id 1, and so on. All methods take `&self`, so that tasks can
-/// share it in an `Arc`.
+/// share the cluster in an `Arc`.
 #[derive(Debug)]
 pub struct Cluster {
     options: Options,
     nodes: RwLock<Vec<Arc<Node>>>,
-    /// The credential of its clients, and the client that asks nodes for their status.
+    /// The credential for the cluster's clients, and the client that asks nodes for their status.
     access: Mutex<(Option<Credential>, Client)>,
     network: Option<Network>,
     dir: Option<TempDir>,
@@ -91,7 +93,7 @@ struct Node {
     id: u64,
     client: Port,
     peer: Port,
-    /// The port advertised to clients if the real one is hidden. Nothing listens on it.
+    /// The port advertised to clients if the real port is hidden. Nothing listens on this port.
     closed: Port,
     data_dir: PathBuf,
     // A std lock: held while a process is started or ended, never across an await.
@@ -99,10 +101,10 @@ struct Node {
 }
 
 impl Cluster {
-    /// Starts `size` nodes and waits until all of them vote and a write has reached each.
+    /// Starts `size` nodes, and waits until all of them are voters and a write has reached every node.
     ///
     /// # Errors
-    /// If a node ends, or they are not ready within [`HANG`].
+    /// If a node exits, or the nodes are not ready within [`HANG`].
     pub async fn start(size: usize, options: Options) -> anyhow::Result<Cluster> {
         let mut attempt = 1;
         loop {
@@ -118,12 +120,12 @@ impl Cluster {
         }
     }
 
-    /// As [`Cluster::start`], with three nodes and default options.
+    /// Starts a cluster of three nodes with default options; see [`Cluster::start`].
     pub async fn start_three() -> anyhow::Result<Cluster> {
         Cluster::start(3, Options::default()).await
     }
 
-    /// As [`Cluster::start`], for a secured cluster.
+    /// Starts a secured cluster; see [`Cluster::start`].
     pub async fn start_secured(size: usize) -> anyhow::Result<Cluster> {
         Cluster::start(size, Options { secured: true, ..Options::default() }).await
     }
@@ -153,11 +155,11 @@ impl Cluster {
         self.settled().await
     }
 
-    /// Adds and starts one more node, and returns its index without waiting. See [`Cluster::settled`]. If data
-    /// directories were given, there must be one for this node.
+    /// Adds and starts one more node, and returns its index without waiting. See [`Cluster::settled`]. If the options
+    /// list data directories, the list must include a directory for the new node.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// If the node cannot be started.
     pub fn join(&self) -> anyhow::Result<usize> {
         self.join_at(self.endpoints().join(","))
     }
@@ -221,8 +223,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a node has installed a snapshot, and returns its snapshot count. The count rises only some time
-    /// after the snapshot's state is readable.
+    /// Waits until a node has installed a snapshot, and returns the number of snapshots installed. That number rises
+    /// only some time after the snapshot's state becomes readable.
     ///
     /// # Errors
     /// As [`Cluster::settled`].
@@ -240,7 +242,7 @@ impl Cluster {
         self.read().len()
     }
 
-    /// The nodes whose processes were started and not yet ended by a method of this type.
+    /// The nodes that were started and have not been stopped or killed through this `Cluster`.
     #[must_use]
     pub fn running(&self) -> Vec<usize> {
         let nodes = self.read();
@@ -280,7 +282,7 @@ impl Cluster {
     /// The full log of node `index` since its first start.
     ///
     /// # Errors
-    /// If its log cannot be read.
+    /// If the log cannot be read.
     pub fn log(&self, index: usize) -> anyhow::Result<String> {
         let node = self.node(index);
         let path = node.lock().log().to_owned();
@@ -298,20 +300,20 @@ impl Cluster {
         self.dir.as_ref().expect("it is taken only when dropped").path().to_owned()
     }
 
-    /// The arguments with which node `index` is started, except those for forming or joining the cluster.
+    /// The start arguments of node `index`, without the arguments for forming or joining the cluster.
     #[must_use]
     pub fn serve_args(&self, index: usize) -> Vec<String> {
         let node = self.node(index);
         serve_args(&node, &self.options)
     }
 
-    /// A new client of all nodes, with default settings and its own session.
+    /// Creates a client that knows all nodes, and has default settings and its own session.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client_with(|_| {})
     }
 
-    /// As [`Cluster::client`], with settings changed by `change`.
+    /// Creates a client like [`Cluster::client`], but lets `change` adjust the settings.
     #[must_use]
     pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
         let mut config = crate::patient(self.endpoints());
@@ -319,8 +321,8 @@ impl Cluster {
         Client::connect_with(config, self.credential())
     }
 
-    /// A new client of all nodes that tries node `index` first. With [`Options::hide_endpoints`] it stays there while
-    /// that node answers. Otherwise it soon finds the leader.
+    /// Creates a client that knows all nodes and tries node `index` first. With [`Options::hide_endpoints`], the client
+    /// stays with that node as long as the node answers. Without that option, the client soon finds the leader.
     #[must_use]
     pub fn client_on(&self, index: usize) -> Client {
         let mut endpoints = self.endpoints();
@@ -329,8 +331,8 @@ impl Cluster {
         self.client_with(|config| config.endpoints = endpoints)
     }
 
-    /// A new client that is told of node `index` only. Without [`Options::hide_endpoints`] it will
-    /// still learn of the leader.
+    /// Creates a client that is given only the endpoint of node `index`. Unless [`Options::hide_endpoints`] is set, the
+    /// client still learns the leader's endpoint.
     #[must_use]
     pub fn client_only(&self, index: usize) -> Client {
         let endpoint = self.endpoint(index);
@@ -340,14 +342,15 @@ impl Cluster {
     /// The status of node `index`.
     ///
     /// # Errors
-    /// If it does not answer.
+    /// If the node does not answer.
     pub async fn status(&self, index: usize) -> anyhow::Result<NodeStatus> {
         let endpoint = self.endpoint(index);
         let asked = self.access().1.cluster();
         asked.status(&endpoint).await.with_context(|| format!("status of n{}", index + 1))
     }
 
-    /// The leader, if one node claims to lead and a majority of all nodes (it counts too) agrees in the same term.
+    /// Returns the node that claims to lead, if a majority of all nodes agrees in the same term. The leader counts
+    /// towards the majority.
     pub async fn leader_now(&self) -> Option<usize> {
         let size = self.size();
         let ask = async |index| tokio::time::timeout(LOOK_MAX, self.status(index)).await.ok()?.ok();
@@ -387,21 +390,21 @@ impl Cluster {
         self.running().into_iter().find(|index| *index != leader).context("only the leader runs")
     }
 
-    /// Restarts node `index`, without waiting for it.
+    /// Restarts node `index`, without waiting for the node to be ready.
     ///
     /// # Errors
-    /// If it is already running, or cannot be started.
+    /// If the node is already running, or cannot be started.
     pub fn start_node(&self, index: usize) -> anyhow::Result<()> {
         self.node(index).lock().start()
     }
 
-    /// As [`Cluster::start_node`], with more arguments for this start.
+    /// Starts a node like [`Cluster::start_node`], with extra arguments for this start only.
     pub fn start_node_with(&self, index: usize, args: &[String]) -> anyhow::Result<()> {
         self.node(index).lock().start_with(args)
     }
 
-    /// As [`Cluster::start_node`], with [`slow_elections`] for this start. Use it to enable elections in a test whose
-    /// earlier steps need a fixed leader.
+    /// Starts a node like [`Cluster::start_node`], with [`slow_elections`] for this start only. Use this method to
+    /// enable elections in a test whose earlier steps need a fixed leader.
     pub fn start_electing(&self, index: usize) -> anyhow::Result<()> {
         self.start_node_with(index, &as_flags(slow_elections()))
     }
@@ -436,7 +439,7 @@ impl Cluster {
     /// Checks that no node has exited unexpectedly.
     ///
     /// # Errors
-    /// If one has, with the end of its log.
+    /// If a node has exited. The error includes the end of that node's log.
     pub fn check(&self) -> anyhow::Result<()> {
         for node in self.read().iter() {
             node.lock().check()?;
@@ -447,7 +450,7 @@ impl Cluster {
     /// Waits until all running nodes have applied the same entries and hold the same state.
     ///
     /// # Errors
-    /// If that does not happen within [`HANG`], or if their states differ.
+    /// If the nodes do not catch up within [`HANG`], or if their states differ.
     pub async fn same_state(&self) -> anyhow::Result<()> {
         self.wait("all nodes have applied the same", || async {
             let asked = self.running().into_iter().map(|index| self.status(index));
@@ -466,8 +469,8 @@ impl Cluster {
         .context("nodes hold different states at the same index")
     }
 
-    /// Ends a successful test. Checks that no node has exited unexpectedly or panicked, and that all hold the same
-    /// state. If a test does not call this, the logs are printed.
+    /// Ends a successful test. Checks that no node has exited unexpectedly or panicked, and that all nodes hold the
+    /// same state. If a test does not call this method, the nodes' logs are printed.
     ///
     /// # Errors
     /// If one of the checks fails.

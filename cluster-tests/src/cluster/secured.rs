@@ -34,7 +34,7 @@ impl Cluster {
         Ok(said.trim().strip_prefix("holdfast join ").context("a join line")?.to_owned())
     }
 
-    /// As [`Cluster::join`], with this join line.
+    /// Adds a node like [`Cluster::join`], using the given join line.
     pub fn join_with(&self, line: &str) -> anyhow::Result<usize> {
         let index = self.add(&[])?;
         self.start_with_line(index, line)?;

@@ -1,4 +1,4 @@
-//! One address in front of several, like a load balancer with standby targets.
+//! Forwards one address to several others, like a load balancer with standby targets.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Forwards each TCP connection to the first target that accepts it. Dropping it closes all connections.
+/// Forwards each TCP connection to the first target that accepts. Dropping the forwarder closes all connections.
 #[derive(Debug)]
 pub struct Forwarder {
     endpoint: SocketAddr,
@@ -27,7 +27,7 @@ impl Forwarder {
         Ok(Forwarder { endpoint, targets, task: tokio::spawn(forward(listener, aims)) })
     }
 
-    /// Where it listens, as `host:port`.
+    /// The forwarder's address, as `host:port`.
     #[must_use]
     pub fn endpoint(&self) -> String {
         self.endpoint.to_string()
@@ -48,7 +48,7 @@ impl Drop for Forwarder {
 async fn forward(listener: TcpListener, mut aims: watch::Receiver<Vec<SocketAddr>>) {
     loop {
         let targets = aims.borrow_and_update().clone();
-        // Dropped when the targets change, which closes all connections.
+        // This set is dropped when the targets change, and dropping it closes all connections.
         let mut connections = JoinSet::new();
         let carry_all = async {
             while let Ok((from, _)) = listener.accept().await {
@@ -66,7 +66,7 @@ async fn forward(listener: TcpListener, mut aims: watch::Receiver<Vec<SocketAddr
 async fn carry(mut from: TcpStream, targets: Vec<SocketAddr>) {
     for target in targets {
         if let Ok(mut to) = TcpStream::connect(target).await {
-            // Either end may close at any time, and the other then sees its connection close.
+            // Either end may close at any time. The other end then sees its connection close.
             let _closed = copy_bidirectional(&mut from, &mut to).await;
             return;
         }

@@ -17,9 +17,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::namespace;
 
-/// The prefix of directory and namespace names. The pid follows it.
+/// The prefix of directory and namespace names. The pid follows the prefix.
 const PREFIX: &str = "holdfast-site-";
-/// The file with a line for each process that was started: its pid and its start time.
+/// The file that lists the pid and start time of each started process, one process per line.
 const PROCESSES: &str = "processes";
 
 /// How long processes may take to end after SIGKILL.
@@ -109,7 +109,7 @@ fn end_noted(site: &Path) {
         let runs = || started(pid).as_deref() == Some(start);
         let number = i32::try_from(pid).ok().and_then(Pid::from_raw);
         if let Some(number) = number.filter(|_| runs()) {
-            // An error means that it has already exited.
+            // An error means that the process has already exited.
             let _gone = kill_process(number, Signal::KILL);
         }
         while runs() && Instant::now() < deadline {

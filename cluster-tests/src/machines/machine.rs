@@ -29,7 +29,8 @@ const STATUS_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Machine {
     number: u8,
-    // Declared first, so that the process exits before its network is removed. Std locks, never held across an await.
+    // This field is declared first, so that the process exits before its network is removed. The locks are std locks,
+    // and are never held across an await.
     node: Mutex<NodeProcess>,
     address: Mutex<Ipv4Addr>,
     namespace: Namespace,
@@ -51,8 +52,8 @@ impl Machine {
             .ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
         let dir = site.path().join(format!("machine{number}"));
         std::fs::create_dir(&dir)?;
-        // Run unsecured, because keys would hide faults in how nodes tell each other apart. Use the variable, because
-        // the released program has no such flag. Nodes started from a shell are secured.
+        // Run unsecured, because keys would hide bugs in how nodes tell each other apart. Use the environment variable,
+        // because the released program has no flag for running unsecured. Nodes started from a shell are secured.
         let insecure = vec![("HOLDFAST_INSECURE_NETWORK".to_owned(), "1".to_owned())];
         let node = NodeProcess::new(
             Vec::new(),
@@ -69,31 +70,31 @@ impl Machine {
         self.number
     }
 
-    /// Its current address.
+    /// The machine's current address.
     #[must_use]
     pub fn address(&self) -> Ipv4Addr {
         *lock(&self.address)
     }
 
-    /// Where its node serves clients, as `host:port`.
+    /// Where the machine's node serves clients, as `host:port`.
     #[must_use]
     pub fn endpoint(&self) -> String {
         SocketAddr::from((self.address(), CLIENT_PORT)).to_string()
     }
 
-    /// Where its node serves other nodes, as `host:port`.
+    /// Where the machine's node serves other nodes, as `host:port`.
     #[must_use]
     pub fn peer_endpoint(&self) -> String {
         SocketAddr::from((self.address(), PEER_PORT)).to_string()
     }
 
-    /// Where its node listens for other nodes.
+    /// Where the machine's node listens for other nodes.
     #[must_use]
     pub fn peer_socket(&self) -> SocketAddr {
         (self.address(), PEER_PORT).into()
     }
 
-    /// Its node's data directory, which does not exist before the first start.
+    /// The node's data directory, which does not exist before the first start.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
@@ -117,7 +118,7 @@ impl Machine {
         self.start(all.into_iter().map(str::to_owned).collect())
     }
 
-    /// Starts its node with exactly these arguments, without waiting for it.
+    /// Starts the machine's node with exactly these arguments, and returns at once.
     ///
     /// # Errors
     /// As [`Machine::serve`].
@@ -130,41 +131,41 @@ impl Machine {
         leftovers::note(&self.site, node.pid().context("it was started")?)
     }
 
-    /// Sends SIGKILL to its node and waits for the exit. Does nothing if no node is running.
+    /// Sends SIGKILL to the machine's node and waits for the exit. Does nothing if no node is running.
     pub fn kill(&self) {
         lock(&self.node).kill();
     }
 
-    /// Sends SIGTERM to its node and waits for the exit.
+    /// Sends SIGTERM to the machine's node and waits for the exit.
     ///
     /// # Errors
-    /// If no node is running, or it does not exit.
+    /// If no node is running, or the node does not exit.
     pub async fn stop(&self) -> anyhow::Result<ExitStatus> {
         lock(&self.node).signal(Signal::TERM)?;
         self.ends(HANG).await
     }
 
-    /// Waits for its node to exit by itself.
+    /// Waits for the machine's node to exit by itself.
     ///
     /// # Errors
-    /// If no node is running, or it has not exited within this time.
+    /// If no node is running, or the node has not exited within the given time.
     pub async fn ends(&self, within: Duration) -> anyhow::Result<ExitStatus> {
         let ends = async || lock(&self.node).try_end().transpose();
         wait_for(&format!("the node of {self} ends"), within, ends).await?
     }
 
-    /// Whether its node is running.
+    /// Whether the machine's node is running.
     ///
     /// # Errors
-    /// If it has exited unexpectedly, with the end of its log.
+    /// If the node has exited unexpectedly. The error includes the end of the node's log.
     pub fn check(&self) -> anyhow::Result<bool> {
         lock(&self.node).check()
     }
 
-    /// Its node's status, with a timeout of one second.
+    /// Asks the machine's node for its status, with a timeout of one second.
     ///
     /// # Errors
-    /// If it does not answer.
+    /// If the node does not answer.
     pub async fn status(&self) -> anyhow::Result<NodeStatus> {
         let mut config = ClientConfig::new([self.endpoint()]);
         config.call_timeout = STATUS_MAX;
@@ -172,21 +173,21 @@ impl Machine {
         asked.status(&self.endpoint()).await.with_context(|| format!("status of {self}"))
     }
 
-    /// Runs `holdfast` with these arguments on this machine, and blocks until it exits. By default, commands talk to
-    /// the machine's own node.
+    /// Runs `holdfast` with these arguments on this machine, and blocks until the command exits. By default, commands
+    /// talk to the machine's own node.
     ///
     /// # Errors
-    /// If it cannot be started, or does not exit within a minute.
+    /// If the command cannot be started, or does not exit within a minute.
     pub fn holdfast(&self, args: &[&str]) -> anyhow::Result<Ended> {
         let endpoint = self.endpoint();
         let env = [("HOLDFAST_ENDPOINTS", endpoint.as_str()), crate::PATIENCE];
         self.namespace.run(|| run_holdfast(args, &env, HANG))
     }
 
-    /// Starts any command on its network.
+    /// Starts any command in the machine's network namespace.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// If the command cannot be started.
     pub fn spawn(&self, command: &mut Command) -> anyhow::Result<Child> {
         let child = self.namespace.run(|| Ok(command.spawn()?))?;
         leftovers::note(&self.site, child.id())?;
@@ -209,10 +210,10 @@ impl Machine {
         self.namespace.ip("link set eth0 up\n")
     }
 
-    /// The full log of its nodes since the first start.
+    /// The full log of the machine's nodes since the first start.
     ///
     /// # Errors
-    /// If its log cannot be read.
+    /// If the log cannot be read.
     pub fn log(&self) -> anyhow::Result<String> {
         match std::fs::read(lock(&self.node).log()) {
             Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
@@ -222,10 +223,10 @@ impl Machine {
         }
     }
 
-    /// Its node's log since the last start.
+    /// The log of the machine's node since the last start.
     ///
     /// # Errors
-    /// If its log cannot be read.
+    /// If the log cannot be read.
     pub fn said(&self) -> anyhow::Result<String> {
         let log = self.log()?;
         // At each start, the log gets a line with the arguments.
@@ -237,12 +238,11 @@ impl Machine {
         &self.namespace
     }
 
-    /// The machine's directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The directory of its site.
+    /// The directory of the machine's site.
     pub(super) fn site(&self) -> &Path {
         &self.site
     }

@@ -3,17 +3,17 @@
 //! # The model
 //! A [`Site`] is a few [`Machine`]s on one switch. A machine is a network namespace with the address 10.77.0.N, plus a
 //! directory. The switch is a bridge in another namespace, where the test itself runs at 10.77.0.254. A machine runs
-//! one node of any release, and can also run commands. It can lose its link or get another address. A [`Forwarder`] is
-//! one address in front of several.
+//! one node of any release, and can also run commands. A machine can lose its network link or get another address. A
+//! [`Forwarder`] forwards one address to several others.
 //!
 //! # Invariants
-//! - No packet reaches the host's network, because neither the machines nor the test's sockets are on it.
+//! - No packet reaches the host's network, because neither the machines nor the test's sockets are on that network.
 //! - Test processes never interfere: names include the pid, and each process has its own switch.
 //! - Dropping the [`Site`] removes everything, even if a test fails. Leftovers of a killed test process are removed
 //!   when the next site is created.
 //!
-//! It needs root and `ip` (iproute2). Without them a test is reported as skipped. It does not cover IPv6, routers or
-//! host names.
+//! This module needs root and `ip` (iproute2). If either is missing, the test is reported as skipped. The module does
+//! not cover IPv6, routers or host names.
 
 mod forwarder;
 mod leftovers;
@@ -36,7 +36,7 @@ use namespace::Namespace;
 
 /// The host part of the test's own address.
 const TEST_HOST: u8 = 254;
-/// How much of each log a failed test prints.
+/// Number of lines that a failed test prints from the end of each log.
 const TAIL_LINES: usize = 60;
 
 /// Some machines on one switch.
@@ -58,7 +58,7 @@ pub const fn address(host: u8) -> Ipv4Addr {
 /// reports the test as skipped, with the reason.
 ///
 /// # Errors
-/// The test's error, in which case the logs of all nodes are printed. Also fails if a node panicked.
+/// If the test fails or a node panicked. If the test fails, the logs of all nodes are printed.
 ///
 /// # Panics
 /// If the test panics.
@@ -95,10 +95,10 @@ where
 }
 
 impl Site {
-    /// The machine that started at 10.77.0.`number`, counted from 1.
+    /// The machine whose initial address was 10.77.0.`number`. Numbers start at 1.
     ///
     /// # Panics
-    /// If it does not exist.
+    /// If there is no such machine.
     #[must_use]
     pub fn machine(&self, number: u8) -> &Machine {
         let index = usize::from(number).checked_sub(1);
@@ -111,13 +111,13 @@ impl Site {
         &self.machines
     }
 
-    /// A new client of the nodes on all machines, wherever they are now.
+    /// Creates a client for the nodes of all machines, at their current addresses.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client_with(|_| {})
     }
 
-    /// As [`Site::client`], with settings changed by `change`.
+    /// Creates a client like [`Site::client`], but lets `change` adjust the settings.
     #[must_use]
     pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
         let mut config = crate::patient(self.machines.iter().map(Machine::endpoint).collect());
@@ -128,7 +128,7 @@ impl Site {
     /// Starts a forwarder to these targets, on the test's own host.
     ///
     /// # Errors
-    /// If it cannot listen.
+    /// If the forwarder cannot listen.
     pub async fn forwarder(&self, targets: Vec<SocketAddr>) -> anyhow::Result<Forwarder> {
         Forwarder::start(address(TEST_HOST), targets).await
     }

@@ -12,7 +12,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 /// Where `ip netns` keeps the namespaces, by name.
 const NAMED: &str = "/run/netns";
 
-/// A network namespace. Dropping it removes the name, and the network disappears with its last process.
+/// A network namespace. Dropping this value removes the name. The namespace disappears when its last process exits.
 #[derive(Debug)]
 pub(super) struct Namespace {
     name: String,
@@ -40,7 +40,8 @@ impl Namespace {
         Ok(pids.lines().map(str::parse).collect::<Result<_, _>>()?)
     }
 
-    /// Moves this thread into the namespace permanently. Threads and processes that it starts inherit the namespace.
+    /// Moves this thread into the namespace permanently. Threads and processes started from this thread inherit the
+    /// namespace.
     pub(super) fn move_here(&self) -> anyhow::Result<()> {
         let path = Path::new(NAMED).join(&self.name);
         let namespace = File::open(&path).with_context(|| format!("open {}", path.display()))?;
@@ -91,7 +92,7 @@ fn ip(args: &[&str], input: &str) -> anyhow::Result<String> {
         .stderr(Stdio::piped())
         .spawn()
         .context("run ip (iproute2)")?;
-    // Stdin is closed at the end of this statement, which ends the commands.
+    // Stdin is closed at the end of this statement, so `ip` sees the end of its input.
     child.stdin.take().context("its input is a pipe")?.write_all(input.as_bytes())?;
     let output = child.wait_with_output()?;
     let said = String::from_utf8_lossy(&output.stderr);

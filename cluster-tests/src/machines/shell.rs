@@ -1,8 +1,8 @@
 //! A shell on a machine, for running commands exactly as the documentation gives them.
 //!
-//! The machine has its own /etc, /var/lib, /usr/local/bin and /root. Everything else is the host's, and the script must
-//! leave it alone. `holdfast` is the program under test. There is no systemd: [`SYSTEMCTL`] replaces it and runs unit
-//! files.
+//! The machine has its own /etc, /var/lib, /usr/local/bin and /root. All other paths belong to the host, and a script
+//! must not change them. `holdfast` is the program under test. There is no systemd: [`SYSTEMCTL`] replaces it and runs
+//! unit files.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -30,18 +30,18 @@ const SYSTEMCTL: &str = include_str!("systemctl");
 /// A script's output and result.
 #[derive(Debug)]
 pub struct Said {
-    /// Whether all its commands succeeded.
+    /// Whether all commands of the script succeeded.
     pub success: bool,
     /// Standard output and standard error, interleaved.
     pub text: String,
 }
 
 impl Machine {
-    /// Runs a shell script on this machine as root, and blocks until it ends. It stops at the first failed command.
-    /// Background processes keep running.
+    /// Runs a shell script on this machine as root, and blocks until the script ends. The script stops at the first
+    /// failed command. Background processes keep running.
     ///
     /// # Errors
-    /// If it cannot be run.
+    /// If the script cannot be run.
     pub fn shell(&self, script: &str) -> anyhow::Result<Said> {
         let root = self.dir().join("root");
         if !root.exists() {
@@ -54,7 +54,7 @@ impl Machine {
         for (own, place) in OWN {
             shell.arg(root.join(own)).arg(place);
         }
-        // Not a symlink, because other users may be unable to access the build directory.
+        // Do not use a symlink, because other users may be unable to access the build directory.
         shell.arg(programs::holdfast()?).arg(PROGRAM);
         shell.args(["--", script]).envs([("HOME", "/root"), crate::PATIENCE]).stdin(Stdio::null());
         shell.envs(crate::slow_elections()).stdout(out.try_clone()?).stderr(out);

@@ -18,14 +18,11 @@ pub(super) struct Ledger(Arc<Mutex<Book>>);
 
 #[derive(Default)]
 struct Book {
-    /// How many draws have begun. A draw uses its own number as the name of everything that it creates.
+    /// Number of draws begun. A draw gets one new id or fence of each kind, and names its objects after its number.
     begun: u64,
-    /// Parses a word as a literal. A word that is not a literal is taken as a plain string.
-    ///
-    /// # Errors
-    /// If the word starts like a literal but is malformed (for example, an unclosed quote), or is not a valid key.
+    /// Maps each issued id or fence, as kind and number, to the draw that received it.
     given: BTreeMap<(&'static str, u64), u64>,
-    /// The draws whose object was acknowledged, with the cluster if it is known.
+    /// The draws whose object was acknowledged, each with the id of the acknowledging cluster, if known.
     objects: BTreeMap<u64, Option<String>>,
     /// The draws that the last check found, and the number of the first draw after that check.
     checked: (BTreeSet<u64>, u64),
@@ -33,7 +30,7 @@ struct Book {
 }
 
 impl Ledger {
-    /// Draws new ids and fences at this endpoint until the task is aborted, whichever node runs there.
+    /// Draws new ids and fences from whichever node runs at this endpoint, until the task is aborted.
     pub(super) async fn draw_at(self, endpoint: String) {
         loop {
             if tokio::net::TcpStream::connect(&endpoint).await.is_ok() {
@@ -48,8 +45,8 @@ impl Ledger {
         }
     }
 
-    /// Checks that a serving cluster has everything that it acknowledged. After orderly acts, the cluster must also
-    /// have everything that the previous cluster had.
+    /// Checks that a serving cluster has every object that it acknowledged. After orderly acts (which must lose no
+    /// data), the cluster must also have every object that the previous cluster had.
     pub(super) async fn check(&self, client: &Client, is_orderly: bool) -> anyhow::Result<()> {
         let next = self.book().begun;
         let cluster = self.draw(client).await?;

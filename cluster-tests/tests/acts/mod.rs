@@ -30,14 +30,14 @@ use operator::{Losses, Operator};
 use plan::{Act, Plan};
 use site::Site;
 
-/// The seed of CI. Its first round starts copies of all three nodes with `--moved`, and restarts one of them.
+/// The seed used in CI. Its first round starts copies of all three nodes with `--moved`, and restarts one copy.
 const CI_SEED: u64 = 1;
 const CI_ROUNDS: usize = 1;
 const FULL_SEEDS: u64 = 48;
 const FULL_ROUNDS: usize = 5;
-/// How many seeds run at a time. They mostly wait.
+/// Number of seeds that run concurrently. A run spends most of its time waiting.
 const AT_A_TIME: usize = 4;
-/// How much of each log a failed seed prints.
+/// Number of lines that a failed seed prints from the end of each log.
 const TAIL_LINES: usize = 30;
 
 /// The acts and the operator's steps of one seed.
@@ -93,7 +93,7 @@ fn after_any_acts_the_cluster_serves_or_names_a_way_out() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// The seeds, and the rounds of each.
+/// Returns the seeds to run, and the number of rounds per seed.
 fn seeds() -> anyhow::Result<(Range<u64>, usize)> {
     let Ok(given) = std::env::var("HOLDFAST_SEED") else {
         let first = u64::from(rand::random::<u32>());
@@ -111,7 +111,7 @@ fn seeds() -> anyhow::Result<(Range<u64>, usize)> {
     Ok((seeds, FULL_ROUNDS))
 }
 
-/// Runs one seed. Its error includes the journal and the tails of the logs.
+/// Runs one seed. An error includes the journal and the tails of the logs.
 async fn search(
     seed: u64,
     rounds: usize,

@@ -1,4 +1,4 @@
-//! One data directory at one address, and its process.
+//! A node for the acts: one data directory, one address and one process.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use holdfast_cluster_tests::{HANG, NodeProcess, copy_dir, slow_elections};
 use rustix::process::Signal;
 
-/// A small reserve and quota, so that small disks suffice, and a short log, so that nodes need snapshots.
+/// Node settings. A small reserve and quota allow small disks, and a short log makes nodes need snapshots.
 const SETTINGS: [&str; 4] = [
     "--disk-floor-bytes=67108864",
     "--quota-bytes=16777216",
@@ -14,7 +14,7 @@ const SETTINGS: [&str; 4] = [
     "--log-keep-entries=20",
 ];
 
-/// Where a node listens and logs. Each machine has two of these.
+/// The ports and log location for a node. Each machine has two seats.
 #[derive(Clone)]
 pub(super) struct Seat {
     pub(super) client: String,
@@ -25,7 +25,7 @@ pub(super) struct Seat {
 pub(super) struct Node {
     pub(super) dir: PathBuf,
     pub(super) seat: Seat,
-    /// Whether its last start had `--moved`.
+    /// Whether the node was last started with `--moved`.
     pub(super) is_moved: bool,
     /// The error that the node printed when it exited by itself. A restart clears it.
     pub(super) refusal: Option<String>,
@@ -53,12 +53,12 @@ impl Node {
         self.process.start_with(&args)
     }
 
-    /// Sends the signal, if it runs.
+    /// Sends the signal if the node is running.
     pub(super) fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
         if self.runs()? { self.process.signal(signal) } else { Ok(()) }
     }
 
-    /// Waits for it to exit after a signal.
+    /// Waits for the node to exit after a signal.
     pub(super) fn wait(&mut self) -> anyhow::Result<()> {
         if self.process.pid().is_some() {
             ensure!(self.process.wait_end(HANG)?.code() != Some(70), "it has hit a bug");
@@ -66,7 +66,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether it is running. If it exited by itself, it must have printed the reason.
+    /// Whether the node is running. A node that exited by itself must have printed the reason.
     pub(super) fn runs(&mut self) -> anyhow::Result<bool> {
         if self.process.pid().is_none() {
             return Ok(false);
@@ -81,7 +81,7 @@ impl Node {
         Ok(false)
     }
 
-    /// Its cluster and its node id, once it has joined.
+    /// The node's cluster id and node id, once the node has joined.
     pub(super) fn identity(&self) -> Option<(String, u64)> {
         let text = std::fs::read_to_string(self.dir.join("IDENTITY")).ok()?;
         let field = |name| text.lines().find_map(|line| line.strip_prefix(name));
@@ -90,7 +90,7 @@ impl Node {
     }
 }
 
-/// Copies a directory as an operator does. `to` may exist.
+/// Copies a directory as an operator would. The directory `to` may already exist.
 pub(super) fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     // A node that was stopped immediately may not have created its directory.
     std::fs::create_dir_all(from)?;

@@ -1,7 +1,8 @@
 //! A simulated operator who restores a cluster's health, using only the remedies that the program prints.
 //!
-//! The sources are a node's exit error, `holdfast status`, `holdfast doctor`, and `holdfast help CODE`. The operator
-//! takes the mildest step that they suggest. The test fails if they suggest nothing, or if the steps do not help.
+//! The operator reads a node's exit error, `holdfast status`, `holdfast doctor`, and `holdfast help CODE`. The operator
+//! takes the mildest step that these texts suggest. The test fails if the texts suggest nothing, or if the steps do not
+//! help.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,10 +15,10 @@ use super::Journal;
 use super::node::Node;
 use super::site::Site;
 
-/// How long a verdict must persist before the operator discards data because of it. The nodes may still recover by
+/// How long a verdict must persist before the operator discards data. Until then, the nodes may still recover by
 /// themselves.
 const LASTING: Duration = Duration::from_secs(12);
-/// More steps than this mean that the operator is going in circles.
+/// Maximum number of steps. An operator who needs more is going in circles.
 const STEPS_MAX: usize = 24;
 /// Timeout for listing the members.
 const LOOK_MAX: Duration = Duration::from_secs(5);
@@ -32,7 +33,7 @@ pub(super) struct Losses {
 pub(super) struct Operator<'a> {
     site: &'a mut Site,
     journal: &'a mut Journal,
-    /// For each machine that must rejoin with an empty directory, the message that said so.
+    /// For each machine that must rejoin with an empty directory, the message that demanded the rejoin.
     condemned: BTreeMap<usize, String>,
     losses: Losses,
     steps: usize,
@@ -57,7 +58,7 @@ impl Operator<'_> {
                 .await;
             operator.read_refusals()?;
             let status = operator.site.run(&["status"])?;
-            // A node that has just changed its cluster needs time, so a new identity restarts the wait too.
+            // A node needs time after changing its cluster, so a changed node identity also restarts the wait.
             let identities: Vec<_> = operator.site.nodes.iter().map(Node::identity).collect();
             let seen = Some((status.code, identities));
             if verdict != seen {
@@ -93,7 +94,7 @@ impl Operator<'_> {
                 self.step(&format!("free space on machine {index}, and start it"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("stop the original first") {
-                // Any act that starts both a copy and its original has stopped one of them by now.
+                // If an act started both a copy and its original, the act has stopped one of the two by now.
                 self.step(&format!("start machine {index} again"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("--moved") && !is_moved {
@@ -228,7 +229,7 @@ impl Operator<'_> {
         all[1..].iter().try_for_each(|index| self.join(*index))
     }
 
-    /// The machines of the cluster with the most running nodes. The number of directories breaks a tie.
+    /// The machines of the cluster with the most running nodes. A tie goes to the cluster with more directories.
     fn largest_cluster(&self) -> anyhow::Result<Vec<usize>> {
         let mut clusters: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (index, node) in self.site.nodes.iter().enumerate() {

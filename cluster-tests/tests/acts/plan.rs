@@ -13,15 +13,15 @@ pub(super) enum Act {
     Stop(Machines),
     /// Stops nodes with SIGKILL.
     Kill(Machines),
-    /// Starts those of these nodes that are stopped.
+    /// Starts each of these nodes that is not running.
     Start(Machines),
-    /// Lets the clients work, or the nodes wait.
+    /// Pauses the acts, while clients and nodes keep running.
     Wait { ms: u64 },
-    /// Stops nodes, stores a copy of each directory on the shelf, and restarts them.
+    /// Stops nodes, saves a copy of each directory in the machine's archive (the shelf), and restarts the nodes.
     Copy(Machines),
     /// Stops nodes, and starts a copy of each with `--moved`.
     Move { machines: Machines, readdress: bool },
-    /// Stops nodes, and starts a copy from the shelf for each. `age` 0 is the newest.
+    /// Stops nodes, and starts each from a saved copy of its directory. `age` 0 selects the newest copy.
     StartOld { machines: Machines, age: usize, in_place: bool, moved: bool },
     /// Stops nodes, and starts them from their previous directories.
     GoBack(Machines),
@@ -33,7 +33,7 @@ pub(super) enum Act {
 }
 
 impl Act {
-    /// Whether each node continues with all its data, so that nothing may be lost and no node may be refused.
+    /// Whether each node keeps all its data in this act. After such an act, no data may be lost and no node refused.
     pub(super) fn is_orderly(&self) -> bool {
         !matches!(self, Act::StartOld { .. } | Act::GoBack(_) | Act::Beside { .. })
     }
@@ -55,7 +55,8 @@ impl Plan {
     /// Generates the acts before the operator's next check of the cluster.
     pub(super) fn round(&mut self) -> Vec<Act> {
         let mut acts: Vec<Act> = (0..self.rng.random_range(1..=4)).map(|_| self.act()).collect();
-        // A copy of the only voter keeps the voter's counters, so running copy and original would issue numbers twice.
+        // A copy of the only voter keeps the voter's counters, so the copy and the original would issue the same
+        // numbers.
         acts.retain(|act| self.size > 1 || act.is_orderly());
         acts
     }
@@ -81,7 +82,7 @@ impl Plan {
         }
     }
 
-    /// Picks at least one machine, and all of them half of the time.
+    /// Picks at least one machine. Half of the time, all machines are picked.
     fn machines(&mut self) -> Machines {
         let all = (1_u32 << self.size) - 1;
         let chosen = if self.rng.random() { all } else { self.rng.random_range(1..=all) };

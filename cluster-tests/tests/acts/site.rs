@@ -16,9 +16,10 @@ use tokio::time::sleep;
 use super::node::{Node, Seat, copy};
 use super::plan::Act;
 
-/// Enough for a node's directory, its previous one, and a copy.
+/// Disk size, large enough for a node's current directory, its previous directory, and a copy.
 const DISK_BYTES: u64 = 1 << 30;
-/// How long copies run alone, and then beside the originals: enough for an election or for copies to agree.
+/// How long copies run alone, and also how long they then run beside the originals. The time is enough for an election,
+/// or for the copies to agree.
 const TRIAL: Duration = Duration::from_secs(4);
 /// Maximum number of 1 MB overwrites after a disk is filled.
 const OVERWRITES: u8 = 24;
@@ -28,7 +29,7 @@ const OVERWRITE_MAX: Duration = Duration::from_secs(3);
 const NOTICED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct Site {
-    /// The node of each machine. Dropped before the disks.
+    /// The node of each machine. The nodes are dropped before the disks.
     pub(super) nodes: Vec<Node>,
     machines: Vec<Machine>,
     dirs_made: u32,
@@ -38,14 +39,14 @@ pub(super) struct Site {
 struct Machine {
     disk: LoopFs,
     seats: [Seat; 2],
-    /// Copies of its directories, the newest last.
+    /// Saved copies of the machine's directories, with the newest last.
     shelf: Vec<PathBuf>,
     /// The machine's previous node.
     original: Option<Node>,
 }
 
 impl Site {
-    /// Forms a cluster in the first directory, and starts nothing. Logs and the shelf go to `scratch`.
+    /// Forms a cluster in the first directory, and starts no node. Logs and saved copies go to `scratch`.
     pub(super) fn new(size: usize, base: &Path, scratch: &Path) -> anyhow::Result<Site> {
         let ports = ports::reserve(4 * size)?;
         let mut machines = Vec::new();
@@ -160,7 +161,7 @@ impl Site {
         Ok(self.machines[index].disk.path().join(format!("data-{}", self.dirs_made)))
     }
 
-    /// Deletes what [`Act::Fill`] put on a disk. Returns false if there was nothing.
+    /// Deletes the filler that [`Act::Fill`] put on a disk. Returns false if there was no filler.
     pub(super) fn free(&self, index: usize) -> anyhow::Result<bool> {
         let filler = self.filler(index);
         let is_filled = filler.exists();
@@ -170,7 +171,7 @@ impl Site {
         Ok(is_filled)
     }
 
-    /// Replaces the stopped node with `node`. The stopped one becomes the original.
+    /// Replaces the stopped node with `node`. The stopped node is kept as the machine's original.
     fn change(&mut self, index: usize, node: Node) -> anyhow::Result<()> {
         let original = std::mem::replace(&mut self.nodes[index], node);
         let forgotten = self.machines[index].original.replace(original);
@@ -185,7 +186,7 @@ impl Site {
         Ok(())
     }
 
-    /// The copy of this age on the shelf or, if there is none, the current directory.
+    /// Returns the saved copy of the given age, or the current directory if there is no such copy.
     fn source(&self, index: usize, age: Option<usize>) -> PathBuf {
         let shelf = &self.machines[index].shelf;
         let old = age.and_then(|age| shelf.get(shelf.len().saturating_sub(age + 1)));

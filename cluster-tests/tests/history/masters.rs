@@ -14,17 +14,17 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Lie, Run};
 
-/// Short, so that many leases expire.
+/// The ttl is short, so that many leases expire.
 const TTL: Duration = millis(1000);
 /// Number of claims under one lease.
 const TURNS: std::ops::Range<usize> = 1..8;
-/// Writes under the fence of one claim.
+/// Number of writes under the fence of one claim.
 const WRITES: std::ops::Range<usize> = 0..4;
 /// Pause between any two actions.
 const PAUSE_MS: std::ops::Range<u64> = 0..60;
 /// The longest wait in the queue.
 const LINE_MAX: Duration = Duration::from_secs(10);
-/// How much longer owners rely on their claims under [`Lie::LateOwners`].
+/// Extra time for which owners rely on their claims under [`Lie::LateOwners`], in microseconds.
 const LATE_US: u64 = 1_500_000;
 /// The first client number for masters. Writers have the lower numbers.
 const FIRST_CLIENT: usize = 100;
@@ -100,7 +100,7 @@ impl Master {
         asked: &mut BTreeMap<i64, u64>,
     ) -> anyhow::Result<Next> {
         let source = self.run.sources[self.random.random_range(0..self.run.sources.len())];
-        // An unanswered claim may be the one that was granted.
+        // An earlier claim that got no answer may be the one that was granted, so keep its start time.
         let first = self.run.with(source)[0];
         let asked_us = *asked.entry(first).or_insert_with(boot_us);
         let token = match self.claim(holder, source).await {
@@ -216,7 +216,7 @@ impl Master {
         self.run.recorder.call(self.number, key, op, invoked_us, outcome);
     }
 
-    /// Ends the lease after an error, which must be explainable by the faults.
+    /// Ends the lease after an error. The injected faults must explain that error.
     async fn died(
         &self,
         holder: &LeaseHolder,

@@ -38,7 +38,7 @@ const CALL_MAX: Duration = Duration::from_secs(3);
 /// One client in this many has a timeout shorter than an election.
 const IMPATIENT_IN: usize = 4;
 const IMPATIENT_MAX: Duration = millis(300);
-/// The keys of the first and last write, and the clients that write them.
+/// The keys of the first and the last write, and the numbers of the clients that make those writes.
 const BEGIN: &str = "begin";
 const BEGINNER: usize = 200;
 const END: &str = "end";
@@ -97,7 +97,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     let count = usize::try_from(rounds)?;
     let is_enough =
         |record: &Record| record.calls.len() > 500 * count && record.tenures.len() > 10 * count;
-    // A timed run must have reached these counts during the faults.
+    // A timed run must have reached the required counts while the faults were active.
     let within = timed(Duration::ZERO, HANG);
     wait_for("there are enough calls and tenures", within, || async {
         run.recorder.look(is_enough).then_some(())
@@ -129,7 +129,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Maximum number of runs in which a [`Lie`] may go undetected.
+/// Maximum number of runs that are tried to detect a [`Lie`].
 const LIE_ATTEMPTS: usize = 5;
 
 /// In a real run with a lying client, the checker names the broken rule.
@@ -199,7 +199,7 @@ fn judge(record: &Record, lie: Option<Lie>) -> Result<u64, holdfast_history::Err
     }
 }
 
-/// The seed given for repeating a run, or else a random one.
+/// Returns the seed that was given to repeat a run, or a random seed if none was given.
 fn seed() -> anyhow::Result<u64> {
     let seed = match std::env::var("HOLDFAST_SEED") {
         Ok(given) => given.parse().context("HOLDFAST_SEED is a number")?,
@@ -233,7 +233,7 @@ impl Run {
         Ok((run, stop))
     }
 
-    /// A client with its own session, which stays with one node as long as that node answers.
+    /// Creates a client with its own session. The client stays with one node as long as that node answers.
     fn client(&self, number: usize) -> Client {
         self.cluster.client_with(|config| {
             config.endpoints.clone_from(&self.endpoints);
@@ -244,7 +244,7 @@ impl Run {
         })
     }
 
-    /// The sources that are claimed together with this one, including itself.
+    /// Returns `source` and all sources that are claimed together with it.
     fn with(&self, source: i64) -> &[i64] {
         let index = self.sources.iter().position(|one| *one == source).expect("it is ours");
         if index < GROUPED { &self.sources[..GROUPED] } else { &self.sources[index..=index] }

@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Lie, Run};
 
-/// Few enough that calls on one key overlap.
+/// Number of keys. There are so few that calls on the same key overlap.
 const KEYS: usize = 6;
 /// Pause between two calls of a client at full scale.
 const PAUSE_MS: std::ops::Range<u64> = 0..30;

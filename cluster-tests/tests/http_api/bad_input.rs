@@ -9,7 +9,7 @@ use super::{Caller, run};
 const KEY: &str = "/v1/state?object=o&key=k";
 const VALUE: &str = "\"<script>hidden</script>\"";
 
-/// Each line has the expected status and a request without headers. A PUT has a valid body.
+/// Each line has the expected status and a request without headers. Every PUT is sent with a valid body.
 const MISTAKES: &str = "\
     404 GET /v1
     404 GET /v1/kv/o/k

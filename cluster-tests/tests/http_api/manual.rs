@@ -14,7 +14,7 @@ use crate::docs;
 const PRINTS: &str = "#=> ";
 const HAPROXY: &str = "/usr/sbin/haproxy";
 
-/// The blocks of the manual in a language.
+/// Returns the manual's code blocks that are marked with `language`.
 fn blocks(language: &str) -> anyhow::Result<Vec<String>> {
     Ok(docs::blocks(&docs::read("docs/http.md")?, language))
 }
@@ -48,7 +48,7 @@ async fn follow(cluster: Cluster) -> anyhow::Result<()> {
     if !PathBuf::from(HAPROXY).is_file() {
         return skip("haproxy is missing");
     }
-    // A follower, if there is one.
+    // Use a follower if the cluster has one.
     let node = cluster.size() - 1;
     let caller = Caller::of(&cluster, node);
     cluster.succeed(&["changesource", "claim", "git-main", "--as", "master-a"])?;
@@ -72,7 +72,7 @@ fn commands(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     ensure!(printed.len() == expected.len(), "{printed:#?}");
     for (printed, expected) in printed.iter().zip(expected) {
         let last = printed.lines().last().unwrap_or_default();
-        // On a busy machine the verdict may briefly differ.
+        // On a busy machine the health verdict may briefly be something other than "healthy".
         let expected = expected.replace("\"healthy\"", "…");
         ensure!(fits(last, &expected), "printed {printed}, not {expected}");
     }

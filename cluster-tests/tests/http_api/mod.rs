@@ -112,14 +112,14 @@ impl Caller {
         Ok(Answer { status, head: head.to_lowercase(), body: body.to_owned() })
     }
 
-    /// The revision of the cluster, which every change raises.
+    /// Returns the cluster's revision, which increases with every change.
     fn revision(&self) -> anyhow::Result<String> {
         let answer = self.ask("GET /v1/locks?timeout=1m", &[], "")?;
         Ok(answer.header("holdfast-revision").with_context(|| format!("{answer:?}"))?.to_owned())
     }
 }
 
-/// A node may answer and close before it has read the whole request, which is no error here.
+/// A node may answer and close the connection before it has read the whole request. That is not an error here.
 fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>> {
     let (sent, mut bytes) = (stream.write_all(request.as_bytes()), Vec::new());
     let read = stream.read_to_end(&mut bytes);
@@ -138,7 +138,7 @@ impl Answer {
         serde_json::from_str(&self.body).with_context(|| format!("{self:?}"))
     }
 
-    /// Checks that this is a complete error for a request that was not applied. Returns its code.
+    /// Checks that the answer is a complete error for a request that was not applied. Returns the error code.
     fn refusal(&self, status: u16) -> anyhow::Result<String> {
         ensure!(self.status == status, "not {status}: {self:?}");
         let error = self.json()?;

@@ -1,4 +1,4 @@
-//! Every route answers exactly the credentials that may use it. // H1 A3 A5
+//! Every route accepts the credentials that may use it, and no others. // H1 A3 A5
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Credential;

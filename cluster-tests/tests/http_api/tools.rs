@@ -25,7 +25,7 @@ async fn an_upgraded_node_is_verified_by_its_present_hosts() -> anyhow::Result<(
     run(&cluster, "holdfast clients add ci --format curl")?;
     cluster.set_program(0, holdfast()?);
     let endpoint = cluster.endpoint(0);
-    // Nodes dial their advertised address, so these stay on loopback.
+    // Nodes connect to their advertised address, so these addresses stay on loopback.
     for (advertised, allowed, expected) in [
         ("127.0.0.2", "one.test", "200 200 200 000 200 000 "),
         ("127.0.0.3", "Two.test.:443", "200 200 000 200 000 200 "),

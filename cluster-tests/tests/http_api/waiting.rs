@@ -1,4 +1,4 @@
-//! Requests that wait for a change or a lock, how they end, and connections that stay open. // H1
+//! Tests requests that wait for a change or a lock, how such requests end, and connections that stay open. // H1
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

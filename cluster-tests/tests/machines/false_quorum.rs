@@ -15,7 +15,7 @@ fn a_write_outlives_the_machine_that_took_it() -> anyhow::Result<()> {
         let data_dir = first.data_dir();
         let data_dir = data_dir.to_str().context("a path of ours")?;
         let formed = first.holdfast(&["form", "--data-dir", data_dir])?;
-        // The released program has no such command, and forms a cluster as it starts.
+        // The released program has no command to form a cluster, and forms one when it starts.
         first.serve(if formed.code == Some(0) { &[] } else { &["--form"] })?;
         votes(site, 1).await?;
         for number in [2, 3] {

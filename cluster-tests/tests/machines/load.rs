@@ -11,7 +11,6 @@ use crate::writers::Writers;
 pub(super) struct Load(Writers);
 
 impl Load {
-    /// How many writers there are.
     pub(super) fn writers() -> usize {
         scale(64, 4)
     }
@@ -26,7 +25,7 @@ impl Load {
         self.0.go_on(scale(2_000, 12)).await
     }
 
-    /// As [`Writers::end`].
+    /// Stops the writers, and returns the result of [`Writers::end`].
     pub(super) async fn end(self) -> anyhow::Result<(usize, Duration)> {
         self.0.end().await
     }

@@ -8,7 +8,7 @@ use super::{all_there, client_of, leader, peer_addr, start, voters, write};
 // N9
 #[test]
 fn the_next_leader_stays_when_connections_of_the_last_one_end() -> anyhow::Result<()> {
-    // With five machines, three survivors are a majority without the new leader, and could elect another.
+    // With five machines, three survivors form a majority without the new leader, and could elect another leader.
     machines::test(5, async |site| {
         start(site, peer_addr).await?;
         let (lost, before) = leader(site).await?;

@@ -60,7 +60,7 @@ async fn maintain(site: &Site, load: &Load) -> anyhow::Result<()> {
     let try_run =
         |words: &[&str]| site.machine(3).holdfast(&[words, &["--endpoints", &endpoints]].concat());
     let run = async |words: &[&str]| {
-        // A leader refuses a membership change if starved voters have been silent for two seconds.
+        // A leader refuses a membership change if voters on an overloaded machine have been silent for two seconds.
         let ended = verdict(|| try_run(words), |ended| !ended.stderr.contains("quorum-at-risk"))?;
         ensure!(ended.code == Some(0), "{words:?}: {ended:?}");
         load.go_on().await.map(|()| ended.stdout)
@@ -100,7 +100,7 @@ async fn maintain(site: &Site, load: &Load) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes until stopped, and checks that its watch shows exactly those writes. Returns their number.
+/// Writes until stopped, and checks that a watch shows exactly those writes. Returns the number of writes.
 async fn watch_own_writes(client: Client, mut stop: oneshot::Receiver<()>) -> anyhow::Result<u64> {
     let object = client.state().get_object_id("watched", "Test").await?;
     let (mut watch, mut count) = (client.watch(WatchOptions::default()).await?, 0);

@@ -1,5 +1,5 @@
-//! A directory from each release, with work in progress, opens without loss, even after a kill at any step of its
-//! migration. // N7
+//! A data directory from each release, containing work in progress, opens without loss. This holds even if the node is
+//! killed at any step of the migration. // N7
 //!
 //! `cluster-tests/data/*-busy.tar.gz` were recorded as `old_data.rs` describes.
 
@@ -121,7 +121,7 @@ fn archive(release: &str) -> String {
     format!("{}/data/{release}-busy.tar.gz", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// `more` is as in [`record`].
+/// `more` has the same meaning as in [`record`].
 async fn killed_at_each_step(
     release: &str,
     more: impl AsyncFn(&Node) -> anyhow::Result<()>,
@@ -153,7 +153,7 @@ async fn killed_at_each_step(
     Ok(())
 }
 
-/// Starts a slowed-down node, and kills it after `steps` steps. Returns whether it began serving first.
+/// Starts a slowed-down node, and kills it after `steps` steps. Returns whether it began serving before the kill.
 fn kill_after(steps: usize, data: &Path) -> anyhow::Result<bool> {
     let mut strace = Command::new("strace");
     strace.args([
@@ -213,7 +213,7 @@ async fn record(
 ) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut node = Node::start(program, dir.path(), "--form").await?;
-    // The first part is in the stored state, and the second in the log.
+    // The first part of the data ends up in the stored state, and the second part in the log.
     node.fill().await?;
     node.process.signal(Signal::TERM)?;
     node.process.wait_end(HANG)?;

@@ -1,4 +1,4 @@
-//! Faults between machines, each of which has its own address here. There is one file per property.
+//! Tests faults between machines. Each machine has its own address here. There is one file per property.
 //!
 //! The tests start nodes as a user would, with as few flags as possible.
 
@@ -42,7 +42,7 @@ async fn start(site: &Site, more: impl Fn(&Machine) -> Vec<String>) -> anyhow::R
     Ok(())
 }
 
-/// Starts a machine's node for the first time, after those of all earlier machines, and waits until it is a voter.
+/// Starts a machine's node for the first time, and waits until it is a voter. Earlier machines must start first.
 async fn begin(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Result<()> {
     serve_unit(site, machine, more)?;
     votes(site, usize::from(machine.number())).await
@@ -66,7 +66,7 @@ fn peer_addr(machine: &Machine) -> Vec<String> {
     vec!["--peer-addr".to_owned(), machine.peer_endpoint()]
 }
 
-/// As [`peer_addr`], with the flags of a node that starts no election.
+/// Returns the flags of [`peer_addr`], plus flags that keep the node from starting an election.
 fn steady(machine: &Machine) -> Vec<String> {
     [peer_addr(machine), as_flags(without_elections())].concat()
 }
@@ -90,7 +90,7 @@ async fn leader(site: &Site) -> anyhow::Result<(&Machine, NodeStatus)> {
     wait_for("there is a leader", HANG, async || leads(site).await).await
 }
 
-/// The machine that claims to lead. If two do, the one with the higher term.
+/// Returns the machine that claims to lead. If two machines do, returns the one with the higher term.
 async fn leads(site: &Site) -> Option<(&Machine, NodeStatus)> {
     let leaders = answers(site)
         .await

@@ -10,7 +10,7 @@ use super::{
     all_there, client_of, is_known, leader, peer_addr, restart, start, status_of, steady, write,
 };
 
-/// A moved machine's address is this much higher, and was never used before.
+/// Offset added to a machine's address when the machine moves. The new address was never used before.
 const MOVED_BY: u8 = 10;
 
 #[test]
@@ -69,7 +69,7 @@ fn all_nodes_at_new_addresses_find_each_other_by_one() -> anyhow::Result<()> {
         );
         write(&client, "after", 20).await?;
 
-        // Once the addresses are recorded, no node needs to be told again.
+        // Once the addresses are recorded, no node needs to be given them again.
         for machine in site.machines() {
             is_known(site, machine).await?;
         }

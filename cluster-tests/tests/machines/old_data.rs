@@ -23,7 +23,7 @@ use crate::raw::Raw;
 
 /// The node's advertised address. Nothing listens there, so that clients keep their endpoint.
 const NOWHERE: &str = "127.0.0.1:1";
-/// Values and bodies above 128 KiB are files beside the database.
+/// Values and bodies above 128 KiB are stored as files beside the database.
 const LARGE_BYTES: usize = 200 << 10;
 /// An idle time long enough for the session to survive from the recording to the test.
 const SESSION_IDLE: Duration = Duration::from_secs(24 * 60 * 60);
@@ -81,7 +81,7 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
-/// The released program, if its archive needs recording. An existing archive is never replaced.
+/// Returns the released program if its archive needs recording. An existing archive is never replaced.
 pub(super) fn to_record(commit: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();
     if is_wanted { released(commit) } else { Ok(None) }
@@ -104,7 +104,7 @@ pub(super) fn tar(args: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One node on that directory.
+/// A single node that runs on a given data directory.
 pub(super) struct Node {
     pub(super) process: NodeProcess,
     endpoint: String,
@@ -142,7 +142,7 @@ impl Node {
         Raw::on(connect(&self.endpoint).await?).await
     }
 
-    /// Stores some of every kind of data that a cluster keeps.
+    /// Stores samples of every kind of data that a cluster keeps.
     pub(super) async fn fill(&self) -> anyhow::Result<()> {
         let client = self.client();
         let state = client.state();
@@ -215,7 +215,7 @@ impl Node {
                     Row::Value { object, name, bytes } => {
                         writeln!(text, "value {object} {name}: {}", short(&bytes))?;
                     }
-                    // These are listed below, with their ownership.
+                    // Masters and change sources are listed below, with their ownership.
                     Row::Master { .. } | Row::ChangeSource { .. } => {}
                 }
             }

@@ -25,7 +25,7 @@ fn an_older_copy_elects_nobody() -> anyhow::Result<()> {
         second.stop().await?;
         std::fs::rename(&data, data.with_extension("newer"))?;
         std::fs::rename(&copy, &data)?;
-        // Kill n1 first, or the copy might catch up from it.
+        // Kill n1 first. Otherwise the copy might catch up from n1.
         first.kill();
         restart(second, &["--moved"])?;
         restart(third, &[])?;

@@ -10,7 +10,7 @@ use crate::docs::blocks_of;
 
 const PAGE: &str = "docs/backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
-/// The shell's state after three-machines.md. The first step of a recovery moves the credential file.
+/// The shell's environment after following three-machines.md. A recovery first moves the credential file.
 const EXPORT: &str = "export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential\n";
 /// Running as root leaves no root-owned file in the old or the new directory.
 const AS_ROOT: &str = "holdfast backup file --data-dir /var/lib/holdfast.old
@@ -66,7 +66,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         start(site, |_| Vec::new()).await?;
         let (survivor, _) = leader(site).await?;
         let others = || site.machines().iter().filter(|other| other.number() != survivor.number());
-        // Otherwise the others could acknowledge a write before the survivor has it on disk.
+        // Kill one other node. Otherwise the others could acknowledge a write before the survivor has it on disk.
         others().take(1).for_each(|machine| machine.kill());
         let keys = write(&site.client(), "before", scale(50, 10)).await?;
         site.machines().iter().for_each(|machine| machine.kill());
@@ -77,7 +77,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         let ended = survivor.holdfast(&["serve", "--data-dir", &old])?;
         ensure!(ended.stderr.contains("was recovered from it"), "{ended:?}");
 
-        // The others were not dead after all, and elect a leader before the new node is up.
+        // The other nodes were not dead after all, and elect a leader before the new node is up.
         others().try_for_each(|machine| machine.serve(&[]))?;
         let client = site.client();
         write(&client, "in vain", 1).await?;
@@ -88,7 +88,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
             ensure!(machine.said()?.contains("error[replaced]"), "{}", machine.said()?);
             machine.kill();
         }
-        // A second recovery would replace the first, and lose its writes.
+        // A second recovery would replace the first one, and lose the writes made since the first.
         let again = survivor.holdfast(&["recover", &old])?;
         ensure!(again.stderr.contains("already been recovered"), "{again:?}");
         // The old nodes' client switches to the new cluster, although only one of its three endpoints answers.

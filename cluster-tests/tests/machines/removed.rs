@@ -1,4 +1,4 @@
-//! A node that was removed while it was down learns of that when it starts.
+//! A node that was removed while it was down learns of its removal when it starts.
 
 use holdfast_cluster_tests::machines;
 

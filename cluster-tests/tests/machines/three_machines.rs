@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
 use holdfast_cluster_tests::{HANG, report, wait_for};
 
-/// The address of a machine in the page.
+/// The address that the page gives to a machine.
 const fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, number)
 }
@@ -84,7 +84,7 @@ fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result
         let members = first.shell("holdfast members")?.text;
         ensure!(members.contains("n1") && !members.contains("n2"), "{members}");
         run(first, "holdfast backup file\nkill $(cat pid)")?;
-        // The same holds for clusters restored or recovered from it.
+        // Clusters that are restored or recovered from a loopback cluster also stay on loopback.
         run(first, "holdfast restore file --data-dir restored")?;
         run(first, "flock n1/LOCK cp -a n1 old\nholdfast recover old --into recovered")?;
         for dir in ["n1", "restored", "recovered"] {
@@ -105,7 +105,7 @@ fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result
     })
 }
 
-/// Sets the cluster up as a service; returns the command that checks it.
+/// Sets up the cluster as a service. Returns the command that checks the cluster.
 pub(super) async fn install(site: &Site) -> anyhow::Result<String> {
     settle_in(site)?;
     let (unit, commands) = (blocks("As a service", "ini")?.concat(), blocks("As a service", "sh")?);
@@ -118,7 +118,7 @@ pub(super) async fn install(site: &Site) -> anyhow::Result<String> {
     join_others(site, site.machine(1)).await
 }
 
-/// Joins the services of all other machines to this machine's node. Returns the command that checks them.
+/// Joins the services of all other machines to the node on `first`. Returns the command that checks the cluster.
 pub(super) async fn join_others(site: &Site, first: &Machine) -> anyhow::Result<String> {
     let (commands, check) = (blocks("As a service", "sh")?, format!("holdfast status {ADMIN}"));
     says(first, &check, "Healthy").await?;
@@ -177,7 +177,7 @@ async fn healthy(machine: &Machine, check: &str) -> anyhow::Result<()> {
     says(machine, check, "One more node can fail").await
 }
 
-/// Waits until a command prints this.
+/// Waits until a command prints `text`.
 pub(super) async fn says(machine: &Machine, command: &str, text: &str) -> anyhow::Result<()> {
     let mut last = String::new();
     let what = format!("{command} says {text}");
@@ -196,7 +196,7 @@ fn unit_of(machine: &Machine, unit: &str) -> String {
     unit.replace(&shown, "OTHER").replace(&own, &shown).replace("OTHER", &own)
 }
 
-/// The blocks of the page in a language, under a heading.
+/// Returns the page's code blocks that are under `heading` and marked with `language`.
 fn blocks(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
     crate::docs::blocks_of("docs/three-machines.md", heading, language)
 }

@@ -53,7 +53,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
             format!("{written} writes, 0 failed"),
         );
 
-        // A rollback is no longer possible. The old program says so, and harms nothing.
+        // A rollback is no longer possible. The old program reports this, and damages nothing.
         let keys = write(&client_of(site, &[1, 2, 3]), "upgraded", scale(100, 20)).await?;
         let third = site.machine(3);
         third.stop().await?;
@@ -63,7 +63,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         wait_for("the old program ends", HANG, ends).await?;
         let said = third.said()?;
         ensure!(said.contains("error[newer-format]"), "{said}");
-        // The directory is unchanged: the new program continues with it, and its vote counts.
+        // The directory is unchanged: the new program runs on it, and the node's vote counts.
         third.kill();
         third.install(&new);
         restart(third, &[])?;
@@ -95,7 +95,7 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 let is_new = version == env!("CARGO_PKG_VERSION");
                 ensure!(is_new == (machine.number() <= number), "{machine} runs {version}");
             }
-            // The condition that the guide waits for, whichever release leads.
+            // Wait for the condition that the guide names, whichever release the leader runs.
             let first = site.machine(1);
             let has_spare = async || {
                 let said = first.holdfast(&["status", "--endpoints", &first.endpoint()]).ok()?;
@@ -150,7 +150,7 @@ fn the_empty_nodes_of_a_false_quorum_elect_nobody() -> anyhow::Result<()> {
     })
 }
 
-/// A lock that is held and waited for throughout an upgrade.
+/// A lock that has a holder and a waiter throughout an upgrade.
 struct Queue {
     client: Client,
     held: HeldLock,
@@ -224,7 +224,7 @@ async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
     all_there(&Client::connect_with(config, credential), keys).await
 }
 
-/// Starts three nodes in the most obvious way, which leaves the data only on the first.
+/// Starts three nodes in the most obvious way, which leaves the data only on the first node.
 async fn false_quorum(site: &Site, old: &Path) -> anyhow::Result<Vec<String>> {
     site.machines().iter().for_each(|machine| machine.install(old));
     start(site, |_| Vec::new()).await?;
@@ -270,7 +270,7 @@ async fn replace(site: &Site, number: u8, program: &Path) -> anyhow::Result<()> 
     has_everything(site).await
 }
 
-/// Waits until every voter has what the leader had at this moment.
+/// Waits until every voter has everything that the leader had when this function was called.
 async fn has_everything(site: &Site) -> anyhow::Result<()> {
     let last = leader(site).await?.1.last_log_index;
     wait_for("every voter has everything", HANG, async || {

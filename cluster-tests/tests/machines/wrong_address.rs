@@ -182,7 +182,7 @@ fn a_node_that_is_given_another_name_is_no_copy() -> anyhow::Result<()> {
     })
 }
 
-/// As [`peer_addr`], for a node that advertises another address.
+/// Like [`peer_addr`], but for a node that advertises another address.
 fn behind(machine: &Machine, front: String) -> Vec<String> {
     [peer_addr(machine), vec!["--advertise-peer".to_owned(), front]].concat()
 }

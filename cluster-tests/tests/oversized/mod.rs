@@ -1,7 +1,8 @@
-//! For every call, the largest malformed request is refused quickly, using only a few times its size in memory. // G9
+//! For every call, the largest malformed request is refused quickly. The node uses only a few times the request's size
+//! in memory. // G9
 //!
-//! Regression: a `Commit` with 16 MiB of empty items took 644 MiB and cost the leader its term. Refusals also quoted
-//! megabytes of the request.
+//! Regression: a `Commit` with 16 MiB of empty items took 644 MiB and made the leader lose its leadership. Refusals
+//! also quoted megabytes of the request.
 
 mod memory;
 mod requests;
@@ -26,7 +27,7 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 const TIMES_MAX: usize = 6;
 /// Allowance for unrelated memory growth, such as code that runs for the first time.
 const NOISE_BYTES: usize = 16 * MIB;
-/// A refusal may quote two names.
+/// Maximum size of a refusal in bytes. A refusal may quote two names.
 const REFUSAL_BYTES_MAX: usize = 4096;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,7 +137,7 @@ async fn a_response_too_large_for_a_pipeline_is_refused_before_it_is_built() -> 
     cluster.finish().await
 }
 
-/// A call that a monitor may not make must be forbidden, although its request is also malformed.
+/// If a monitor may not make a call, the call must be refused as forbidden, even though its request is malformed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(1).await?;
@@ -185,7 +186,7 @@ struct Figures {
 }
 
 impl Figures {
-    /// Makes a call, and checks its answer and what it cost the node.
+    /// Makes a call, and checks both the answer and the call's cost to the node.
     async fn add(
         &mut self,
         pid: u32,

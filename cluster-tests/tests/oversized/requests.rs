@@ -87,7 +87,7 @@ impl Call {
         }
     }
 
-    /// A request of almost this size.
+    /// Builds a request with this flaw, slightly smaller than `bytes`.
     pub(super) fn request(&self, flaw: &Flaw, bytes: usize) -> Vec<u8> {
         let room = bytes - AROUND_BYTES;
         let (at, content) = match flaw {

@@ -31,7 +31,7 @@ pub struct Raw {
     pub namespace: String,
 }
 
-/// What a node answered.
+/// A node's answer to a call.
 pub type Answer<T> = Result<T, Status>;
 
 impl Raw {
@@ -74,7 +74,7 @@ impl Raw {
         Some(v1::WriteContext { session_id, seq, first_incomplete: seq, resent: false })
     }
 
-    /// The revision of the state, linearizable.
+    /// Returns the revision of the state, using a linearizable read.
     pub async fn revision(&mut self) -> anyhow::Result<u64> {
         let answer = self.masters.list_masters(v1::ListMastersRequest::default()).await?;
         Ok(answer.into_inner().header.context("every response has a header")?.revision)
@@ -257,7 +257,8 @@ impl Raw {
     }
 }
 
-/// Checks that a node refused the call for this reason, as definitely not applied, with these fields.
+/// Checks that a node refused the call. The refusal must have this reason and these fields, and must say that the call
+/// was definitely not applied.
 pub fn refused<T>(
     answer: Result<T, Status>,
     code: Code,

@@ -16,13 +16,13 @@ use tempfile::TempDir;
 
 use super::files::{self, Container};
 
-/// Makes the directories that `enter` mounts on.
+/// Shell commands that create the mount points for `enter`.
 const ROOT: &str = "\
 rm -rf $root && mkdir -p $root/usr $root/dev $root/proc $root/etc $root/image
 ln -s usr/bin usr/lib usr/lib64 $root && touch $root/image/holdfast $root/etc/hosts
 echo 'hosts: files' >$root/etc/nsswitch.conf";
 
-/// The containers of one file, and the user's directory with `trust`.
+/// The containers that one file defines, and the user's directory, which contains `trust`.
 pub(super) struct Engine<'a> {
     site: &'a Site,
     pub(super) containers: Vec<Container>,
@@ -46,7 +46,7 @@ impl<'a> Engine<'a> {
         &self.site.machines()[node]
     }
 
-    /// Kills a container, and gives it new volumes. It then resolves no name.
+    /// Kills a container, and gives it new volumes. The container can then resolve no names.
     pub(super) fn wipe(&self, node: usize) -> anyhow::Result<()> {
         self.machine(node).kill();
         let container = &self.containers[node];
@@ -100,7 +100,7 @@ impl<'a> Engine<'a> {
         self.probe(node, &self.containers[node].readiness, 200, "").await
     }
 
-    /// Starts commands in the user's directory, with the page's function `admin` for one container.
+    /// Starts commands in the user's directory. The page's shell function `admin` is defined for container `node`.
     pub(super) fn run(
         &self,
         node: usize,

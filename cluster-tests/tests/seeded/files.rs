@@ -1,4 +1,4 @@
-//! Reads the Dockerfile, the compose file and the StatefulSet as an engine would.
+//! Reads the Dockerfile, the compose file and the StatefulSet as a container engine would.
 
 use anyhow::{Context as _, ensure};
 use serde_norway::Value;
@@ -18,10 +18,10 @@ pub(super) struct Container {
     pub(super) host_name: String,
     pub(super) command: Vec<String>,
     pub(super) variables: Vec<(String, String)>,
-    /// As `UID:GID`.
+    /// The container's user, as `UID:GID`.
     pub(super) user: String,
     pub(super) groups: String,
-    /// The paths that its probes ask for.
+    /// The paths that the container's probes request.
     pub(super) liveness: String,
     pub(super) readiness: String,
     /// Shell commands that create the container's new volumes below `$root`, from the files in `trust`.
@@ -62,7 +62,7 @@ pub(super) fn compose() -> anyhow::Result<Vec<Container>> {
 pub(super) fn kubernetes() -> anyhow::Result<Vec<Container>> {
     let (service, set) = (object("Service")?, object("StatefulSet")?);
     let (pod, domain) = (&set["spec"]["template"], text(&set["spec"]["serviceName"])?);
-    // Only with this policy do all pods start, and get names, before any of them is ready.
+    // Only this policy lets all pods start and get DNS names before any pod is ready.
     ensure!(set["spec"]["podManagementPolicy"] == "Parallel");
     ensure!(service["metadata"]["name"] == domain && service["spec"]["clusterIP"] == "None");
     ensure!(service["spec"]["publishNotReadyAddresses"] == true);
@@ -129,7 +129,7 @@ fn image(container: &Value, key: &str) -> anyhow::Result<Container> {
     })
 }
 
-/// Commands that make a volume as the kubelet does: it belongs to root and to `fsGroup`.
+/// Returns commands that create a volume as the kubelet does, owned by root and the group `fsGroup`.
 fn volume(set: &Value, mount: &Value, group: &str) -> anyhow::Result<String> {
     let path = format!("$root{}", text(&mount["mountPath"])?);
     if set["spec"]["volumeClaimTemplates"][0]["metadata"]["name"] == mount["name"] {

@@ -1,4 +1,4 @@
-//! Tests founding with any start order, late DNS names, wiped disks, concurrent `init`s and an unreachable node.
+//! Tests founding with any start order, late DNS names, wiped disks, concurrent `init` runs and an unreachable node.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -108,7 +108,7 @@ async fn inits_fail(engine: &Engine<'_>, nodes: [usize; 2], away: usize) -> anyh
     }
 }
 
-/// Checks that these nodes stay outside any cluster for this long.
+/// Checks that these nodes stay outside any cluster for the duration `time`.
 async fn keep_waiting(engine: &Engine<'_>, nodes: &[usize], time: Duration) -> anyhow::Result<()> {
     const WHY: &str = "waiting to join a cluster";
     for node in nodes {

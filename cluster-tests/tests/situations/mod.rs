@@ -89,7 +89,7 @@ fn the_other_alerts_fire_beyond_their_limits() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes until a node whose log ends at this index needs a snapshot that is too large for the [`Narrows`].
+/// Writes until a node whose log ends at `index` would need a snapshot too large to pass the [`Narrows`].
 async fn outrun(cluster: &Cluster, index: u64) -> anyhow::Result<()> {
     let state = cluster.client().state();
     let object = state.get_object_id("ballast", "Test").await?;
@@ -108,7 +108,7 @@ async fn outrun(cluster: &Cluster, index: u64) -> anyhow::Result<()> {
 impl Stage {
     async fn start(program: &std::path::Path) -> anyhow::Result<Stage> {
         let args = ["--snapshot-every-entries=60", "--log-keep-entries=10"].map(str::to_owned);
-        // As behind a proxy, a caller reaches only the endpoints that it is given.
+        // A caller reaches only the endpoints that it is given, as if the nodes were behind a proxy.
         let options = Options { network: true, hide_endpoints: true, ..Options::electing() };
         let cluster = Cluster::start(3, Options { args: args.to_vec(), ..options }).await?;
         cluster.succeed(&["backup", &cluster.dir().join("backup").to_string_lossy()])?;

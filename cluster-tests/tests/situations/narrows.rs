@@ -1,4 +1,4 @@
-//! A proxy to a node that passes heartbeats and reports, but holds back a snapshot.
+//! A proxy in front of a node. The proxy passes heartbeats and reports, but holds back a snapshot.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ pub(super) struct Narrows {
 }
 
 impl Narrows {
-    /// Routes connections to a stopped node through the proxy. Its advertised address stays the same.
+    /// Puts the proxy in front of a stopped node. The node's advertised address stays the same.
     pub(super) async fn before(cluster: &Cluster, node: u64) -> anyhow::Result<Narrows> {
         let network = cluster.network();
         let route = network.routes().into_iter().find(|route| route.node == node);

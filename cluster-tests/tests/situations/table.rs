@@ -48,7 +48,7 @@ impl Cell {
         self.0.split_once("exit ")?.1.get(..1)?.parse().ok()
     }
 
-    /// The part about a node in a cell like "n1, n2: `200`; n3: `503`".
+    /// Returns the part of the cell that is about `node`, for a cell like "n1, n2: `200`; n3: `503`".
     pub(super) fn about(&self, node: &str) -> Option<Cell> {
         let names = |part: &&str| part.split(':').next().is_some_and(|names| names.contains(node));
         self.0.split("; ").find(names).map(|part| Cell(part.to_owned()))

@@ -24,7 +24,7 @@ const ISOLATIONS: [Isolation; 4] = [
 ];
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// These are rules of the client, so one node is enough, unless times are measured.
+/// These tests check rules of the client, so one node is enough unless the run is timed.
 async fn start() -> anyhow::Result<Cluster> {
     Cluster::start(timed(3, 1), Options::default()).await
 }
@@ -133,7 +133,7 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     ensure!(lost.total == 1 && lost.variables[0].key == key("b"), "{lost:?}");
     ensure!(value(&store, "a").await? == Some(1) && value(&store, "c").await? == Some(1));
 
-    // With `Writes::All` every version rises. With `Writes::Changed`, only those of changed variables do.
+    // With `Writes::All`, every version rises. With `Writes::Changed`, only the versions of changed variables rise.
     let mut all = store.using(keys()).await?;
     all.get_mut(&key("a")).context("a member")?.set(&7)?;
     let mut changed = store.with_writes(Writes::Changed).using(keys()).await?;
@@ -146,7 +146,7 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     changed.commit().await?;
     ensure!(changed.iter().map(|m| m.version()).eq([3, 3, 2]), "{changed:?}");
 
-    // T4 T5: full and partial listings are each at one revision.
+    // T4 T5: every listing, full or partial, is taken at a single revision.
     let dump = store.dump().await?;
     ensure!(
         dump.variables.len() == 3
@@ -158,7 +158,8 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T3: different variables never conflict. With `Writes::Changed`, neither does a shared variable that is only read.
+// T3: transactions on different variables never conflict. With `Writes::Changed`, a shared variable that is only read
+// causes no conflict either.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     let rounds: u64 = scale(1_000, 15);
@@ -224,7 +225,7 @@ async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Commits, retrying however busy the machine is. A conflict still fails.
+/// Commits, and retries for as long as a busy machine requires. A conflict is still an error.
 async fn certainly(value: &mut Value) -> anyhow::Result<()> {
     while let Err(error) = value.commit().await {
         ensure!(is_passing(&error), "{error}");
@@ -274,7 +275,7 @@ async fn race(
     Ok(futures::future::try_join_all(both).await?.into_iter().sum())
 }
 
-// T4: lost updates, write skew, blind writes: what each level forbids, and what it allows.
+// T4: tests which isolation levels forbid or allow lost updates, write skew and blind writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
     let cluster = start().await?;
@@ -284,13 +285,13 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
     for isolation in ISOLATIONS {
         let (is_compared, is_snapshot) =
             (isolation != Isolation::ReadCommitted, isolation == Isolation::SerializableSnapshot);
-        // Lost update: both read x and write x.
+        // Lost update: both transactions read x and write x.
         put(&store, "x", 0).await?;
         race(&clients, isolation, &["x"], ["x", "x"]).await?;
         let expected = if is_compared { 2 } else { 1 };
         ensure!(value(&store, "x").await? == Some(expected), "{isolation:?}: lost update");
 
-        // Write skew: both read x and y, and each writes one of them.
+        // Write skew: both transactions read x and y, and each writes one of the two variables.
         put(&store, "x", 0).await?;
         put(&store, "y", 0).await?;
         race(&clients, isolation, &["x", "y"], ["x", "y"]).await?;

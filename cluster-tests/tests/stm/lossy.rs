@@ -18,7 +18,7 @@ use super::lossy_calls::LossyCalls;
 
 /// One commit in this many writes the variable that all clients share.
 const SHARED_IN: usize = 4;
-/// How long all connections are occasionally cut. This is longer than a commit's budget.
+/// Duration of each occasional cut of all connections. A cut is longer than a commit's time budget.
 const CUT_FOR: Duration = millis(400);
 /// A client's longest pause between commits, so that some commits begin during a cut.
 const PAUSE_MAX: Duration = millis(20);
@@ -56,7 +56,7 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
         let client = cluster.client_with(|config| {
             config.endpoints.clone_from(&endpoints);
             config.endpoints.rotate_left(number % endpoints.len());
-            // Short, so that some commits are uncertain at their deadline.
+            // The timeout is short, so that some commits are uncertain at their deadline.
             config.call_timeout = CUT_FOR;
             config.attempt_timeout = millis(timed(100, 200));
         });
@@ -120,7 +120,7 @@ async fn cut_now_and_then(
     proxies: Vec<Proxy>,
     mut is_over: watch::Receiver<bool>,
 ) -> anyhow::Result<u32> {
-    // A starved client would need most of the shorter interval to reconnect.
+    // On an overloaded machine, a client would need most of the shorter interval to reconnect.
     let every = millis(timed(600, 1500));
     for cuts in 0.. {
         let over = is_over.wait_for(|over| *over);
@@ -146,7 +146,7 @@ fn shared_key() -> anyhow::Result<Key> {
     Ok(Key::new("shared")?)
 }
 
-/// Commits until enough are done, and publishes the outcomes so far after each commit.
+/// Makes the required number of commits. After each commit, publishes the outcomes so far.
 async fn commit_often(
     client: Client,
     number: usize,

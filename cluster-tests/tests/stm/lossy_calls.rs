@@ -26,7 +26,7 @@ pub(crate) struct LossyCalls {
     server: JoinHandle<Result<(), tonic::transport::Error>>,
 }
 
-/// How often something was lost.
+/// Counts of lost requests and replies.
 #[derive(Debug, Default)]
 struct Losses {
     requests: AtomicUsize,
@@ -52,12 +52,12 @@ impl LossyCalls {
         Ok(LossyCalls { address, losses, server })
     }
 
-    /// Where it listens, as `host:port`.
+    /// The address where the proxy listens, as `host:port`.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
-    /// Requests and replies that were lost.
+    /// Returns the number of lost requests and the number of lost replies.
     pub(crate) fn lost(&self) -> (usize, usize) {
         let of = |count: &AtomicUsize| count.load(Ordering::Relaxed);
         (of(&self.losses.requests), of(&self.losses.replies))

@@ -1,7 +1,7 @@
 //! Variables and transactions on real clusters. // T1 to T5
 //!
-//! `machine/tests/scripts/stm` tests what a commit compares and writes, `client/tests/it/commits.rs` the outcomes
-//! that a client reports, and `transcripts/node/stm.txt` the command line and watches.
+//! `machine/tests/scripts/stm` tests what a commit compares and writes. `client/tests/it/commits.rs` tests the outcomes
+//! that a client reports. `transcripts/node/stm.txt` tests the command line and watches.
 
 mod conflicts;
 mod lossy;

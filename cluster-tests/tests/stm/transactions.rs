@@ -71,7 +71,8 @@ impl Trouble {
         Part { is_over: self.over.subscribe(), done }
     }
 
-    /// Ends once there were enough kills and no client has starved. Returns what each client has done, and the kills.
+    /// Waits until there have been enough kills and every client has made progress. Returns each client's result, and
+    /// the kills.
     async fn end<T: 'static>(
         self,
         clients: Vec<tokio::task::JoinHandle<anyhow::Result<T>>>,
@@ -98,7 +99,7 @@ impl Trouble {
     }
 }
 
-/// Snapshots and purges constantly, so that kills interrupt them and restarted nodes need a snapshot.
+/// Options for constant snapshots and purges, so that kills interrupt them and restarted nodes need a snapshot.
 fn options() -> Options {
     Options::electing().with_short_log(scale((300, 50), (50, 10)))
 }
@@ -151,8 +152,8 @@ async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Moves money until told to stop. The transfers use, in rotation, copies of variables and transactions at each
-/// isolation level that forbids lost updates. Returns the number of transfers and of runs.
+/// Moves money until told to stop. The transfers rotate through several methods: copies of variables, and transactions
+/// at each isolation level that forbids lost updates. Returns the number of transfers and the number of runs.
 async fn move_money(
     client: Client,
     number: usize,

@@ -18,7 +18,7 @@ use crate::metrics::Exposition;
 use crate::raw::{Raw, refused};
 
 const MIB: usize = 1 << 20;
-/// A reader that stops is cut off within this time.
+/// A reader that stops reading is cut off within this time.
 const CUT_OFF_MAX: Duration = Duration::from_secs(12);
 
 /// A comparison of a variable's version and modification revision.
@@ -90,8 +90,8 @@ fn eight_values(bytes: usize) -> Vec<v1::VariableWrite> {
     (0..).zip(sizes).map(|(nth, bytes)| put(&[nth], vec![nth; bytes])).collect()
 }
 
-/// Eight MiB go through a follower to the leader, into the log and to all nodes. They are returned by one read, and a
-/// node that was down catches up on them.
+/// Eight MiB of values go through a follower to the leader, into the log and to all nodes. One read returns all the
+/// values, and a node that was down catches up on them.
 // G9 T3
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Result<()> {
@@ -116,7 +116,7 @@ async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Resu
         committed(&raw.commit(vec![], writes.clone()).await?).context("8 MiB")?;
         let nths: Vec<[u8; 1]> = (0..8).map(|nth| [nth]).collect();
         let asked: Vec<&[u8]> = nths.iter().map(<[u8; 1]>::as_slice).collect();
-        // The answer has the order of the request, not that of the keys.
+        // The answer lists the variables in request order, not in key order.
         let backwards: Vec<&[u8]> = asked.iter().copied().rev().collect();
         let found = raw.variables(&backwards).await.context("read 8 MiB")?;
         let is_same = |(one, write): (&v1::Variable, &v1::VariableWrite)| one.value == write.value;
@@ -186,8 +186,8 @@ async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The loser of a race for a variable is told without a log entry. This holds even while other writes are in flight, as
-/// they always are for a contended variable. Only the winner costs an entry.
+/// The loser of a race for a variable gets its conflict without a log entry. This holds even while other writes are in
+/// flight, as they always are for a contended variable. Only the winner's commit needs a log entry.
 // T2
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
@@ -296,7 +296,7 @@ async fn list(
     Ok(raw.stm.list_variables(request).await?.into_inner())
 }
 
-/// Reads a whole listing, and the revision that all its responses share.
+/// Reads a whole listing. Also returns the revision that all responses of the listing share.
 async fn read(
     mut responses: Streaming<v1::ListVariablesResponse>,
 ) -> anyhow::Result<(Vec<v1::Variable>, u64)> {
@@ -370,7 +370,8 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
     cluster.finish().await
 }
 
-/// A listing that exceeds all windows and buffers is ended if it is not read. A reader that comes back gets the reason.
+/// If a listing is larger than all windows and buffers and is not read, the node ends it. A reader that resumes reading
+/// gets the reason.
 // G9
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
@@ -384,8 +385,8 @@ async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {
     ensure!(all.len() == usize::from(VALUES), "{} variables to one that reads", all.len());
 
     // The listing is cut off after ten seconds. Data already in flight still arrives, followed by the reason. Only
-    // reading again reveals whether the listing was cut off. A slow node could take that read as timely, so retry with
-    // longer pauses.
+    // reading again reveals whether the listing was cut off. A slow node may not have cut off the listing by then, so
+    // retry with longer pauses.
     let mut silence = CUT_OFF_MAX;
     let (told, status) = loop {
         match stop_reading(&mut raw, silence).await? {

@@ -1,4 +1,4 @@
-//! Until it expires, a join line admits one node to the cluster that issued the line. // A2 A4
+//! Until a join line expires, it admits one node to the cluster that issued it. // A2 A4
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options};

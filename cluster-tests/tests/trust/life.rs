@@ -63,7 +63,7 @@ async fn a_renewal_ends_old_files_and_lines_and_reaches_a_node_that_was_away() -
     cluster.refused("status --credential @/stolen", 5, "unauthenticated", "token")?;
 
     std::fs::rename(dir.join("ci.credential"), ci.path())?;
-    // The client's session has ended with the old token.
+    // The client's session ended when the old token became invalid.
     cluster
         .wait("a running client takes its new file", async || value(&running).await.ok())
         .await?;

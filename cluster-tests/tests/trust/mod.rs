@@ -27,7 +27,7 @@ fn client(credential: &Credential) -> Client {
     Client::connect_with(patient(credential.file().endpoints.clone()), Some(credential.clone()))
 }
 
-/// Runs a new node beside a cluster until it ends.
+/// Runs a new node beside a cluster until the node exits.
 fn new_node(cluster: &Cluster, args: &[&str]) -> anyhow::Result<Ended> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);
     let place = serve_args(dir.path(), &ports, &[]);

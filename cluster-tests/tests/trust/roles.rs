@@ -1,4 +1,4 @@
-//! Every call is refused to every credential that may not make it. // A3 A5
+//! Every call is refused if the caller's credential does not permit it. // A3 A5
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! A credential can be rotated while programs use it, and its only namespace need not be named. // A3
+//! A credential can be rotated while programs use it. If a credential has only one namespace, callers need not name
+//! that namespace. // A3
 
 use std::path::Path;
 
@@ -13,12 +14,12 @@ use holdfast_proto::v1;
 use super::{add, audited, client, is_private, text};
 use crate::wire::Wire;
 
-/// Runs a read with this file.
+/// Runs a read command with this credential file.
 fn read(cluster: &Cluster, file: &Path) -> anyhow::Result<Ended> {
     cluster.command(&["state", "list", "--credential", text(file)])
 }
 
-/// Waits until every node has applied what was acknowledged, and checks that the file is refused.
+/// Waits until every node has applied all acknowledged writes, and checks that the credential file is refused.
 async fn is_void(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
     cluster.same_state().await?;
     read(cluster, file)?.refused(5, "unauthenticated", "token")
@@ -65,7 +66,7 @@ async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
     audited(&cluster, "calls FinishRotation for \"ci\"").await?;
     ensure!(cluster.client().trust().list().await?.rotating.is_empty());
 
-    // A new credential of the same name does not bring the tokens back.
+    // A new credential with the same name does not make the old tokens valid again.
     cluster.succeed(&["clients", "remove", "ci"])?;
     cluster.succeed(&["clients", "add", "ci", "--file", text(&new)])?;
     is_void(&cluster, ci.path()).await?;

@@ -6,12 +6,13 @@
 //!
 //! # Invariants
 //!
-//! - Only a first transmission is answered from the state. A resent request goes through the log, because its first
-//!   copy may be in flight. The exception is a request whose outcome is already stored, because a stored outcome is
-//!   final.
-//! - If more than half of a session's idle time has passed, its request goes through the log to keep the session alive.
-//! - A request is refused here only if every later state would refuse it too.
-//! - A request is not answered here while it depends on a pending write of its own session. Pending writes of other
+//! - Only the first transmission of a request is answered from the state. A resent request goes through the log,
+//!   because its first copy may be in flight. The exception is a request whose outcome is already stored, because a
+//!   stored outcome is final.
+//! - If more than half of a session's idle time has passed, the session's request goes through the log to keep the
+//!   session alive.
+//! - Admission refuses a request only if every later state would also refuse the request.
+//! - Admission does not answer a request that depends on a pending write of the same session. Pending writes of other
 //!   sessions do not matter, because those writes are not ordered yet.
 //!
 //! # Commits of variables
@@ -19,15 +20,15 @@
 //! A commit is answered without a log entry in two cases: a comparison fails in the applied state, or all comparisons
 //! hold and the commit writes nothing. After the read barrier, such a commit is linearized at the state that gave the
 //! answer. That state includes every write acknowledged before the commit arrived, and no pending write. Other sessions
-//! cannot distinguish this order from any other, because their pending writes are concurrent with the commit. So the
-//! loser of a race for a variable is answered while later winners are in flight, and only winners reach the log and the
-//! disk.
+//! cannot distinguish this order from any other, because their pending writes are concurrent with the commit. So when
+//! commits race for a variable, a commit that conflicts is answered even while later successful commits are in flight.
+//! Only successful commits reach the log and the disk.
 //!
 //! The commit's own session could notice the order. A client may send a second commit before the first is answered, and
 //! the second must take effect after the first. For example, a pending delete makes a "does not exist" comparison hold,
 //! and any pending write makes a comparison with an earlier version fail. So a commit goes through the log while its
-//! session has a pending write to *any* compared variable, whichever comparison failed. This rule is simple, and costs
-//! an entry only when a client races with itself.
+//! session has a pending write to *any* compared variable, no matter which comparison failed. This rule is simple, and
+//! costs an entry only when a client races with itself.
 //!
 //! Only apply refuses a comparison with a future version, because the state that admission reads may just be behind.
 
@@ -44,10 +45,10 @@ use crate::ground::rows::State;
 /// What to do with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Propose the request. Admission has already noted the current revision in it, where needed.
+    /// Propose the request. Admission has already recorded the current revision in the request, where needed.
     Propose,
-    /// The request changes nothing. Answer it after a read barrier that began after admission. But propose it instead
-    /// if a pending write [touches](Request::touches) a key that the request [relies on](Request::relies_on).
+    /// The request changes nothing. Answer it after a read barrier that began after admission. But propose the request
+    /// instead if a pending write [touches](Request::touches) a key that the request [relies on](Request::relies_on).
     Answer(Response),
     /// Answer the request now. The answer is final, and already durable on a quorum.
     AnswerNow(Response),
@@ -56,7 +57,7 @@ pub enum Admission {
 }
 
 impl State {
-    /// Checks a request before it is proposed, and notes the current revision in it.
+    /// Checks a request before it is proposed, and records the current revision in the request.
     ///
     /// If a row cannot be read, the request is proposed, so that apply reports the fault.
     pub fn admit(&self, request: &mut Request) -> Admission {

@@ -59,7 +59,7 @@ connectors! {
 pub(crate) struct Rows {
     /// Describes a row; `None` if it belongs to another connector.
     pub(crate) describe: fn(&[u8], Option<&[u8]>) -> Described,
-    /// Appends the invariants that the rows violate at this revision.
+    /// Appends a message for each invariant that the rows violate at the given revision.
     pub(crate) audit: fn(View<'_>, u64, &mut Vec<String>) -> Result<(), Fault>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Rows {
 pub(crate) struct Queues {
     /// Whether any free resource has a lease waiting for it.
     pub(crate) has_freed: fn(View<'_>) -> Result<bool, Fault>,
-    /// Grants the first free resource that has a waiter. Returns how many grants to count against the limit.
+    /// Grants the first free resource that has a waiter. Returns the number of grants that count toward the limit.
     pub(crate) serve_freed: fn(&mut Txn<'_>) -> Result<usize, Fault>,
 }
 
@@ -175,11 +175,11 @@ macro_rules! connectors {
             }
         }
 
-        /// The new state of something at a revision, as reported to watches.
+        /// The new state of an item at a revision, as reported to watches.
         ///
         /// An event is derived from the changed row alone, so every node produces the same events from the same
         /// entries. The events of one revision are in key order, with at most one per item. A lapsed lease is reported
-        /// by the step that removes it.
+        /// by the step that removes the lease.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Event {
             $($(#[doc = concat!("Of [`", stringify!($module), "`].")] $event($module::Event),)?)*

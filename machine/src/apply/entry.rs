@@ -47,7 +47,7 @@ impl Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// Makes the write exactly-once. `None` for session commands, commands from nodes, staging, and keyed writes. Any
-    /// other write without an origin is refused.
+    /// other write is refused if it has no origin.
     pub origin: Option<Origin>,
     /// What to do.
     pub command: Command,
@@ -60,7 +60,7 @@ pub struct Origin {
     pub session: u64,
     /// The write's unique number in the session, starting at 1.
     pub seq: u64,
-    /// The caller has received the answers to all writes below this number.
+    /// The caller has received the answers to all writes whose seq is below this number.
     pub first_incomplete: u64,
     /// Whether the request may be a retransmission. Apply ignores this flag, but [`State::admit`] uses it.
     ///
@@ -71,17 +71,17 @@ pub struct Origin {
 /// The answer to one request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
-    /// The revision of the write itself, or of the state that refused it.
+    /// The revision of the write or, if the write was refused, the revision of the state at that time.
     pub revision: u64,
     /// The reply or the refusal.
     pub outcome: Result<Reply, Refusal>,
 }
 
 impl Request {
-    /// The request that raises the state to `level`. Propose it once every member supports that level.
+    /// Returns the request that raises the feature level to `level`. Propose it once every member supports that level.
     ///
-    /// `random` decides where session ids begin. It must differ between clusters, as a hash of the cluster id does.
-    /// Otherwise two clusters would mistake each other's sessions for their own.
+    /// `random` determines where session ids begin. The value must differ between clusters; a hash of the cluster id is
+    /// suitable. With equal values, two clusters would mistake each other's sessions for their own.
     pub fn raise(level: u32, random: u64) -> Request {
         let sessions_from = sessions_from(random);
         let command = Command::Level(level::Command::Raise { level, sessions_from });
@@ -129,7 +129,7 @@ impl Request {
         self.command.relies_on(self.session())
     }
 
-    /// The row that the request replaces conditionally: only if the row is unchanged since the caller read it.
+    /// The key of the row that this request replaces only if the row is unchanged since the caller read it.
     pub fn contends_for(&self) -> Option<Vec<u8>> {
         self.command.contends_for()
     }
@@ -205,7 +205,7 @@ mod tests {
         }
     }
 
-    /// One request of each kind, with every field except the strings at its largest.
+    /// Returns one request of each kind. Every field except the strings has its largest value.
     fn all(text: &str) -> Vec<Request> {
         let (namespace, name, fence) = (text.to_owned(), text.to_owned(), None);
         let big = (i64::MIN, u64::MAX);

@@ -118,7 +118,7 @@ mod tests {
         }
     }
 
-    /// Regression test: any number of these leases was admitted beyond the quota.
+    /// Regression test: an unlimited number of lock leases could be admitted after the quota was full.
     // G9 L1
     #[test]
     fn leases_of_locks_grow() {

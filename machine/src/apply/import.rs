@@ -65,7 +65,7 @@ pub struct Command {
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// How many rows were written. All others already existed.
+    /// Number of rows written. All other rows of the import already existed.
     pub written: u64,
 }
 

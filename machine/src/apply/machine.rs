@@ -69,13 +69,13 @@ pub struct Applied {
 }
 
 impl State {
-    /// The next cluster time at which a lease, right to create, session, key, upload or the last invitation may lapse.
-    /// The leader proposes a tick at that time.
+    /// The next cluster time at which something may expire: a lease, a right to create, a session, an idempotency key,
+    /// an upload or the last invitation. The leader proposes a tick at that time.
     ///
     /// The returned time is already due if work is left over: a lapsed item to remove, a freed change source to grant,
     /// or a committed upload to settle.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        // An unreadable row is due immediately, so that applying the tick reports the fault.
+        // If a row is unreadable, a tick is due immediately, so that applying the tick reports the fault.
         if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false)) {
             return Some(0);
         }
@@ -207,7 +207,7 @@ impl State {
         Ok(response)
     }
 
-    /// Runs a write without a session, unless its key already has an outcome.
+    /// Runs a write that has no session, unless an outcome is already stored for its idempotency key.
     fn apply_keyed(
         &mut self,
         wall_ms: u64,
@@ -243,7 +243,7 @@ impl State {
         if let Err(refusal) = request.validate() {
             return Ok(self.respond(Err(refusal)));
         }
-        // End the lease in its own step, so that no single change passes a resource from one owner to the next.
+        // End the lease in a separate step, so that no single change moves a resource from one owner to the next.
         while let Some(lease) = request.command.lapsed_in_the_way(self.view())? {
             self.unrefused_step(wall_ms, Kind::Write, made, |txn| masters::expire(txn, lease))?;
         }
@@ -272,7 +272,6 @@ impl State {
         Ok(self.respond(outcome))
     }
 
-    /// The context for a command of this session.
     pub(crate) fn context(&self, session: u64) -> Context {
         Context { session, revision: self.header.revision, level: self.header.level }
     }

@@ -11,8 +11,8 @@ impl State {
     /// Removes the stored objects that need one of the `lost` bodies, and returns those objects with their namespaces.
     ///
     /// Committed uploads are settled first, and all other uploads are ended. The revision does not change. The
-    /// resulting state does not correspond to any log entry. So it may only be used for [`State::into_successor`],
-    /// directly or through a backup.
+    /// resulting state does not correspond to any log entry. So that state may only be used for
+    /// [`State::into_successor`], directly or through a backup.
     pub fn remove_lost(&mut self, lost: &BTreeSet<Hash>) -> Result<Vec<(String, Found)>, Fault> {
         let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
         while let Some(deadline_ms) = uploads::first_deadline(self.view())? {
@@ -55,7 +55,6 @@ mod tests {
         done.expect("no fault").expect("no refusal")
     }
 
-    /// Stages objects with these ids and bodies.
     fn stage(state: &mut State, objects: &[(u64, &str)]) -> u64 {
         let open = Command::OpenUpload { namespace: "a".to_owned(), idle_ms: 60_000 };
         let Reply::Opened { upload } = run(state, &open) else { panic!("another reply") };

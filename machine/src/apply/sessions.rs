@@ -1,25 +1,25 @@
-//! Sessions, which apply a write exactly once, however often it is sent.
+//! Sessions, which apply a write exactly once, however often the write is sent.
 //!
 //! # Model
 //!
 //! A client opens a session and numbers its writes. Each write also carries the number of the client's first unanswered
-//! write. The state keeps the outcomes of all writes from that number on. So a retry finds the original outcome and
-//! does not run again, on any node and after any leader change.
+//! write. The state keeps the outcomes of that unanswered write and of all later writes. So a retry finds the original
+//! outcome and does not run again, on any node and after any leader change.
 //!
 //! A session expires when it has been unused for its idle time, by the cluster clock. Expired sessions are found
 //! through a time index, in which each session has one row. Using a session does not move its index row. When the clock
-//! reaches an index row, the session is removed if it has expired. Otherwise the row moves to the session's real expiry
-//! time.
+//! reaches the time of an index row, the session is removed if it has expired. If the session has not expired, its
+//! index row moves to the session's real expiry time.
 //!
 //! # Invariants
 //!
 //! - A session's id is a base number plus the revision that opened the session. At feature [`level`](crate::level) 1,
-//!   the base is 0. From level 2 on, each cluster has a different base, so no cluster mistakes another's session for
-//!   its own. Sessions keep their ids when the level rises.
+//!   the base is 0. From level 2 on, each cluster has a different base, so no cluster mistakes another cluster's
+//!   session for its own. Sessions keep their ids when the level rises.
 //! - An id is never reused, and a write never opens a session implicitly.
-//! - `first_incomplete` never decreases. Every request of a live session updates it, even a refused request.
-//! - Outcomes are kept for exactly the writes that have run and are not below `first_incomplete`. A session has at most
-//!   [`UNDECIDED_MAX`] outcomes, and keeps a count of them.
+//! - `first_incomplete` never decreases. Every request of a live session updates this number, even a refused request.
+//! - A write's outcome is kept if and only if the write has run and its number is not below `first_incomplete`. A
+//!   session has at most [`UNDECIDED_MAX`] outcomes, and keeps a count of them.
 //! - A stored outcome is returned unchanged, with its revision.
 //! - The clock alone decides whether a session has expired. Each entry removes a limited number of expired sessions.
 //!
@@ -44,7 +44,7 @@ use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 
 /// Sessions by id.
 const SESSIONS: Table<u64, Session> = Table::new(0x10, "session");
-/// Sessions by the time of their next expiry check.
+/// Sessions, keyed by the time of their next expiry check.
 const CHECKS: Table<(u64, u64), ()> = Table::new(0x11, "session check");
 /// Outcomes by session and write number.
 const OUTCOMES: Table<(u64, u64), Response> = Table::new(0x12, "outcome");
@@ -58,9 +58,9 @@ pub(crate) struct Session {
     used_ms: u64,
     /// The time of the session's row in the index. Never later than the session's expiry.
     check_ms: u64,
-    /// Writes below this number have no stored outcome and are never run. Never decreases.
+    /// Writes with a lower seq have no stored outcome and are never run. This number never decreases.
     first_incomplete: u64,
-    /// How many outcomes are kept.
+    /// Number of stored outcomes.
     undecided: u32,
 }
 
@@ -101,7 +101,7 @@ pub enum Command {
 pub enum Reply {
     /// The session is open.
     Opened {
-        /// Its id.
+        /// The session's id.
         session: u64,
         /// How long the session lives without use, in milliseconds.
         idle_ms: u64,
@@ -247,7 +247,8 @@ pub(crate) fn look_up(view: View<'_>, origin: &Origin, row: &Session) -> Result<
     }
     let (mut actual, allowed) = (u64::from(row.undecided), u64::from(UNDECIDED_MAX));
     if actual >= allowed {
-        // Subtract the outcomes that this request's `first_incomplete` will drop. Counting them only pays at the limit.
+        // Subtract the outcomes that this request's `first_incomplete` will drop. To save time, they are counted only
+        // when the session is at its limit.
         actual -= outcomes_below(view, session, first_incomplete).count() as u64;
     }
     Ok(match actual >= allowed {
@@ -281,7 +282,7 @@ pub(crate) fn settle(
     SESSIONS.put(txn, session, &row)
 }
 
-/// The write numbers below a given number for which a session has stored outcomes.
+/// Returns the seqs of a session's stored outcomes that are below a given seq.
 fn outcomes_below(
     view: View<'_>,
     session: u64,
@@ -293,7 +294,7 @@ fn outcomes_below(
         .take_while(move |seq| seq.as_ref().map_or(true, |seq| *seq < below))
 }
 
-/// Removes up to `at_most` outcomes of a session whose write number is less than `below`. Returns the count.
+/// Removes up to `at_most` of a session's outcomes with a seq less than `below`. Returns the number removed.
 fn drop_outcomes(txn: &mut Txn<'_>, session: u64, below: u64, at_most: u32) -> Result<u32, Fault> {
     let seqs: Vec<u64> = outcomes_below(txn.view(), session, below)
         .take(at_most as usize)

@@ -33,7 +33,7 @@ const IDS: [Counter; 4] =
 pub struct Succession<'a> {
     /// A number above all revisions and id counters of earlier clusters.
     pub floor: u64,
-    /// Random bits, as for [`Request::raise`].
+    /// Random bits that determine where session ids begin, as in [`Request::raise`].
     pub random: u64,
     /// The wall clock, in milliseconds since 1970. For display only.
     pub wall_ms: u64,
@@ -42,7 +42,8 @@ pub struct Succession<'a> {
 }
 
 impl State {
-    /// Turns this state into the initial state of a successor cluster. The result refers to no additional bodies.
+    /// Turns this state into the initial state of a successor cluster. The new state refers only to bodies that the old
+    /// state referred to.
     pub fn into_successor(mut self, succession: Succession<'_>) -> Result<State, Fault> {
         let Succession { floor, random, wall_ms, members } = succession;
         let above = |number: u64| if number < floor { floor } else { number.saturating_add(floor) };
@@ -75,9 +76,9 @@ impl State {
         Counter::FirstRevision.get(self.view())
     }
 
-    /// The initial state of a cluster that forms from a seed, after the commands that secure the cluster have run.
-    /// `None` if one of those commands is refused. The state is built as a successor, because the same nodes may have
-    /// had a cluster before their disks were lost.
+    /// Returns the initial state of a cluster that forms from a seed, after the commands that secure the cluster have
+    /// run. Returns `None` if one of those commands is refused. The state is built as a successor, because the same
+    /// nodes may have formed an earlier cluster and then lost their disks.
     pub fn seeded(
         succession: Succession<'_>,
         commands: [trust::Command; 2],
@@ -90,8 +91,8 @@ impl State {
         Ok(responses.iter().all(|it| it.outcome == Ok(Reply::Trust(Ok(())))).then_some(state))
     }
 
-    /// Advances the applied position to at least this term and index. A successor cluster then starts after every log
-    /// of the old cluster that ends before this position.
+    /// Advances the applied position to at least the given term and index. A successor cluster's log then starts beyond
+    /// any log of the old cluster that ends before that position.
     pub fn skip_to(&mut self, to: LogPosition) {
         let at = self.header.applied.unwrap_or(to);
         self.header.applied =

@@ -1,6 +1,6 @@
-//! Records the time of the last backup, so that every node can report its age.
+//! Records the time of the last backup, so that every node can report the backup's age.
 //!
-//! Invariant: this is only bookkeeping. It does not raise the revision, and nothing depends on it.
+//! Invariant: recording the time is only bookkeeping. It does not raise the revision, and nothing depends on the time.
 
 use serde::{Deserialize, Serialize};
 

@@ -36,7 +36,7 @@ pub enum Write {
     Stm(stm::Command),
 }
 
-/// The reply that the write would also get without a lock.
+/// The reply to a write under a lock. It equals the reply that the write would get without a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The reply to a write to object state.

@@ -48,7 +48,7 @@ const VARIABLES: Table<(String, ByteString), Variable<'static>> = Table::new(0x5
 /// The encoding of a value. The state machine does not interpret the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Codec {
-    /// Raw bytes, whose meaning is up to the programs.
+    /// Raw bytes, whose meaning is up to the client programs.
     Bytes,
     /// A JSON text.
     Json,
@@ -56,7 +56,7 @@ pub enum Codec {
     Pickle,
 }
 
-/// A variable's row. Each write changes all fields, and comparisons use the first two.
+/// A variable's row. Each write changes all fields. Comparisons use `version` and `mod_revision`.
 #[derive(Serialize, Deserialize)]
 struct Variable<'a> {
     /// How many times the variable has been written since it was created.
@@ -84,7 +84,7 @@ impl Value for Variable<'_> {
     type At<'a> = Variable<'a>;
 }
 
-/// A commit: the comparisons that must hold, and the writes to apply if they do.
+/// A commit: a list of comparisons, and the writes to apply if all comparisons hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The namespace of the variables.
@@ -204,7 +204,7 @@ impl Operation for Command {
 
     fn apply(&self, txn: &mut Txn<'_>, _: Context) -> Result<Reply, Stop> {
         let (namespace, mod_revision) = (self.namespace.as_str(), txn.revision);
-        // The step's own revision is one above the state's.
+        // The step's revision is the state's revision plus one.
         if let Some(conflict) = conflict(txn.view(), mod_revision - 1, self)? {
             return Ok(conflict);
         }
@@ -244,8 +244,7 @@ impl Operation for Command {
 }
 
 impl Command {
-    /// The size that counts towards a commit's limit: the bytes of all values and keys. A repeated key counts each
-    /// time.
+    /// Total size of all values and keys, in bytes, for the commit's size limit. A repeated key counts each time.
     fn bytes(&self) -> usize {
         let compared = self.comparisons.iter().map(|comparison| comparison.key.len());
         let written = self.writes.iter().map(|write| write.key().len() + write.value_bytes());
@@ -292,7 +291,7 @@ fn check_keys<'a>(list: Field, keys: impl Iterator<Item = &'a Bytes>) -> Result<
     Ok(())
 }
 
-/// The conflict that a commit has in a state at this revision; `None` if all comparisons hold.
+/// Evaluates a commit's comparisons at this revision. Returns the conflict, or `None` if all comparisons hold.
 fn conflict(view: View<'_>, revision: u64, command: &Command) -> Result<Option<Reply>, Stop> {
     let (mut failed, mut total) = (Vec::new(), 0);
     for (nth, comparison) in (0_u32..).zip(&command.comparisons) {
@@ -313,8 +312,8 @@ fn conflict(view: View<'_>, revision: u64, command: &Command) -> Result<Option<R
 }
 
 impl Comparison {
-    /// Whether the comparison holds for a variable with this version and modification revision, when the state is at
-    /// `revision`. Refused if the comparison expects a state that the variable never had.
+    /// Whether the comparison holds for a variable with this version and modification revision. `revision` is the
+    /// state's revision. Refuses a comparison that expects a state that the variable never had.
     fn holds(
         &self,
         nth: u32,
@@ -344,7 +343,7 @@ pub struct Found<'a> {
     pub version: u64,
     /// The revision that last wrote the variable.
     pub mod_revision: u64,
-    /// The encoding of its value.
+    /// The encoding of the value.
     pub codec: Codec,
     /// The value, byte for byte as it was written.
     pub value: &'a [u8],
@@ -360,9 +359,9 @@ impl<'a> From<Variable<'a>> for Found<'a> {
 /// A variable in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed<'a> {
-    /// Its key.
+    /// The variable's key.
     pub key: Vec<u8>,
-    /// Its version and value.
+    /// The variable's version and value.
     pub found: Found<'a>,
 }
 
@@ -399,11 +398,11 @@ pub fn list<'a>(
 /// A variable was written or deleted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Its namespace.
+    /// The variable's namespace.
     pub namespace: String,
-    /// Its key.
+    /// The variable's key.
     pub key: Vec<u8>,
-    /// Its version; 0 if it was deleted.
+    /// The variable's version; 0 if the variable was deleted.
     pub version: u64,
 }
 
@@ -428,7 +427,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     VARIABLES.has(key)
 }
 
-/// The event for a changed row; `None` if it is not one of this connector's events.
+/// The event for a changed row; `None` if the change is not an event of this connector.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     VARIABLES.row(key, value).map(|row| {
         let ((namespace, ByteString(key)), variable) = row?;

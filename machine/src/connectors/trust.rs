@@ -1,4 +1,5 @@
-//! Access data of a secured cluster: its CA, the credentials of clients, and the invitations and seed for nodes.
+//! The access-control data of a secured cluster: the CA, the clients' credentials, and the invitations and the seed
+//! that admit nodes.
 //!
 //! # Invariants
 //!
@@ -44,16 +45,16 @@ pub type SecretHash = [u8; 32];
 /// The cluster's certificate authority.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authority {
-    /// Its certificate, as PEM.
+    /// The CA's certificate, as PEM.
     pub certificate: String,
-    /// Its private key.
+    /// The CA's private key.
     pub key: Vec<u8>,
 }
 
 /// A client's credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
-    /// Unique in the cluster.
+    /// The credential's name, which is unique in the cluster.
     pub name: String,
     /// The hash of the credential's token. `Command::Renew` changes the hash.
     pub hash: SecretHash,
@@ -66,20 +67,21 @@ pub struct Credential {
 /// What a credential may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// Everything.
+    /// May do everything.
     Admin,
-    /// Read and write in its namespaces.
+    /// May read and write in the credential's namespaces.
     Client,
-    /// Read in its namespaces.
+    /// May read in the credential's namespaces.
     ReadOnly,
-    /// Read status and metrics.
+    /// May read status and metrics.
     Monitor,
 }
 
-/// The right of one node to join. The row outlives the right, so that a late node can be told why it is refused.
+/// The right of one node to join. The row is kept after the right ends, so that a node that arrives too late can be
+/// told why it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
-    /// The hash of its secret.
+    /// The hash of the invitation's secret.
     pub hash: SecretHash,
     /// When the invitation expires, by the cluster clock.
     pub deadline_ms: u64,
@@ -87,17 +89,18 @@ pub struct Invitation {
     pub deadline_wall_ms: u64,
     /// The fingerprint of the first node key that used the invitation.
     pub used_by: Option<String>,
-    /// Set by an admin, by a renewal of the CA, by a restore, or by removing the node that used the invitation.
+    /// Whether the invitation is revoked. An admin can revoke it. It is also revoked by a renewal of the CA, by a
+    /// restore, and by the removal of the node that used it.
     pub is_revoked: bool,
 }
 
-/// The right of the nodes that share a seed file to join the cluster.
+/// The right to join the cluster, held by the nodes that share a seed file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seed {
     /// The hash of the seed's secret; `None` after the CA was renewed.
     pub hash: Option<SecretHash>,
-    /// The client endpoints under which nodes may join. The leader removes a member's endpoint before it removes the
-    /// member.
+    /// The client endpoints under which nodes may join. Before the leader removes a member, it removes the member's
+    /// endpoint from this set.
     pub names: BTreeSet<String>,
 }
 
@@ -115,7 +118,7 @@ pub enum Command {
     Remove { name: String },
     /// Adds an invitation.
     Invite { hash: SecretHash, ttl_ms: u64 },
-    /// Uses an invitation for the node with this key.
+    /// Redeems an invitation for the node that has this key.
     Redeem { hash: SecretHash, key: String },
     /// Revokes an invitation.
     Revoke { id: u64 },
@@ -250,7 +253,8 @@ impl Operation for Command {
         false
     }
 
-    // These rows are bounded, and an operator needs these commands most when the quota is full.
+    // These commands ignore the quota. Their rows are limited in number, and an operator needs the commands most when
+    // the quota is full.
     fn growth(&self, _: View<'_>) -> Result<u64, Fault> {
         Ok(0)
     }

@@ -3,20 +3,20 @@
 //! # Model
 //!
 //! A body is split into chunks. A chunk's row holds the chunk's length and reference count. Each occurrence of the
-//! chunk's hash in an object's row counts as one reference. So does each upload that has staged the chunk. References
-//! are counted across all namespaces.
+//! chunk's hash in an object's row counts as one reference. Each upload that has staged the chunk also counts as one
+//! reference. References are counted across all namespaces.
 //!
 //! A chunk's bytes are not in any row. The bytes arrive in a request. The first step that refers to the chunk outputs
-//! the bytes with its changes, and the caller stores both together. When a chunk's last reference is dropped, the step
-//! removes the chunk's row and tells the caller to remove the bytes.
+//! the bytes together with the step's row changes, and the caller stores both together. When a chunk's last reference
+//! is dropped, the step removes the chunk's row and tells the caller to remove the bytes.
 //!
 //! # Invariants
 //!
 //! - A chunk's hash is the BLAKE3 hash of its bytes. The hash is computed here, so a request cannot claim a different
 //!   hash.
 //! - Every hash in a row has a chunk, and each chunk's reference count is exact.
-//! - A chunk's bytes are output together with the change that writes the chunk's row. The removal of the bytes is
-//!   output together with the change that removes the row.
+//! - A chunk's bytes are output together with the change that writes the chunk's row. The instruction to remove the
+//!   bytes is output together with the change that removes the row.
 
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +68,7 @@ impl DecodeKey for Hash {
 /// A chunk's metadata.
 #[derive(Debug, Serialize, Deserialize)]
 struct Chunk {
-    /// Its length in bytes. Never changes.
+    /// The chunk's length in bytes. Never changes.
     bytes: u64,
     /// The chunk's reference count. The bytes are kept as long as there are references.
     names: u64,
@@ -84,7 +84,7 @@ impl Value for Chunk {
 pub struct BodyChange {
     /// The chunk's hash.
     pub hash: Hash,
-    /// Its bytes.
+    /// The chunk's bytes.
     pub bytes: Option<Bytes>,
 }
 
@@ -122,7 +122,7 @@ fn named(view: View<'_>, hash: Hash) -> Result<Chunk, Fault> {
     CHUNKS.get(view, hash)?.ok_or(missing)
 }
 
-/// How many bytes are stored outside a row: the chunk's length for a chunk row, and 0 for any other row.
+/// Number of bytes stored outside the row itself: the chunk's length for a chunk row, and 0 for any other row.
 pub(crate) fn body_bytes(key: &[u8], value: &[u8]) -> Result<u64, Fault> {
     match CHUNKS.row(key, Some(value)) {
         None => Ok(0),
@@ -130,7 +130,7 @@ pub(crate) fn body_bytes(key: &[u8], value: &[u8]) -> Result<u64, Fault> {
     }
 }
 
-/// The chunk that a changed row adds or removes, and whether it is added.
+/// Returns the chunk that a changed row adds or removes, with true for an addition and false for a removal.
 pub(crate) fn comes_or_goes(key: &[u8], row: &Touched) -> Result<Option<(Hash, bool)>, Fault> {
     let Some(parts) = CHUNKS.row(key, None) else { return Ok(None) };
     let (hash, _) = parts?;

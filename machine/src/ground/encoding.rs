@@ -9,14 +9,14 @@
 //! - A byte string has each 0x00 escaped as 0x00 0xff, and ends with 0x00 0x00.
 //! - Text is encoded as the byte string of its UTF-8.
 //!
-//! Comparing two keys as bytes compares their parts in order. Prefix searches are exact: a key begins with some given
-//! parts if and only if its bytes begin with their encoding. The last given part may be just the start of a byte
-//! string.
+//! Comparing two keys as bytes compares their parts in order. Prefix searches are exact: a key begins with the given
+//! parts if and only if the encoded key begins with the encoding of those parts. The last part of a search prefix may
+//! be just the start of a byte string.
 //!
 //! # Values
 //!
 //! A value is one version byte followed by bincode (standard configuration: little-endian, varints). A reader refuses
-//! an unknown version, anything above its size limit, and trailing bytes.
+//! an unknown version, input that exceeds the reader's size limit, and trailing bytes.
 
 use serde::{Deserialize, Serialize};
 

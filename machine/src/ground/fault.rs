@@ -51,7 +51,7 @@ pub enum Fault {
         /// The id of the item that violates the rule.
         id: u64,
     },
-    /// A set of rows without a header row.
+    /// The rows do not include a header row.
     #[error("the stored rows have no header row")]
     NoHeader,
     /// The rows do not match the digest in the header.
@@ -73,7 +73,7 @@ pub enum Fault {
     /// A counter is exhausted.
     #[error("counter {counter} is exhausted")]
     CounterExhausted {
-        /// Which counter.
+        /// The name of the counter.
         counter: &'static str,
     },
 }

@@ -17,7 +17,7 @@ use crate::ground::{Bytes, level};
 /// The key of the header row. No table has this prefix.
 pub(crate) const KEY: [u8; 1] = [0x00];
 const VERSION: u8 = 1;
-/// Maximum size of the membership in bytes. Enough for over a thousand nodes with their addresses.
+/// Maximum size of the membership in bytes, large enough for over a thousand nodes with their addresses.
 const MEMBERSHIP_BYTES_MAX: usize = 1 << 19;
 /// Maximum size of the header row in bytes: the largest membership plus a margin.
 const ROW_BYTES_MAX: usize = 1 << 20;
@@ -25,7 +25,7 @@ const ROW_BYTES_MAX: usize = 1 << 20;
 /// The position of an entry in the log. Ordered by index first, and unique within one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// Its index in the log, starting at 0.
+    /// The entry's index in the log, starting at 0.
     pub index: u64,
     /// The term in which the entry was proposed. Each term has one leader.
     pub term: u64,
@@ -36,9 +36,10 @@ pub struct LogPosition {
 pub struct Header {
     /// The last applied entry.
     pub applied: Option<LogPosition>,
-    /// The members of the cluster in the caller's encoding, and the entry that set them.
+    /// The position of the entry that set the cluster's members, and those members in the caller's encoding.
     pub membership: Option<(Option<LogPosition>, Bytes)>,
-    /// Increases by one with each request that changed rows, and with each ended lease that changed rows.
+    /// The current revision. It increases by one with each request that changed rows, and with each ended lease that
+    /// changed rows.
     pub revision: u64,
     /// The cluster clock, in milliseconds. Never decreases.
     pub clock_ms: u64,

@@ -3,8 +3,9 @@
 //! # Model
 //!
 //! A state records its level in [`Header::level`](crate::Header::level). A build supports the levels up to [`KNOWN`]. A
-//! build keeps to the state's level even if it supports higher levels. A build refuses a state at a level that it does
-//! not support, because the build could neither read all rows nor compute the same results as the other nodes.
+//! build uses only the features of the state's level, even if the build supports higher levels. A build refuses a state
+//! whose level is unsupported, because the build could neither read all rows nor compute the same results as the other
+//! nodes.
 //!
 //! A new state is at level 1. The leader proposes [`Request::raise`](crate::Request::raise) once every member supports
 //! the next level.
@@ -51,15 +52,15 @@ pub const SEEDS: u32 = 4;
 /// The highest level that this build can read and apply.
 pub const KNOWN: u32 = 4;
 
-/// A write to the level. Nodes send it without a session, because repeating it changes nothing.
+/// A command that changes the level. Nodes send it without a session, because repeating it changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Raises the level by one.
     Raise {
         /// The new level.
         level: u32,
-        /// The base of the session ids, from [`SESSIONS_FROM_MIN`] to [`SESSIONS_FROM_MAX`]. Only the raise to level 2
-        /// stores it.
+        /// The base of the session ids, from [`SESSIONS_FROM_MIN`] to [`SESSIONS_FROM_MAX`]. The base is stored only
+        /// when the level is raised to 2.
         sessions_from: u64,
     },
 }
@@ -67,7 +68,7 @@ pub enum Command {
 /// What a write did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The state is at the requested level, whether it was raised now or earlier.
+    /// The state is at the requested level, either because of this request or because of an earlier one.
     Raised {
         /// The level.
         level: u32,

@@ -3,12 +3,12 @@
 //! Apply checks the limits, so they are part of the replicated function. All voters must use the same numbers, and
 //! changing a limit requires a new feature [`level`](crate::level).
 
-/// Longest name, class name or namespace, in bytes. Names are part of row keys, and keys stay small.
+/// Maximum length of a name, class name or namespace, in bytes. Names are part of row keys, which must stay small.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Longest state value, in bytes. One log entry can carry this much without delaying later entries.
+/// Maximum size of a state value, in bytes. A log entry of this size does not delay later entries.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Longest value that a reply carries, in bytes. The answering node reads a longer value separately. A reply with a
-/// value of this size and the longest name stays below [`OUTCOME_BYTES_MAX`].
+/// Maximum size of a value in a reply, in bytes. The answering node reads a longer value separately. Even with the
+/// longest name, a reply that has a value of this size stays below [`OUTCOME_BYTES_MAX`].
 pub const REPLY_VALUE_BYTES_MAX: usize = 2048;
 
 /// Shortest lease, in milliseconds. One lost packet would end a shorter lease.
@@ -18,16 +18,17 @@ pub const LEASE_TTL_MS_MAX: u64 = 86_400_000;
 /// Shortest grace period of a lease, in milliseconds. A holder whose connection broke needs time to reconnect. The
 /// longest grace period is the lease's ttl.
 pub const LEASE_GRACE_MS_MIN: u64 = 500;
-/// Maximum number of change sources per master. One step frees them all when the master's lease ends.
+/// Maximum number of change sources per master. The limit exists because a single step frees all of a master's change
+/// sources when its lease ends.
 pub const CLAIMS_PER_MASTER_MAX: u32 = 10_000;
 
-/// Maximum number of waiters for one change source or lock. One read lists them all.
+/// Maximum number of waiters for one change source or lock, so that a single read can list all waiters.
 pub const WAITERS_PER_SOURCE_MAX: u64 = 1000;
 /// Maximum number of change sources that one lease waits for. An ending lease leaves all its queues in one step.
 pub const PLACES_PER_LEASE_MAX: u64 = 4096;
 /// Maximum number of change sources in one group. All members change their owner in one step.
 pub const GROUP_MEMBERS_MAX: u64 = 256;
-/// An entry stops serving waiters once it has granted this many change sources. The last group is still granted whole.
+/// An entry stops serving waiters once it has granted this many change sources. The limit never splits a group.
 pub const GRANTS_PER_ENTRY_MAX: usize = 256;
 
 /// Default ttl of the right to create a value, in milliseconds. Other callers wait this long for a dead creator.
@@ -45,42 +46,43 @@ pub const CREATE_WAIT_MS_MIN: u64 = 10;
 pub const CREATE_WAIT_MS_MAX: u64 = 3_600_000;
 /// Maximum number of callers queued to create one value. Writing the value removes all callers in one step.
 pub const CREATORS_PER_ITEM_MAX: u64 = 1000;
-/// How many expired places one entry removes from the queues for creating values. An entry can exceed this number by up
-/// to one queue, if the places at the front of that queue expired together.
+/// Maximum number of expired places that one entry removes from the queues for creating values. An entry can exceed the
+/// limit by up to one queue's length, because the expired places at the front of a queue are removed together.
 pub const CREATORS_EXPIRED_PER_ENTRY_MAX: u64 = 256;
 
 /// First id of stored objects (10^15). All ids have 16 digits, so they sort the same as text and as numbers.
 pub const OBJECT_ID_FIRST: u64 = 1_000_000_000_000_000;
 /// Last id of stored objects, the largest with 16 digits.
 pub const OBJECT_ID_LAST: u64 = 9_999_999_999_999_999;
-/// Maximum number of ids in one block. A block lasts a minute if a client saves a thousand objects per second.
+/// Maximum number of ids in one block. At a thousand saved objects per second, a block lasts about a minute.
 pub const OBJECT_IDS_PER_LEASE_MAX: u64 = 65_536;
 /// Maximum number of objects in one save, upload message or removal. Bounds the work of one apply.
 pub const OBJECTS_PER_REQUEST_MAX: u64 = 1024;
-/// Maximum bytes of bodies, classes and metadata in one save or upload message (1 MiB). A batch of requests has the
-/// same limit.
+/// Maximum total size of the bodies, classes and metadata in one save or upload message, in bytes (1 MiB). A batch of
+/// requests has the same limit.
 pub const OBJECTS_BYTES_MAX: u64 = 1 << 20;
-/// Maximum number of metadata entries per object. Each listing scans all of them.
+/// Maximum number of metadata entries per object. Each listing scans all of an object's entries.
 pub const METADATA_ENTRIES_MAX: u64 = 64;
-/// Maximum bytes of names and values in one object's metadata (8 KiB). Metadata is kept in memory.
+/// Maximum total size of one object's metadata names and values, in bytes (8 KiB). Metadata is kept in memory.
 pub const METADATA_BYTES_MAX: u64 = 8 << 10;
 /// Longest chunk of a body, in bytes (512 KiB). A few chunks in flight use little memory, and an entry with one chunk
 /// does not delay later entries.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;
-/// Maximum number of chunks per object: twice what the largest object needs with full chunks.
+/// Maximum number of chunks per object. The largest object needs half as many if its chunks are full.
 pub const CHUNKS_PER_OBJECT_MAX: u64 = 256;
 /// Longest body of an object, in bytes (64 MiB).
 pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of concurrent uploads, including ended ones that still have rows. Reading one object may check one
 /// row per upload.
 pub const UPLOADS_MAX: u64 = 1024;
-/// Default time that an upload lives after something was last staged, in milliseconds (10 min).
+/// Default time for which an upload stays open without any staging, in milliseconds (10 min).
 pub const UPLOAD_IDLE_MS_DEFAULT: u64 = 600_000;
 /// Shortest idle time of an upload, in milliseconds. A client must not lose its upload while it looks for another node.
 pub const UPLOAD_IDLE_MS_MIN: u64 = 10_000;
 /// Longest idle time of an upload, in milliseconds (24 h). A dead client's staged data must not stay forever.
 pub const UPLOAD_IDLE_MS_MAX: u64 = 86_400_000;
-/// About how many rows of ended uploads one entry settles or removes. The entry still finishes its last object.
+/// Approximate limit on the number of rows of ended uploads that one entry settles or removes. An entry that reaches
+/// the limit still finishes the current object.
 pub const LEFT_ROWS_PER_ENTRY_MAX: u64 = 2048;
 
 /// Default idle time of a session, in milliseconds (10 min).
@@ -91,21 +93,22 @@ pub const SESSION_IDLE_MS_MIN: u64 = 10_000;
 pub const SESSION_IDLE_MS_MAX: u64 = 86_400_000;
 /// Maximum number of concurrent sessions, so that a client cannot fill the memory by opening a session per call.
 pub const SESSIONS_MAX: u64 = 100_000;
-/// Lowest base for session ids from feature level 2 on (2^40). Below level 2, session ids are revisions. At a thousand
-/// writes per second, revisions take 34 years to reach this number.
+/// Lowest base for session ids at feature level 2 and above (2^40). Below level 2, session ids are revisions. At a
+/// thousand writes per second, revisions take 34 years to reach this number.
 pub const SESSIONS_FROM_MIN: u64 = 1 << 40;
 /// Highest base for session ids (2^62). Ids then stay below 2^63 for 2^62 revisions, so they fit in signed integers.
 pub const SESSIONS_FROM_MAX: u64 = 1 << 62;
 /// Highest session id: the largest signed 64-bit integer.
 pub const SESSION_ID_MAX: u64 = (1 << 63) - 1;
-/// Maximum number of outcomes kept per session. A client can have this many writes without an answer.
+/// Maximum number of outcomes kept per session. A client can have this many unanswered writes.
 pub const UNDECIDED_MAX: u32 = 256;
-/// Longest stored outcome, in bytes of its encoded [`Response`](crate::Response).
+/// Maximum size of a stored outcome, in bytes, measured as an encoded [`Response`](crate::Response).
 pub const OUTCOME_BYTES_MAX: usize = 4096;
 
 /// Maximum number of rows in one import. Bounds the work of one apply.
 pub const IMPORT_ROWS_MAX: u64 = 1000;
-/// Maximum bytes of names and values in one import (2 MiB). Fits the largest value and some more rows.
+/// Maximum total size of the names and values in one import, in bytes (2 MiB). The limit leaves room for the largest
+/// value and a few more rows.
 pub const IMPORT_BYTES_MAX: u64 = 2 << 20;
 /// Highest id that an import may contain (2^53). JSON parsers can still represent this number exactly. Later ids are
 /// issued above the imported ids.
@@ -114,17 +117,17 @@ pub const IMPORT_ID_MAX: u64 = 1 << 53;
 /// Maximum number of keys in one transaction. Bounds the work of one apply. A key that is both compared and written
 /// counts once.
 pub const TRANSACTION_KEYS_MAX: usize = 4096;
-/// Maximum number of comparisons or writes decoded from one commit. No valid commit comes close.
+/// Maximum number of comparisons or writes decoded from one commit. Valid commits stay far below this limit.
 pub const DECODE_ITEMS_MAX: usize = 4 * TRANSACTION_KEYS_MAX;
-/// Maximum bytes of keys and values in one transaction (8 MiB), counting each occurrence of a key. Such a transaction
-/// still fits in an entry, together with its numeric fields.
+/// Maximum total size of the keys and values in one transaction, in bytes (8 MiB). Each occurrence of a key counts. A
+/// transaction of this size still fits in an entry, together with the transaction's numeric fields.
 pub const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of failed comparisons listed in a reply, so that the list fits in an outcome.
 pub const CONFLICTS_NAMED_MAX: usize = 256;
 
 /// Maximum number of requests in one entry. Bounds the work of one apply.
 pub const REQUESTS_PER_ENTRY_MAX: usize = 256;
-/// Size at which a batch of requests is closed, in bytes. Only a single request may be larger.
+/// Size at which a batch of requests is full, in bytes. Only a batch with a single request may be larger.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Largest entry that is ever proposed, in bytes (9 MiB). This is below what peers can decode.
 pub const ENTRY_BYTES_MAX: usize = 9 << 20;
@@ -142,22 +145,22 @@ pub const OUTCOMES_DROPPED_PER_ENTRY_MAX: u32 = 1024;
 
 /// Maximum number of rows in one page of a listing.
 pub const PAGE_MAX: usize = 1000;
-/// Size at which a page of values or locks is closed, in bytes.
+/// Size at which a page of values or locks is full, in bytes.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of names in one read of several values.
 pub const NAMES_PER_GET_MAX: usize = 256;
 
-/// Maximum number of credentials, and of invitations. One response lists them all.
+/// Maximum number of credentials, and also of invitations, so that a single response can list them all.
 pub const CREDENTIALS_MAX: u64 = 1024;
 /// Longest name of a credential, in bytes. The name is also used as a file name.
 pub const CREDENTIAL_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of namespaces per credential.
 pub const CREDENTIAL_NAMESPACES_MAX: usize = 64;
-/// Maximum total bytes of a credential's namespaces, so that the list of all credentials stays below 4 MiB.
+/// Maximum total size of a credential's namespaces, in bytes, so that the list of all credentials stays below 4 MiB.
 pub const CREDENTIAL_NAMESPACE_BYTES_MAX: usize = 2048;
 /// Longest lifetime of an invitation, in milliseconds.
 pub const INVITATION_TTL_MS_MAX: u64 = 3_600_000;
 /// Maximum number of names that a seed admits, far more than a cluster has nodes.
 pub const SEED_NAMES_MAX: usize = 64;
-/// Largest CA with its key, in bytes. Holdfast's own CAs take about 700 bytes.
+/// Maximum size of a CA including its key, in bytes. Holdfast's own CAs take about 700 bytes.
 pub const AUTHORITY_BYTES_MAX: u64 = 8192;

@@ -20,7 +20,6 @@ pub(crate) struct Context {
 
 /// A command.
 pub(crate) trait Operation {
-    /// The reply type.
     type Reply;
 
     /// Runs the checks that do not depend on the state: the bounds of names, values, ids and times.
@@ -36,7 +35,7 @@ pub(crate) trait Operation {
         true
     }
 
-    /// An upper estimate of the bytes in the command's names and values.
+    /// An upper bound on the total size of the command's names and values, in bytes.
     fn text_bytes(&self) -> usize;
 
     /// Whether the command counts as a change of the state, as opposed to bookkeeping.
@@ -44,30 +43,33 @@ pub(crate) trait Operation {
         true
     }
 
-    /// The most bytes that the command adds to the state; 0 if the command must work even when the quota is full.
+    /// Maximum number of bytes that the command adds to the state; 0 if the command must work when the quota is full.
     fn growth(&self, view: View<'_>) -> Result<u64, Fault>;
 
-    /// The rows that the command may change. Includes only rows that an answer without a log entry can rely on.
+    /// The rows that the command may change. Includes a row only if admission may rely on that row to answer a request
+    /// without a log entry.
     fn touches(&self, _session: u64) -> Vec<Vec<u8>> {
         Vec::new()
     }
 
-    /// The rows that an answer without a log entry relies on; `None` if the command always needs an entry.
+    /// The rows that admission relies on to answer the command without a log entry; `None` if the command always needs
+    /// an entry.
     fn relies_on(&self, _session: u64) -> Option<Vec<Vec<u8>>> {
         None
     }
 
-    /// The row that the command replaces conditionally: only if the row is unchanged since the caller read it.
+    /// The key of the row that this command replaces only if the row is unchanged since the caller read it.
     fn contends_for(&self) -> Option<Vec<u8>> {
         None
     }
 
-    /// The answer, if the command would change nothing.
+    /// Returns the reply if the command would change nothing.
     fn known(&self, _view: View<'_>, _context: Context) -> Result<Option<Self::Reply>, Stop> {
         Ok(None)
     }
 
-    /// Whether a reply stays true in all later states. An id is an example, because ids are never reused or removed.
+    /// Whether a reply stays true in all later states. For example, a reply that gives an id stays true, because ids
+    /// are never reused or removed.
     fn is_final(_reply: &Self::Reply) -> bool {
         false
     }
@@ -82,7 +84,7 @@ pub(crate) trait Operation {
         Ok(false)
     }
 
-    /// Grants the free resource that the command would touch to the resource's first waiter.
+    /// If the command would touch a free resource, grants that resource to its first waiter.
     fn serve(&self, _txn: &mut Txn<'_>) -> Result<(), Fault> {
         Ok(())
     }

@@ -1,16 +1,16 @@
 //! Records which credential opened each session, lease, upload or other numbered resource.
 //!
-//! A session is opened for a credential, and everything that is opened in the session inherits that owner. A cluster
-//! without credentials has no owner rows.
+//! A session is opened for a credential, and every resource that is opened in the session has that credential as its
+//! owner. A cluster without credentials has no owner rows.
 //!
-//! Invariant: an owner row is added and removed with its resource, and never changes. So a node that has the row can
-//! check a call without asking the leader.
+//! Invariant: an owner row is added and removed together with its resource, and never changes. So a node that has the
+//! row can check a call without asking the leader.
 
 use crate::ground::fault::Fault;
 use crate::ground::rows::State;
 use crate::ground::table::{Described, Table, Txn, View};
 
-/// The id of the owning credential, by the resource's kind and number.
+/// The id of the owning credential, keyed by the resource's kind and number.
 const OWNERS: Table<(u8, u64), u64> = Table::new(0x13, "owner");
 
 /// The kinds of owned resources. Each is stored as its discriminant, which must never change.
@@ -18,7 +18,7 @@ const OWNERS: Table<(u8, u64), u64> = Table::new(0x13, "owner");
 pub enum Owned {
     /// A session.
     Session = 1,
-    /// A lease, with its places in the queues for change sources and locks.
+    /// A lease, including its places in the queues for change sources and locks.
     Lease = 2,
     /// An upload.
     Upload = 3,

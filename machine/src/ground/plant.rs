@@ -1,5 +1,5 @@
-//! Defects that the simulation plants on purpose, to check that each is caught. This module is only compiled with the
-//! feature `plant`, and no program is built with that feature.
+//! Defects that the simulation injects on purpose, to check that each defect is detected. This module is only compiled
+//! with the feature `plant`, and no program is built with that feature.
 #![expect(clippy::disallowed_types, reason = "which defect is planted is no part of any state")]
 
 use std::cell::Cell;
@@ -34,11 +34,11 @@ pub enum Plant {
     StagedIsSeen,
     /// Only a transaction's first comparison is checked.
     OnlyFirstCompared,
-    /// A lock has one slot more than it was given.
+    /// A lock has one more slot than was requested.
     OneSlotMore,
-    /// Any weight fits into a lock that has one unit free.
+    /// A lock that has one free unit accepts a holder of any weight.
     WeightIgnored,
-    /// A lease that fits into a lock overtakes a heavier waiter.
+    /// A lease whose weight fits the lock's free units overtakes an earlier waiter with a larger weight.
     LightOvertakes,
     /// A write under any lock is accepted.
     LockNotChecked,
@@ -79,12 +79,12 @@ pub(crate) fn leaves_out(key: &[u8]) -> bool {
     is(Plant::SnapshotWithoutOutcomes) && key.first() == Some(&0x12)
 }
 
-/// The header with its digest replaced, so that it matches a set of rows with some rows missing.
+/// Returns the header with a replaced digest, so that the header matches a state that is missing some rows.
 pub(crate) fn with_digest(header: Header, computed: Digest) -> Header {
     if is(Plant::SnapshotWithoutOutcomes) { Header { digest: computed, ..header } } else { header }
 }
 
-/// When the rows of a lease with this deadline are removed.
+/// The time at which the rows are removed for a lease that has this deadline.
 pub(crate) fn cleared_at(deadline_ms: u64) -> u64 {
     if is(Plant::ExpireByPresence) { deadline_ms + 1500 } else { deadline_ms }
 }

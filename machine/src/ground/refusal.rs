@@ -1,8 +1,8 @@
 //! All refusals, the deterministic errors of the state machine.
 //!
 //! A refusal is part of the reply. All nodes compute the same refusal, and a retry gets the refusal again. A refused
-//! request changes nothing except its session's bookkeeping. Expected answers, such as *already claimed* or a lost
-//! race, are replies and not refusals.
+//! request changes nothing except its session's bookkeeping. Expected answers are replies, not refusals. Examples are
+//! *already claimed* and a write that is skipped because of a concurrent write.
 //!
 //! Refusals are stored with sessions, so variants and fields may only be added at the end.
 
@@ -64,7 +64,7 @@ refusals! {
     /// The session was closed, has expired, or never existed.
     #[error("session {session} has expired or does not exist; open a new one")]
     SessionExpired { session: u64 as session_id } => SESSION_EXPIRED, FailedPrecondition, Forgotten;
-    /// The caller has already confirmed the answer to this write.
+    /// The caller has already confirmed that it received the answer to this write.
     #[error(
         "write {seq} was already answered; the session keeps outcomes from write \
          {first_incomplete} on"
@@ -119,7 +119,8 @@ refusals! {
     #[error("token {token} no longer holds change source {changesource}; claim it again")]
     StaleFence { changesource: i64 as changesource_id, token: u64 }
         => STALE_FENCE, FailedPrecondition, Outcome;
-    /// The master has reached its limit of change sources, or a grant of the whole group would exceed the limit.
+    /// The master has reached its limit of change sources, or would exceed the limit if it were granted the whole
+    /// group.
     #[error(
         "master {master} would own {} change sources; the limit is {}",
         grouped(.actual), grouped(.allowed)
@@ -140,7 +141,8 @@ refusals! {
     )]
     TooManyPlaces { lease: u64 as lease_id, actual: u64, allowed: u64 }
         => TOO_MANY_PLACES, ResourceExhausted, Outcome;
-    /// The change source is owned. A change source must be free to change its group, or to let others join its group.
+    /// The change source is owned. A change source must be free before it can change its group, and before other
+    /// sources can join that group.
     #[error(
         "change source {changesource} is owned, or leases wait for it; its group can only change \
          while it is free"
@@ -178,7 +180,7 @@ refusals! {
     #[error("row {nth} of the import, {row}, conflicts with {found}")]
     ImportConflict { nth: u64, row: String, found: String }
         => IMPORT_CONFLICT, FailedPrecondition, Outcome;
-    /// An object would be saved under an id that was never issued.
+    /// The request tries to save an object under an id that was never issued.
     #[error("id {id} was never issued; lease ids first")]
     UnissuedId { id: u64 as object_id } => UNISSUED_ID, InvalidArgument, Outcome;
     /// An object appears twice in one request.
@@ -188,7 +190,7 @@ refusals! {
     #[error("object {id} is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
     ObjectTooLarge { id: u64 as object_id, actual: u64, allowed: u64 }
         => OBJECT_TOO_LARGE, InvalidArgument, Request;
-    /// There is no open upload with this id in the namespace. It has ended, or never existed.
+    /// There is no open upload with this id in the namespace. The upload has ended, or never existed.
     #[error("upload {upload} is not open; open a new one and stage everything again")]
     UnknownUpload { upload: u64 as upload_id } => UNKNOWN_UPLOAD, NotFound, Outcome;
     /// An object refers to a chunk that its upload has not staged.
@@ -229,7 +231,7 @@ refusals! {
     /// The feature level can only increase, and only by one at a time.
     #[error("feature level {level} does not follow the current level {present}")]
     LevelOutOfOrder { present: u32, level: u32 } => LEVEL_OUT_OF_ORDER, FailedPrecondition, Outcome;
-    /// The value to add to is not a number.
+    /// The request adds to a stored value that is not a number.
     #[error("the value is not a whole number of 64 bits; only such a number can be added to")]
     NotANumber => NOT_A_NUMBER, FailedPrecondition, Outcome;
     /// A sum is out of range.
@@ -246,7 +248,7 @@ refusals! {
     #[error("lease {lease} already has {} locks; the limit is {}", grouped(.actual), grouped(.allowed))]
     TooManyLocks { lease: u64 as lease_id, actual: u64, allowed: u64 }
         => TOO_MANY_LOCKS, ResourceExhausted, Outcome;
-    /// The lock's holders or waiters use different slots or a different capacity.
+    /// The requested slots or capacity differ from those that the lock's current holders or waiters use.
     #[error(
         "lock {lock} has {present} while it is in use, not {asked}; use the same slots or \
          capacity everywhere, or wait until it is free"
@@ -263,31 +265,31 @@ refusals! {
     #[error("lease {lease} is for locks only; claim change sources under the lease of a master")]
     LeaseWithoutMaster { lease: u64 as lease_id }
         => LEASE_WITHOUT_MASTER, FailedPrecondition, Outcome;
-    /// The lease holds or waits for the lock with a different weight.
+    /// The lease already holds or waits for the lock, and the new request has a different weight.
     #[error(
         "lease {lease} already holds or awaits lock {lock} {present}, not {asked}; release it or \
          stop waiting first"
     )]
     OtherWeight { lease: u64 as lease_id, lock: String, present: String, asked: String }
         => OTHER_WEIGHT, FailedPrecondition, Outcome;
-    /// The write's key is already stored for a different write.
+    /// The write's idempotency key is already stored for a different write.
     #[error("this idempotency key was used for another request")]
     KeyReused => KEY_REUSED, FailedPrecondition, Copy;
-    /// The caller's credential has reached its limit of keys.
+    /// The caller's credential has reached its limit of idempotency keys.
     #[error(
         "the cluster keeps {} idempotency keys for this caller; the limit is {}",
         grouped(.actual), grouped(.allowed)
     )]
     TooManyKeys { actual: u64, allowed: u64 } => TOO_MANY_KEYS, ResourceExhausted, Copy;
-    /// The credential of a caller without a session no longer exists.
+    /// The caller has no session, and its credential no longer exists.
     #[error("the credential was removed or renewed")]
     CredentialRemoved => CREDENTIAL_REMOVED, FailedPrecondition, Copy;
 }
 
-/// What the refusal of one copy of a write implies for the other copies. A client may have lost their answers.
+/// What the refusal of one copy of a write implies for the other copies, whose answers the client may have missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// The refusal follows from the request alone, so every copy is refused.
+    /// The refusal depends only on the request, so every copy is refused.
     Request,
     /// The session stores the refusal as the write's outcome, so every copy that goes through the log is refused.
     Outcome,
@@ -355,7 +357,7 @@ pub enum Field {
     Chunks,
     /// The size of a chunk, or of a body that is a single chunk.
     ChunkBytes,
-    /// How long an upload lives after something was last staged.
+    /// How long an upload stays open without any staging.
     IdleMs,
     /// The key of a variable.
     Key,
@@ -367,9 +369,9 @@ pub enum Field {
     Comparisons,
     /// What a transaction writes.
     Writes,
-    /// How often a variable was written since it was created.
+    /// How many times a variable has been written since it was created.
     Version,
-    /// The revision that wrote a variable last.
+    /// The revision of the last write to a variable.
     ModRevision,
     /// The feature level of the state.
     Level,

@@ -37,7 +37,7 @@ pub struct Change {
     pub is_new: bool,
 }
 
-/// What the steps of an entry have changed so far.
+/// The changes that the steps of an entry have made so far.
 pub(crate) struct Made<'a> {
     pub(crate) changes: &'a mut Vec<Change>,
     pub(crate) bodies: &'a mut Vec<BodyChange>,

@@ -1,8 +1,8 @@
 //! Short human-readable descriptions, for refusals and for displaying rows.
 
-/// A description of an existing row that contradicts an imported one. Like the text of an
-/// `import::Row`, it is stored with the refusal.
-/// Nodes of different releases must produce the same text, so it must never change.
+/// A description of an existing row that contradicts an imported row. Like the text of an `import::Row`, the
+/// description is stored with the refusal. Nodes of different releases must produce the same text, so the wording must
+/// never change.
 pub(crate) struct Clash(pub(crate) String);
 
 /// A human-readable prefix of a value.
@@ -19,7 +19,6 @@ pub(crate) fn spell_named(kind: &str, id: i64, name: &str) -> String {
     format!("{kind} {id} {}", shorten(name))
 }
 
-/// Describes a change source.
 pub(crate) fn spell_source(id: i64, name: &str, group: Option<&str>) -> String {
     let named = spell_named("change source", id, name);
     match group {
@@ -28,12 +27,10 @@ pub(crate) fn spell_source(id: i64, name: &str, group: Option<&str>) -> String {
     }
 }
 
-/// Describes an object.
 pub(crate) fn spell_object(id: i64, name: &str, class_name: &str) -> String {
     format!("object {id} {}/{}", shorten(class_name), shorten(name))
 }
 
-/// Describes an item.
 pub(crate) fn spell_item(object: i64, name: &str, value: &[u8]) -> String {
     format!("{} of object {object} = {}", shorten(name), spell_value(value))
 }

@@ -62,7 +62,6 @@ impl Value for u64 {
 /// The rows at one moment, and the cluster time at that moment.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
-    /// The rows.
     pub(crate) rows: &'a Rows,
     /// The cluster clock, in milliseconds. Anything with a deadline at or before this time has lapsed.
     pub(crate) clock_ms: u64,
@@ -73,7 +72,7 @@ pub(crate) struct Txn<'a> {
     rows: &'a mut Rows,
     /// The previous and current value of each touched row.
     touched: BTreeMap<Bytes, Touched>,
-    /// The bytes of the chunks that arrived with this step, even if they are already stored.
+    /// The bytes of the chunks that arrived with this step, including chunks that are already stored.
     bodies: BTreeMap<Hash, Bytes>,
     /// The cluster clock, in milliseconds.
     pub(crate) clock_ms: u64,
@@ -87,9 +86,9 @@ pub(crate) struct Txn<'a> {
 
 /// A row that a step wrote or removed, perhaps more than once.
 pub(crate) struct Touched {
-    /// Its value before the step.
+    /// The row's value before the step.
     pub(crate) before: Option<Bytes>,
-    /// Its value after the step.
+    /// The row's value after the step.
     pub(crate) after: Option<Bytes>,
 }
 
@@ -105,7 +104,7 @@ impl<'a> Txn<'a> {
         View { rows: self.rows, clock_ms: self.clock_ms }
     }
 
-    /// Keeps the bytes of a chunk, in case its row is new.
+    /// Remembers a chunk's bytes, which are needed if the chunk's row turns out to be new.
     pub(crate) fn keep_body(&mut self, hash: Hash, bytes: &Bytes) {
         self.bodies.insert(hash, Bytes::clone(bytes));
     }
@@ -154,12 +153,12 @@ impl<'a> Txn<'a> {
 /// Maximum overhead of a row beyond its names and value, in bytes: prefix, version, numbers and lengths.
 const ROW_EXTRA_BYTES: usize = 64;
 
-/// The growth from `rows` rows with `text_bytes` bytes of names and values.
+/// The growth of the state from adding `rows` rows whose names and values total `text_bytes` bytes.
 pub(crate) fn of_rows(rows: usize, text_bytes: usize) -> u64 {
     (rows * ROW_EXTRA_BYTES + text_bytes) as u64
 }
 
-/// One table: the rows whose keys begin with one prefix, and the types of their keys and values.
+/// One table: the rows whose keys begin with one prefix. The type parameters are the key type and the value type.
 pub(crate) struct Table<K, V> {
     /// A human-readable name for a row of the table.
     name: &'static str,
@@ -176,7 +175,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         Table { name, prefix, types: PhantomData }
     }
 
-    /// The bytes of a whole key.
+    /// Encodes a complete key.
     pub(crate) fn key(&self, key: impl EncodeKey<Owned = K>) -> Vec<u8> {
         self.bytes(&key)
     }
@@ -193,12 +192,11 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         }
     }
 
-    /// Whether there is such a row.
+    /// Whether a row with this key exists.
     pub(crate) fn contains(&self, view: View<'_>, key: impl EncodeKey<Owned = K>) -> bool {
         view.rows.contains_key(self.bytes(&key).as_slice())
     }
 
-    /// Writes a row.
     pub(crate) fn put(
         &self,
         txn: &mut Txn<'_>,
@@ -249,7 +247,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         rows_between::<K, V>(view, Bound::Included(&[self.prefix]), behind(&[self.prefix]))
     }
 
-    /// How many rows there are.
+    /// The number of rows in the table.
     pub(crate) fn rows(&self, view: View<'_>) -> u64 {
         between(view, Bound::Included(&[self.prefix]), behind(&[self.prefix])).count() as u64
     }
@@ -406,7 +404,6 @@ impl Counter {
         Ok(COUNTERS.get(view, self as u8)?.unwrap_or(0))
     }
 
-    /// Sets the counter.
     pub(crate) fn set(self, txn: &mut Txn<'_>, value: u64) -> Result<(), Fault> {
         COUNTERS.put(txn, self as u8, &value)
     }

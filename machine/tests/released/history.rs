@@ -8,7 +8,7 @@ use holdfast_machine::{
 
 use crate::replay::random::Random;
 
-/// The result of this test with the machine of commit 1cde42b.
+/// The result that this test gives with the state machine of commit 1cde42b.
 const FROZEN: &str = "311fd96f502faa3edc7bda9a9d1ec6f23249f6609117fc4ff2350ab893c7f48a";
 
 const HISTORIES: u64 = 40;
@@ -68,7 +68,7 @@ impl History {
                 self.leases.push((lease, namespace.clone()));
             }
         }
-        // The header has the revision and the digest of all rows.
+        // The header includes the revision and the digest of all rows.
         hasher.update(&self.state.header_row().1);
     }
 
@@ -86,7 +86,7 @@ impl History {
         Command::Locks(match random.below(10) {
             0 => return Command::Masters(masters::Command::CloseLease { namespace, lease }),
             1 => locks::Command::StopWaiting { namespace, name, lease },
-            // In the wrong namespace, the command may affect another lease that has the same ticket.
+            // When sent to the wrong namespace, the command may affect another lease that has the same ticket.
             2 => locks::Command::StopWaiting { namespace: "default".to_owned(), name, lease },
             3..6 => {
                 let lock = locks::get(&self.state, &namespace, &name).expect("no fault");

@@ -1,9 +1,10 @@
 //! The bytes that released versions wrote. These bytes must never change, because logs, sessions and forwarded calls
 //! contain them.
 //!
-//! Each file here has an example of every variant, with its bytes. A failing test means that a variant or a field has
-//! moved. Move it back, and add new variants and fields at the end. Never correct the bytes here; only add new ones.
-//! `refusals.rs` has the bytes of every refusal, and `tests/scripts/formats` has the bytes of rows and whole entries.
+//! Each file here has an example of every variant, together with its encoded bytes. A failing test means that a variant
+//! or a field has moved. Move that variant or field back, and add new ones at the end. Never correct the bytes here;
+//! only add new ones. `refusals.rs` has the bytes of every refusal, and `tests/scripts/formats` has the bytes of rows
+//! and whole entries.
 
 mod commands;
 mod history;
@@ -92,8 +93,8 @@ fn fields_of_refusals_keep_their_numbers() {
     }
 }
 
-/// Ensures that no variant is missing. A new variant does not compile until it is added here, and must also be in
-/// `all`.
+/// Ensures that no variant is missing. After a variant is added, this test does not compile until it lists the variant.
+/// The variant must also be added to `all`.
 #[test]
 fn every_connector_has_its_bytes() {
     let of_command = |command: &Command| match command {

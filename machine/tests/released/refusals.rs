@@ -1,4 +1,4 @@
-//! The stored bytes of every refusal, and the parts that callers see.
+//! The stored bytes of every refusal, and the parts of each refusal that callers see.
 
 use holdfast_machine::{Field, Refusal, Response};
 

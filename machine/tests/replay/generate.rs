@@ -36,9 +36,9 @@ pub(crate) struct Generator {
     /// Leases, and the numbers of their renewals.
     renewals: Vec<(u64, u64)>,
     tokens: Vec<u64>,
-    /// Which change sources were waited for, and with which lease.
+    /// The change sources that clients have waited for, each with the waiting lease.
     places: Vec<(String, i64, u64)>,
-    /// The items that a client asked for the right to create, each with the client's token.
+    /// The items for which a client requested the right to create, each with the client's token.
     creations: Vec<(String, i64, String, u64)>,
     revisions: Vec<u64>,
     stored: Clients,
@@ -220,7 +220,7 @@ impl Generator {
         let origin = (!is_of_nodes && !self.random.one_in(200)).then_some(origin);
         let mut request = Request { origin, command };
         if self.random.one_in(2) {
-            // Half of all requests go through the leader's admission, which may note a revision in them.
+            // Half of all requests go through the leader's admission, which may record a revision in the request.
             let _ = state.admit(&mut request);
         }
         let client = self.client(slot);
@@ -325,7 +325,8 @@ impl Generator {
         }
     }
 
-    /// A command of a client that wants to create a value. The client asks, and then renews, gives up or writes.
+    /// Generates a command for a client that wants to create a value. The client first asks for the right to create.
+    /// Later it renews the right, gives up the right, or writes the value.
     fn creation_command(&mut self) -> Command {
         let late = self.creations.len().saturating_sub(8);
         let known = self.random.pick(&self.creations[late..]).cloned();
@@ -391,7 +392,8 @@ impl Generator {
         import::Command { namespace, rows }
     }
 
-    /// A transaction that compares variables that were read now or earlier, and writes some of them.
+    /// Generates a transaction that compares variables and writes some of them. The compared versions were read now or
+    /// earlier.
     fn transaction(&mut self, state: &State) -> stm::Command {
         let namespace = self.namespace();
         for _ in 0..2 {
@@ -520,7 +522,7 @@ impl Generator {
         if self.random.one_in(10) { "other".to_owned() } else { "default".to_owned() }
     }
 
-    /// One of a few names. Occasionally it is too long.
+    /// Picks one of a few names. Occasionally the name is too long.
     fn name(&mut self, kind: &str, names: u64) -> String {
         match self.random.below(150) {
             0 => kind.repeat(limits::NAME_BYTES_MAX),

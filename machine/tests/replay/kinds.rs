@@ -1,11 +1,11 @@
-//! The kinds of answers that random histories must produce to be useful.
+//! The kinds of answers that the random histories must produce for the test to be useful.
 
 use holdfast_machine::{
     Reply, Response, changesources, creators, import, level, locks, masters, objects, sessions,
     stm, values,
 };
 
-/// All kinds that the generator can reach.
+/// All kinds of answers that generated histories can produce.
 pub(crate) const ALL: [&str; 99] = [
     "opened",
     "kept",

@@ -14,7 +14,7 @@ pub(crate) fn raise(random: &mut Random, present: u32) -> Request {
     Request::raise(asked, random.next())
 }
 
-/// The expected level and base of the session ids.
+/// The expected feature level and the expected base of the session ids.
 pub(crate) struct Model {
     level: u32,
     sessions_from: u64,

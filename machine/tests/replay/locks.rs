@@ -13,7 +13,7 @@ pub(crate) type Lock = (String, String);
 /// What clients know about locks.
 #[derive(Default)]
 pub(crate) struct Clients {
-    /// Grants, by their locks and tokens.
+    /// The lock and the token of each grant.
     grants: Vec<(Lock, u64)>,
     /// Which lease waits for which lock.
     places: Vec<(Lock, u64)>,
@@ -26,7 +26,7 @@ impl Clients {
         namespace: String,
         lease: u64,
     ) -> Command {
-        // Favour lock 0. It is shared by weights, so testing it takes more requests.
+        // Favour lock 0. That lock is shared by weights, so testing it takes more requests.
         let which = random.below(7).saturating_sub(3);
         let name = format!("lock-{which}");
         match random.below(9) {
@@ -96,7 +96,7 @@ impl Clients {
     }
 }
 
-/// A model of the expected behaviour that does not use rows.
+/// A model of the expected behaviour. The model does not use rows.
 #[derive(Default)]
 pub(crate) struct Model {
     /// The holders after the last entry: the lease for each lock and token.
@@ -159,7 +159,7 @@ impl Model {
         assert!(!behind.any(holds), "{lock:?} after {:?}", self.queues.get(id));
     }
 
-    /// L2: a token belongs to a grant that has not ended.
+    /// L2: checks that the write's token belongs to a grant that has not ended.
     pub(crate) fn check_fenced(&self, command: &fenced::Command) {
         let namespace = match &command.write {
             fenced::Write::State(

@@ -142,8 +142,7 @@ impl History {
         self.seen.extend(applied.responses.iter().map(kinds::kind));
     }
 
-    /// Checks that the revisions of an entry's changes increase without a gap, from the state's old revision to its new
-    /// revision.
+    /// Checks that the revisions of an entry's changes run from the state's old revision to its new one without a gap.
     fn check_changes(&self, applied: &Applied, before: u64) {
         let mut revision = before;
         for change in &applied.changes {
@@ -196,7 +195,7 @@ fn check_growth(before: &State, request: &Request, applied: &Applied) {
         .filter_map(|body| body.bytes.as_ref())
         .map(|b| b.len() as u64)
         .sum::<u64>();
-    // The prefixes of objects, their ids and values, variables, and stored objects. docs/formats.md lists them.
+    // The table prefixes of objects, object ids, values, variables and stored objects. docs/formats.md lists them.
     let is_counted = |key: &Bytes| matches!(key[0], 0x20..=0x22 | 0x50 | 0x60..=0x66);
     for (key, bytes) in new.into_iter().filter(|(key, _)| is_counted(key)) {
         added += bytes as u64;

@@ -1,4 +1,4 @@
-//! A model of the expected answers that does not use rows.
+//! A model of the expected answers. The model does not use rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,7 @@ pub(crate) struct Model {
     groups: BTreeMap<Source, String>,
     leases: BTreeMap<u64, Lease>,
     items: BTreeMap<Item, Value>,
-    /// The callers that want to create each value, in arrival order. The first has the right.
+    /// The callers that want to create each value, in arrival order. The first caller has the right to create.
     creators: BTreeMap<Item, Vec<Caller>>,
     ids: BTreeMap<String, i64>,
     stored: stored::Model,
@@ -89,8 +89,8 @@ impl Model {
         self.variables.check_state(state);
     }
 
-    /// M3, M6: a renewal restarts the ttl or the grace period. Shrinking caps a lease at its grace period, never
-    /// extends the lease, and needs the number of the last renewal.
+    /// M3, M6: a renewal restarts the ttl or the grace period. Shrinking caps a lease's remaining time at its grace
+    /// period, and never extends the lease. Shrinking also requires the number of the last renewal.
     fn check_lease(&mut self, request: &Request, response: &Response, clock_ms: u64) {
         use masters::Command as Ask;
         if let Command::Locks(holdfast_machine::locks::Command::OpenLease {
@@ -133,7 +133,7 @@ impl Model {
         }
     }
 
-    /// M4: a lease's remaining time matches its renewals, the clock and broken connections.
+    /// M4: a lease's remaining time is consistent with its renewals, the clock and any broken connections.
     fn check_deadlines(&self, state: &State) {
         for namespace in NAMESPACES {
             for master in masters::list(state, namespace).expect("no fault") {
@@ -400,7 +400,7 @@ impl Model {
         self.creators.get(item)?.first().map(|first| first.token)
     }
 
-    /// S5: the first caller may create the value. Later callers wait, or are told the value.
+    /// S5: the first caller may create the value. Later callers either wait or receive the value.
     fn check_creation(
         &mut self,
         command: &creators::Command,
@@ -525,7 +525,7 @@ impl Model {
         if let changesources::Reply::Granted { token } = reply {
             let source = (namespace, changesource);
             let highest = self.tokens.entry(source.clone()).or_default();
-            // A repeated claim, or one that was granted to a waiter, reports an earlier grant.
+            // The reply reports an earlier grant if the claim is repeated, or was granted while the lease was waiting.
             let is_repeatable = matches!(
                 command,
                 changesources::Command::Claim { .. } | changesources::Command::Await { .. }
@@ -587,7 +587,7 @@ impl Model {
         self.claims = claims;
     }
 
-    /// C7: all change sources of a group have the same owner, token and queue, if they have any.
+    /// C7: all change sources of a group agree on the owner, the token and the queue.
     fn check_groups(&self, state: &State, namespace: &str, sources: &[ChangeSource]) {
         let mut grants = BTreeMap::new();
         for ChangeSource { id, claimant, group, .. } in sources {

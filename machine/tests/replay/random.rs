@@ -10,7 +10,7 @@ impl Random {
         Random(seed)
     }
 
-    /// An independent generator. Its numbers do not depend on how many numbers the parent generator produces.
+    /// Returns an independent generator, whose output does not depend on how many numbers the parent produces.
     pub(crate) fn fork(&mut self) -> Self {
         Random(self.next())
     }

@@ -1,4 +1,4 @@
-//! Stored objects in random histories: their clients' commands, and a model of the answers that does not use rows.
+//! Stored objects in random histories: the clients' commands, and a model of the answers. The model uses no rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,7 @@ use crate::replay::model::NAMESPACES;
 /// A variable: its namespace and key.
 type Key = (String, Bytes);
 
-/// The revisions of all writes to a variable since it was created, and the value of the last one.
+/// The revisions of all writes to a variable since it was created, and the value of the last write.
 struct Variable {
     writes: Vec<u64>,
     codec: stm::Codec,
@@ -63,7 +63,7 @@ impl Model {
         }
     }
 
-    /// T2: a comparison is refused as being from the future only if it names a state that never existed.
+    /// T2: a comparison is refused for naming a future state only if that state never existed.
     pub(crate) fn check_from_future(&self, request: &Request, refusal: &Refusal, revision: u64) {
         let Refusal::VersionFromFuture { nth, found, .. } = refusal else { return };
         let (Command::Stm(command)

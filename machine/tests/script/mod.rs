@@ -28,7 +28,7 @@ pub(crate) struct Runner {
     state: State,
     clients: BTreeMap<String, Client>,
     clock_ms: u64,
-    /// The requests of the open entry, between `begin` and `commit`, and who made them.
+    /// The requests collected between `begin` and `commit`, each with the client that made it.
     open: Option<Vec<(String, Request)>>,
     shows_bookkeeping: bool,
     /// Whether to show watch events instead of changed rows.

@@ -15,7 +15,7 @@ use holdfast_machine::{
 
 use super::Result;
 
-/// The arguments of a command, in its nth repetition.
+/// The arguments of a command, as used in the command's nth repetition.
 pub(super) struct Args {
     words: Vec<String>,
     keys: Vec<(String, String)>,

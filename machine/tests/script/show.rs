@@ -27,7 +27,7 @@ pub(super) fn bodies(bodies: &[BodyChange]) -> Result<String> {
     Ok(out)
 }
 
-/// The changed rows. If there are very many, shows only the first and the last.
+/// Formats the changed rows. If there are very many, shows only the first and the last.
 pub(super) fn changes(changes: &[&Change]) -> Result<String> {
     const EDGE: usize = 10;
     let hidden = changes.len().saturating_sub(2 * EDGE + 5);
@@ -94,7 +94,7 @@ pub(super) fn response(response: &Response) -> String {
     format!("{} {outcome}", response.revision)
 }
 
-/// The revision that admission has noted in a `Set`.
+/// Formats the revision that admission has recorded in a `Set`.
 pub(super) fn note(request: &Request) -> String {
     if let Command::State(values::Command::Set { noted_revision: Some(note), .. }) =
         &request.command
@@ -226,7 +226,7 @@ pub(super) fn query(state: &State, command: &goldenscript::Command) -> Result<Op
     Ok(Some(out))
 }
 
-/// A lock, with a line for each holder and waiter.
+/// Formats a lock, with a line for each holder and waiter.
 fn lock(state: &State, namespace: &str, name: &str) -> Result<String> {
     let Some(lock) = holdfast_machine::locks::get(state, namespace, name)? else {
         return Ok("none\n".to_owned());
@@ -282,7 +282,7 @@ fn objects(state: &State, namespace: &str, args: &parse::Args) -> Result<String>
     Ok(out)
 }
 
-/// One variable by its key, or a listing of variables.
+/// Shows either the variable with a given key or a listing of variables.
 fn variables(
     state: &State,
     namespace: &str,

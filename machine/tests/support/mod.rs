@@ -6,7 +6,7 @@ use holdfast_machine::{
 
 pub(crate) const NAMESPACE: &str = "default";
 
-/// A state with one session, which makes all writes.
+/// A state that has one session. All writes are made in that session.
 pub(crate) struct Cluster {
     pub(crate) state: State,
     /// The cluster clock of the next entry.

@@ -16,7 +16,7 @@ use crate::runtime::Instant;
 
 /// The default namespace.
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
-/// Largest response of a call in a pipeline, in bytes. Several of the longest values fit.
+/// Maximum response size of a call in a pipeline, in bytes. Several values of maximum length fit.
 const PIPED_RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
@@ -69,7 +69,7 @@ impl Call {
         self.header(&self.node.applied.state())
     }
 
-    /// The state that a read may see.
+    /// Returns a state that is recent enough for a read with these options.
     pub(super) async fn read(&self, options: Option<v1::ReadOptions>) -> Result<State> {
         let read = self.node.read(options.unwrap_or_default().local, self.deadline()).await;
         read.map_err(|failed| self.node.read_failed(failed))
@@ -128,7 +128,7 @@ impl Call {
         reply.map(|()| header).map_err(|denial| self.node.denied(&denial))
     }
 
-    /// Carries out any command. Returns its reply and its revision.
+    /// Executes a command of any kind. Returns the reply and the revision.
     pub(crate) async fn carry_out(
         &self,
         origin: Option<Origin>,
@@ -141,7 +141,7 @@ impl Call {
 
     /// Refuses a call that older releases cannot execute, as long as any node may still run such a release.
     pub(super) async fn check_level(&self, level: u32) -> Result<()> {
-        // This node may just be lagging.
+        // This node's state may be lagging, so check an up-to-date state before refusing.
         if level == level::FIRST
             || self.node.applied.state().header().level >= level
             || self.read(None).await?.header().level >= level
@@ -201,7 +201,7 @@ pub(super) fn namespace(name: String) -> String {
     if name.is_empty() { NAMESPACE_DEFAULT.to_owned() } else { name }
 }
 
-/// The value of a numeric field in which 0 asks for the default.
+/// Returns `asked`, or `default` if `asked` is 0.
 pub(super) fn or_default(asked: u64, default: u64) -> u64 {
     if asked == 0 { default } else { asked }
 }

@@ -17,7 +17,7 @@ pub(crate) trait ConnectorCommand {
 pub(crate) trait ConnectorReply: Sized {
     fn wrap(self) -> Reply;
 
-    /// Fails for the reply of another connector.
+    /// Extracts this connector's reply. Fails if the reply belongs to another connector.
     fn unwrap_from(reply: Reply) -> Result<Self, Status>;
 }
 

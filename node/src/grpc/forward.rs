@@ -14,7 +14,7 @@ use crate::tasks::members;
 const FORWARDED: &str = "holdfast-forwarded";
 
 impl Call {
-    /// The leader, if it is another node and this call was not forwarded already.
+    /// Returns the leader, unless this node is the leader or the call was already forwarded.
     pub(super) fn leader_elsewhere(&self) -> Option<Member> {
         let Leader::Other(id) = self.node.lead.borrow().leader else {
             return None;

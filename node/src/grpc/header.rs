@@ -16,7 +16,7 @@ use crate::runtime::{self, Instant};
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// Upper limit on any call's timeout.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
-/// The caller's timeout divided by this number is reserved for sending the response. The caller then gets the node's
+/// The node reserves 1/`RETURN_SHARE` of the caller's timeout for sending the response. The caller then gets the node's
 /// answer before the caller's own deadline expires.
 const RETURN_SHARE: u32 = 20;
 
@@ -38,7 +38,7 @@ pub(crate) fn deadline(metadata: &MetadataMap) -> Instant {
 
 /// Sets a call's timeout in its metadata.
 pub(crate) fn set_timeout(metadata: &mut MetadataMap, timeout_ms: u64) {
-    // The format allows eight digits. In milliseconds, that is more than a day.
+    // The timeout format allows eight digits, enough for more than a day in milliseconds.
     let timeout = format!("{}m", timeout_ms.min(99_999_999));
     metadata.insert("grpc-timeout", timeout.parse().expect("digits and a letter"));
 }

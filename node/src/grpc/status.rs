@@ -1,9 +1,9 @@
 //! The single mapping from errors to gRPC statuses.
 //!
 //! Every status carries an `ErrorInfo` with a stable reason and metadata. The metadata contains `applied`, `reach`, the
-//! fields of the response header, and the fields of the refusal. `applied` is `no`, or `unknown` for a write that may
-//! have been applied. `reach` says what a `no` implies for other attempts of the call. Clients decide by `applied` and
-//! `reach`, never by the text. See `common.proto` for the contract.
+//! fields of the response header, and the fields of the refusal. `applied` is `unknown` for a write that may have been
+//! applied, and `no` otherwise. If `applied` is `no`, `reach` says what the refusal implies for other attempts of the
+//! call. Clients base their decisions on `applied` and `reach`, never on the text. See `common.proto` for the contract.
 
 use std::collections::HashMap;
 
@@ -23,9 +23,9 @@ const DOMAIN: &str = "holdfast";
 /// Whether the call may have changed anything.
 #[derive(Clone, Copy)]
 enum Applied {
-    /// No: the call was refused.
+    /// Nothing changed, because the call was refused.
     No(Reach),
-    /// No: this node cannot execute the call now. The call may succeed on another node, or later.
+    /// Nothing changed, because this node cannot execute the call now. The call may succeed on another node, or later.
     NotHere,
     Unknown,
 }
@@ -93,7 +93,7 @@ impl Node {
         self.status(failure, revision)
     }
 
-    /// Like `refused`, at the revision that this node has applied.
+    /// Like `refused`, but uses the revision that this node has applied.
     pub(super) fn refused_now(&self, refusal: &Refusal) -> Status {
         self.refused(refusal, self.applied.state().header().revision)
     }
@@ -262,7 +262,7 @@ impl Node {
         self.status_here(Failure { fields, ..Failure::new(code, reason, message) })
     }
 
-    /// The status of a load that needs a body that is damaged on this node. Clients try another node.
+    /// The status of a load that needs a body whose local copy is damaged. Clients then try another node.
     pub(super) fn copy_damaged(&self, object: u64, cause: &std::io::Error) -> Status {
         let node = self.peers.own().node_id;
         let message = format!("object {object} cannot be read on n{node}: {cause}");

@@ -42,7 +42,6 @@ impl Alarms {
         }
     }
 
-    /// Whether an alarm is raised.
     pub(crate) fn is_raised(&self, name: &str) -> bool {
         locked(&self.raised).contains_key(name)
     }

@@ -26,7 +26,7 @@ pub fn ago(unix_ms: u64, now: Duration) -> String {
     format!("{} ago", human(now.saturating_sub(Duration::from_millis(unix_ms))))
 }
 
-/// Formats a round trip or a sync, which may take less than a millisecond: `0.3 ms`, `160 ms`.
+/// Formats a round-trip or sync time, which may be below a millisecond: `0.3 ms`, `160 ms`.
 pub fn fine(duration: Duration) -> String {
     match fine_millis(duration) {
         ms if ms < 9.95 => format!("{ms:.1} ms"),

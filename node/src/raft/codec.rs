@@ -86,7 +86,7 @@ pub(crate) fn decode_record(index: u64, record: &Bytes) -> io::Result<Entry> {
     Ok(Entry { log_id, payload })
 }
 
-/// The log id of a record, without its payload.
+/// Reads the log id of a record without decoding the payload.
 pub(crate) fn record_log_id(index: u64, record: &[u8]) -> io::Result<LogId> {
     if record.len() < RECORD_HEADER_BYTES {
         return Err(corrupt("log record", format!("{} bytes at index {index}", record.len())));

@@ -1,6 +1,7 @@
 //! Converts between openraft's types and the peer protocol.
 //!
-//! All input is validated. A missing field causes an error that names it, and never gets a default.
+//! All input is validated. A missing field is never given a default: the conversion fails with an error that names the
+//! field.
 
 use holdfast_proto::peer;
 use openraft::EntryPayload;

@@ -1,4 +1,5 @@
-//! A node's identity towards its peers, and the errors of calls between them, independent of the transport.
+//! The identity that a node presents to its peers, and the errors of calls between nodes. Both are independent of the
+//! transport.
 
 use std::sync::atomic::AtomicU64;
 
@@ -11,7 +12,7 @@ pub(crate) struct Own {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,
     pub(crate) incarnation: u64,
-    /// Random for each start.
+    /// A random number, chosen anew at each start.
     pub(crate) nonce: u64,
     /// The boot count of the data directory, starting at 1.
     pub(crate) starts: u64,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::storage::image::Image;
 
 openraft::declare_raft_types!(
-    /// How Holdfast instantiates openraft.
+    /// The type configuration that Holdfast passes to openraft.
     pub(crate) TypeConfig:
         D = Batch,
         R = Replies,
@@ -52,8 +52,8 @@ pub(crate) struct Member {
     pub(crate) peer_endpoint: String,
     /// Where clients reach the member, as host:port.
     pub(crate) client_endpoint: String,
-    /// A random number chosen when the member's data directory was created. Distinguishes a wiped directory from the
-    /// old one.
+    /// A random number chosen when the member's data directory was created. The number distinguishes a wiped directory
+    /// from the directory before the wipe.
     pub(crate) incarnation: u64,
     /// Whether to promote the member to voter once it has caught up.
     pub(crate) promote: bool,
@@ -78,7 +78,7 @@ impl From<Member> for StoredMember {
 
 impl From<StoredMember> for Member {
     fn from((peer, client_endpoint, incarnation, promote, removed): StoredMember) -> Member {
-        // Every endpoint ends with a port.
+        // Every endpoint ends with a port, so text that contains a colon is not a key.
         let parts = peer.rsplit_once('#').filter(|(_, key)| !key.contains(':'));
         let (peer_endpoint, key) = parts.unwrap_or((&peer, ""));
         let (peer_endpoint, key) = (peer_endpoint.to_owned(), key.to_owned());

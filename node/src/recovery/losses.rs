@@ -16,7 +16,7 @@ const NAMED_MAX: usize = 10;
 /// Possibly acknowledged data that can no longer be read from a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Losses {
-    /// The tail of the log, if that tail cannot be applied.
+    /// The entries at the end of the log that cannot be applied, if there are any.
     pub entries: Option<LostEntries>,
     /// The stored objects whose bodies are damaged, by namespace and id.
     pub objects: Vec<LostObject>,
@@ -48,7 +48,7 @@ pub struct LostObject {
     bodies: Vec<Hash>,
 }
 
-/// What to do about damage.
+/// Says how to handle the damage found in a directory.
 #[derive(Clone, Debug, Default)]
 pub struct Salvage {
     /// Whether to continue without the lost data.
@@ -65,7 +65,7 @@ impl Salvage {
 }
 
 impl Losses {
-    /// Reads every body of a state.
+    /// Finds the losses by reading every body that the state refers to.
     pub(super) fn find(
         state: &State,
         entries: Option<LostEntries>,
@@ -117,7 +117,7 @@ impl Losses {
         ))
     }
 
-    /// Removes everything that needs a damaged body from a state, and returns the removed objects.
+    /// Removes everything from the state that needs a damaged body, and returns the removed objects.
     pub(super) fn remove_from(&self, state: &mut State) -> Result<Vec<LostObject>, Fault> {
         let lost = self.bodies.iter().copied().map(holdfast_machine::Hash).collect();
         let object = |(namespace, found): (String, objects::Found)| {

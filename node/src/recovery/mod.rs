@@ -29,7 +29,7 @@ use successor::{Origin, Target};
 /// Reads a backup and checks all its checksums, in constant memory.
 ///
 /// # Errors
-/// `bad-backup`, `newer-format`, or `local-files` if it cannot be read.
+/// `bad-backup`, `newer-format`, or `local-files` if the file cannot be read.
 pub fn check(file: &Path) -> Result<Head, ServeError> {
     File::open(file).and_then(backup::check).map_err(|error| unreadable(file, &error))
 }
@@ -44,7 +44,7 @@ pub fn restore(file: &Path, data_dir: &Path, clock: Clock) -> Result<(Head, Foun
     restore_from(opened, file, data_dir, clock)
 }
 
-/// Like [`restore`], but reads `file` only once, so `file` may be a pipe. Errors call the file `name`.
+/// Like [`restore`], but reads `file` only once, so `file` may be a pipe. Error messages refer to the file as `name`.
 ///
 /// # Errors
 /// The same as [`restore`].

@@ -72,8 +72,8 @@ impl Survivor {
     /// release is migrated, as at startup.
     ///
     /// # Errors
-    /// `data-dir-in-use` while its node runs, `no-cluster-here`, `store-damaged` if its stored state cannot be read, or
-    /// the errors of `work`.
+    /// `data-dir-in-use` while the directory's node runs, `no-cluster-here`, `store-damaged` if the stored state cannot
+    /// be read, or the errors of `work`.
     pub fn open<T>(
         path: &Path,
         work: impl FnOnce(Survivor) -> Result<T, ServeError>,
@@ -169,7 +169,7 @@ impl Survivor {
     }
 
     /// Writes a backup. Call [`Survivor::salvage`] first. `emit` receives the next bytes of the file, the number of
-    /// bytes done, and the total.
+    /// bytes processed so far, and the total number of bytes.
     ///
     /// # Errors
     /// The errors of `emit`, or `InvalidData` if a body has been damaged since the survey.
@@ -191,7 +191,7 @@ impl Survivor {
     /// The same as [`restore`](super::restore).
     pub fn recover(self, into: &Path, clock: Clock) -> Result<Founded, ServeError> {
         let state = &self.replayed.state;
-        // A damaged key must not prevent the recovery. In that case the new node gets a new key.
+        // A damaged key must not prevent the recovery. If the key is damaged, the new node gets a new key.
         let trust = self.dir.trust().ok();
         let origin = Origin {
             unix_ms: self.survey.unix_ms.unwrap_or(0),
@@ -230,8 +230,8 @@ fn keep_owner<T>(
     done.and_then(|done| given.map(|()| done))
 }
 
-/// The user that a directory's node runs as. The directory itself may be the root of a volume, and belong to another
-/// user.
+/// The user that a directory's node runs as. The directory itself may belong to another user, because the directory may
+/// be the root of a volume.
 fn owner(path: &Path) -> Option<Owner> {
     Owner::of(&path.join("IDENTITY"))
 }

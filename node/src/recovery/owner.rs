@@ -1,4 +1,4 @@
-//! Hands files that root wrote in a data directory back to the node's user.
+//! Gives the node's user ownership of the files that root wrote in a data directory.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::{MetadataExt as _, lchown};
@@ -29,13 +29,13 @@ impl Owner {
         self.user
     }
 
-    /// If root owns a directory, changes the directory's owner. Its contents are left alone.
+    /// Changes the owner of a directory if root owns it. The directory's contents are left alone.
     pub(super) fn give_dir(self, dir: &Path) -> Result<(), ServeError> {
         // If the path is a symlink, the trailing dot makes the call follow it to the directory.
         self.give(&dir.join(".")).map_err(|error| self.failed(dir, &error))
     }
 
-    /// Changes the owner of the node's files that root owns. Other files in the directory are left alone.
+    /// Changes the owner of each node file that belongs to root. Other files in the directory are left alone.
     pub(super) fn give_files(self, dir: &Path) -> Result<(), ServeError> {
         self.give_below(dir, is_of_node).map_err(|error| self.failed(dir, &error))
     }
@@ -54,7 +54,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Does not follow symlinks.
+    /// Changes the owner of `path`, without following symlinks.
     fn give(self, path: &Path) -> io::Result<()> {
         match fs::symlink_metadata(path)?.uid() {
             ROOT => lchown(path, Some(self.user), Some(self.group)),

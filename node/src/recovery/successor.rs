@@ -25,7 +25,7 @@ use crate::store::{Building, DataDir, Identity, LogStore, Network, StateStore, T
 const NODE_ID: u64 = 1;
 /// A directory with only these entries counts as empty. The file system or a refused start creates them.
 const NOTHING: [&str; 3] = ["lost+found", "LOCK", "CURRENT"];
-/// How far the clock of another machine may be ahead, in milliseconds.
+/// Maximum time by which another machine's clock may be ahead, in milliseconds.
 const SKEW_MS_MAX: u64 = 60_000;
 
 /// The first node of a restored or recovered cluster.
@@ -60,13 +60,13 @@ pub(super) struct Origin {
     pub(super) unix_ms: u64,
     /// Whether the old cluster allowed plain text beyond loopback. Backups do not record this setting.
     pub(super) is_insecure: bool,
-    /// The old cluster. Nodes and clients must refuse the old cluster once they meet the new one.
+    /// The old cluster. Nodes and clients must refuse the old cluster once they have contacted the new cluster.
     pub(super) replaces: Option<Uuid>,
     /// The key of the surviving node. Old nodes of a secured cluster only trust a key that they know.
     pub(super) key: Option<Vec<u8>>,
 }
 
-/// Receives a body of the old state.
+/// A callback that receives one body of the old state.
 pub(super) type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 /// A locked directory that was empty. If this value is dropped before an identity is written, the directory is emptied
@@ -140,8 +140,8 @@ impl Target {
         })
     }
 
-    /// Writes TRUST, and returns the fingerprint for the member's row. The admin's credential file may have been lost
-    /// with the old disks, so the first start of a secured cluster adds an admin.
+    /// Writes TRUST, and returns the fingerprint for the member's row. The first start of a secured cluster adds an
+    /// admin, because the admin's credential file may have been lost with the old disks.
     fn protect(&self, network: Network, key: Option<Vec<u8>>) -> Result<String, ServeError> {
         let (key, is_secured) =
             (key.unwrap_or_else(certificates::new_key), network == Network::Secured);
@@ -182,13 +182,13 @@ impl Target {
 impl Drop for Target {
     fn drop(&mut self) {
         if self.0.identity().is_none() {
-            // If removal fails, the next attempt reports the leftovers, and no node starts there.
+            // If removal fails, the next attempt reports the leftover files, and no node starts in the directory.
             let _ = self.0.remove_stores();
         }
     }
 }
 
-/// The number at which the new cluster starts counting.
+/// The number at which the new cluster's revisions, ids and fences start.
 fn floor(now_ms: u64, origin_ms: u64, revision: u64) -> Result<u64, ServeError> {
     let floor = now_ms.saturating_mul(1000);
     if now_ms + SKEW_MS_MAX < origin_ms || floor <= revision {
@@ -203,7 +203,7 @@ fn floor(now_ms: u64, origin_ms: u64, revision: u64) -> Result<u64, ServeError> 
     Ok(floor)
 }
 
-/// An id that [succeeds](holdfast_proto::succeeds) the old one.
+/// Returns a cluster id that [succeeds](holdfast_proto::succeeds) the old id.
 fn id_after(old: Uuid, now_ms: u64) -> Uuid {
     let old_ms = old.as_u64_pair().0 >> 16;
     let new = Builder::from_unix_timestamp_millis(now_ms.max(old_ms + 1), &rand::random());

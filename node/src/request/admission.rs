@@ -1,7 +1,7 @@
-//! The admission queue, which limits the number of waiting calls and the bytes that they hold.
+//! The admission queue, which limits the number of waiting calls and their total size in bytes.
 //!
 //! Invariant: an admitted call is never evicted. A rejected call is told the current usage and the limit. Dropping a
-//! place frees it.
+//! place in the queue frees that place.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,13 +18,12 @@ pub(crate) struct AdmissionQueue {
     turned_away: Arc<AtomicU64>,
 }
 
-/// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// What the calls wait for. In messages, this text follows the word "waiting".
     pub(crate) waiting: &'static str,
     pub(crate) calls_max: usize,
-    /// Limit on the total bytes of all calls. Any single call is smaller.
+    /// Maximum total size of the calls, in bytes. Any single call is smaller than this limit.
     pub(crate) bytes_max: usize,
 }
 
@@ -83,7 +82,7 @@ impl AdmissionQueue {
         self.limits.calls_max - self.calls.available_permits()
     }
 
-    /// The bytes held by waiting calls.
+    /// Total size of the waiting calls, in bytes.
     pub(crate) fn taken_bytes(&self) -> usize {
         self.limits.bytes_max - self.bytes.available_permits()
     }

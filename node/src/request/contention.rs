@@ -2,10 +2,10 @@
 //!
 //! A client reads a value and writes it back only if the value is unchanged. If many clients do this at once, one
 //! succeeds and the others waste their work. So the leader makes the clients take turns. If a client's comparison fails
-//! twice in a row, the client gets the newest value in the answer and keeps its turn. Its next write then succeeds. No
-//! request waits for a caller that tries only once.
+//! twice in a row, the client gets the newest value in the answer and keeps its turn. That client's next write then
+//! succeeds. No request waits for a caller that tries only once.
 //!
-//! The turns only decide the order. Every write is still compared with the stored value.
+//! The turns only decide the order of the writes. Every write is still compared with the stored value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -16,24 +16,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::runtime::{self, Instant, locked};
 
-/// How long a client keeps its turn after a failed comparison. In that time it must read the answer and perhaps the
-/// value, and write again.
+/// How long a client keeps its turn after a failed comparison. In that time the client must read the answer, read the
+/// value if needed, and write again.
 const KEPT_MAX: Duration = Duration::from_millis(5);
-/// The longest that a request waits for its turn. This is below the shortest client timeout.
+/// Maximum time that a request waits for its turn. This limit is below the shortest client timeout.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// How long a session is remembered after its comparison failed.
 const LOST_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of sessions remembered per value. Most of those sessions may have ended.
 const LOST_SESSIONS_MAX: usize = 4096;
 
-/// The values with recent contention. Clones share them.
+/// The set of values with recent contention. Clones share the set.
 #[derive(Clone, Default)]
 pub(crate) struct Contention(Arc<Mutex<Values>>);
 
 #[derive(Default)]
 struct Values {
     values: BTreeMap<Vec<u8>, Value>,
-    /// When uncontended values were last swept.
+    /// When the values without recent contention were last dropped.
     swept: Option<Instant>,
     kept: u64,
 }
@@ -161,7 +161,7 @@ mod tests {
         contention.take(&request).await.expect("it compares")
     }
 
-    /// The turn, if it is free now. No timer can fire meanwhile, because nothing is awaited.
+    /// Returns the turn if it is free now. No timer can fire during the call, because nothing is awaited.
     fn comes(contention: &Contention, session: u64) -> Option<Turn> {
         take(contention, session).now_or_never()
     }

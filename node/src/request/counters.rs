@@ -13,7 +13,7 @@ use super::read::ReadFailed;
 /// The label `outcome`.
 pub(crate) type Outcome = [(&'static str, &'static str); 1];
 
-/// The label `reason`. Its values are constants, so their number is bounded.
+/// The label `reason`. The label's values are constants, so the number of values is bounded.
 pub(crate) type Reason = [(&'static str, &'static str); 1];
 
 /// The outcomes of writes, as reported to their callers.
@@ -39,7 +39,7 @@ impl Default for Counters {
     fn default() -> Counters {
         let counters = Counters {
             writes: Family::default(),
-            // Half a millisecond to 16 s: from one sync to a call that waited for an election.
+            // The buckets range from 0.5 ms (one sync) to 16 s (a call that waited for an election).
             write_seconds: Histogram::new(exponential_buckets(0.0005, 2.0, 16)),
             reads: Family::default(),
             refusals: Family::default(),

@@ -1,4 +1,4 @@
-//! Forwards client writes from a follower to the leader, in one hop and pipelined on one stream.
+//! Forwards client writes from a follower to the leader. The writes take one hop, and are pipelined on one stream.
 //!
 //! Invariant: if the stream breaks for any reason after a request was passed to it, the outcome is *unknown*. Only a
 //! request that never reached the stream is *not proposed*.
@@ -21,8 +21,8 @@ use crate::raft::peer::PeerError;
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::runtime::{self, Instant};
 
-/// Limits on forwarded requests, counted from arrival to answer. Further requests are refused as overloaded. The byte
-/// limit fits 256 values of maximum length.
+/// Limits on the forwarded requests that have arrived and have no answer yet. Further requests are refused as
+/// overloaded. The byte limit is large enough for 256 values of maximum length.
 const IN_FLIGHT: Limits =
     Limits { waiting: "for the leader's answer", calls_max: 16_384, bytes_max: 256 << 20 };
 /// Maximum number of requests queued for the connection.
@@ -78,7 +78,7 @@ impl Forwarder {
         let request = Bytes::from(encoded);
         let outgoing =
             Outgoing { leader, request, timeout_ms, owed: Owed { answer, _place: place } };
-        // The channel is as large as the admission queue, so this fails only when the node stops.
+        // The channel is as large as the admission queue, so sending fails only when the node stops.
         self.queue
             .try_send(outgoing)
             .map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
@@ -187,7 +187,7 @@ fn attempt(outcome: Option<Outcome>) -> Attempt {
 
 fn break_off(stream: OpenStream, cause: &str) {
     for owed in stream.owed.into_values() {
-        // It is fine if the caller is gone: it knows that the outcome is unknown.
+        // It is fine if the caller is gone: the caller already treats the outcome as unknown.
         let _ = owed.answer.send(Err(Failed::Unknown(cause.to_owned())));
     }
 }
@@ -231,7 +231,8 @@ fn not_proposed_to_wire(reason: NotProposed, message: String) -> peer::NotPropos
     not
 }
 
-/// Decodes the reason. An unknown reason comes from a newer node, and a retry is safe, as for all other reasons.
+/// Decodes why a request was not proposed. An unknown reason comes from a newer node. A retry is safe for every reason,
+/// including an unknown one.
 fn reason_from_wire(not: &peer::NotProposed) -> NotProposed {
     let (actual, asked, allowed) = (not.actual_bytes, not.asked_bytes, not.allowed_bytes);
     match not.reason.as_str() {

@@ -21,11 +21,12 @@ use crate::raft::replication::inbox::Inbox;
 use crate::raft::storage::machine::Applied;
 use crate::runtime::{self, Aside, Instant, watch};
 
-/// How many round trips a distant leader may stay silent. Applies only if longer than the election timeout.
+/// Number of round trips for which a distant leader may stay silent. If the election timeout is longer, the election
+/// timeout applies instead.
 pub(crate) const SILENT_TRIPS: u32 = 3;
 /// How often a node checks whether its silent leader is back: one heartbeat interval.
 const SILENT_LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Timer resolution. A check that must run after a given time is scheduled this much later.
+/// Timer resolution. A check that must run after a given time is scheduled for that time plus this margin.
 const FINEST: Duration = Duration::from_millis(1);
 
 /// What one node knows about the leader.
@@ -36,18 +37,19 @@ pub(crate) struct Lead {
     pub(crate) leader: Leader,
     /// When the term or the leader last changed.
     pub(crate) since: Instant,
-    /// The number of terms in which this process has known a leader. The next field is the last such term.
+    /// The number of terms in which this process has known a leader. The next field holds the last of those terms.
     pub(crate) changes: u64,
     led_term: u64,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Leader {
-    /// No leader, or none heard from recently. Also used while this node has won but is not ready yet.
+    /// There is no leader, or no leader was heard from recently. Also used while this node has won an election but is
+    /// not ready yet.
     None,
-    /// This node, ready to accept calls.
+    /// This node is the leader, and is ready to accept calls.
     Me(Arc<Epoch>),
-    /// Another node.
+    /// Another node is the leader.
     Other(u64),
 }
 
@@ -141,12 +143,12 @@ pub(crate) fn follow(
     receiver
 }
 
-/// The result of checking Raft's state.
+/// What a check of Raft's state has found out about the leader.
 enum Learned {
     Me(Arc<Epoch>),
     /// This node has won the election, but has not applied the first entry of its term.
     NotReady,
-    /// Another node leads and was heard from. Without further messages, that leader counts as silent after this time.
+    /// Another node leads and was heard from. That leader counts as silent if it sends nothing in the remaining time.
     Other {
         leader: u64,
         left: Duration,

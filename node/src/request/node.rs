@@ -30,12 +30,12 @@ use crate::raft::storage::machine::{Applied, applied_index};
 use crate::runtime::{self, Instant, Pace, watch};
 use crate::store::{DataDir, LogStore, StateStore};
 
-/// Limits on the calls held while there is no leader. Further calls are refused as overloaded. Enough for 64
-/// connections with 256 requests each, or for 64 values of maximum length.
+/// Limits on the calls held while there is no leader. Further calls are refused as overloaded. The limits are large
+/// enough for 64 connections with 256 requests each, or for 64 values of maximum length.
 const HELD: Limits = Limits { waiting: "for a leader", calls_max: 16_384, bytes_max: 64 << 20 };
-/// Maximum number of leases attached to one node. Each needs a task.
+/// Maximum number of leases attached to one node. Each attached lease needs a task.
 const ATTACHED_MAX: usize = 4096;
-/// Larger forwarded requests are decoded on another thread, so that they do not delay heartbeats.
+/// Forwarded requests above this size are decoded on another thread, so that they do not delay heartbeats.
 const DECODED_IN_PLACE_MAX: usize = 256 << 10;
 /// Pause before a retry, for example when the leader is not ready yet. A leader change ends the pause early.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -60,18 +60,18 @@ pub(crate) struct Node {
     pub(crate) quota: Arc<Quota>,
     /// One permit for each lease that may still be attached to this node.
     pub(crate) attachable: Arc<Semaphore>,
-    /// Set when the node starts closing client connections. After that, a broken connection says nothing about the
-    /// client.
+    /// Set when the node starts closing client connections. From then on, a broken connection does not mean that the
+    /// client has failed.
     pub(crate) closing: watch::Sender<bool>,
     pub(crate) counters: Counters,
-    /// Held during a membership change, even while it waits for a quorum, so that changes happen one at a time.
+    /// Makes membership changes happen one at a time. Held for a whole change, including the wait for a quorum.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) pace: Arc<Pace>,
     pub(crate) alarms: Alarms,
     /// Set once, when the node decides to stop itself.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
     pub(crate) tasks: runtime::Tasks,
-    /// Stays locked until the node is dropped.
+    /// The data directory, which stays locked until the node is dropped.
     pub(crate) dir: DataDir,
 }
 
@@ -101,9 +101,9 @@ impl Node {
         });
     }
 
-    /// Stops the node permanently, because other nodes know that its directory lacks data that it promised to keep.
+    /// Stops the node permanently, because other nodes know that this node has lost data that it promised to keep.
     pub(crate) fn has_forgotten(&self, what: String) {
-        // Stopping takes a moment, during which the node must not vote or acknowledge anything.
+        // Stopping takes a moment. In that time the node must not vote or acknowledge anything.
         self.raft.runtime_config().elect(false);
         self.peers.roster().forget(&what);
         self.stop_for(what);
@@ -181,7 +181,8 @@ impl Node {
         }
     }
 
-    /// Returns a state that includes every acknowledged write. If `local` is set, returns the local state as it is.
+    /// Returns a state that includes every acknowledged write. If `local` is set, returns this node's current state
+    /// instead.
     pub(crate) async fn read(&self, local: bool, deadline: Instant) -> Result<State, ReadFailed> {
         let state = match local {
             true => Ok(self.applied.state()),
@@ -192,9 +193,10 @@ impl Node {
     }
 
     /// The term and index that a linearizable read on another node must see. The error says why this node cannot
-    /// provide them.
+    /// provide the term and index.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Result<(u64, u64), &'static str> {
-        // The leader must be ready. Before it applies its first entry, it does not know what earlier leaders committed.
+        // The leader must be ready. A leader does not know what earlier leaders committed until it has applied its own
+        // first entry.
         let Leader::Me(epoch) = self.lead.borrow().leader.clone() else {
             return Err("this node is not the leader");
         };
@@ -223,7 +225,8 @@ impl Node {
         };
         match runtime::until(deadline, attempt).await {
             Some(attempt) => attempt,
-            // A call that waits for a leader gives up slightly before the deadline, so this request may be in flight.
+            // The request may be in flight, because a call that is still waiting for a leader gives up before the
+            // deadline.
             None => Err(Failed::Unknown("no answer before the deadline".to_owned())),
         }
     }
@@ -252,7 +255,7 @@ fn left_behind() -> Failed {
     Failed::Unknown("the leader changed during the call".to_owned())
 }
 
-/// Returns once this node is in a later term, or no longer leads in its term.
+/// Returns once this node has moved past `term`, or no longer leads in `term`.
 async fn moved_on(lead: &mut watch::Receiver<Lead>, term: u64) {
     let led = matches!(lead.borrow().leader, Leader::Me(_));
     let moved =
@@ -289,7 +292,7 @@ impl Node {
             )),
         };
         if attempt.is_ok() {
-            // A client that wrote through the forwarding node may read from that node next.
+            // A client that wrote through the forwarding node may send its next read to that node.
             self.peers.roster().notices.hurry(applied_index(&self.applied.state()));
         }
         peer::ForwardResponse { id: request.id, outcome: Some(forward::outcome_to_wire(attempt)) }

@@ -32,8 +32,8 @@ use crate::raft::types::Batch;
 use crate::runtime::{self, locked, watch};
 use crate::store::sync;
 
-/// Limits on the requests waiting for the proposer. Further requests are refused as overloaded. Enough for 64
-/// connections with 256 requests each, or for 256 values of maximum length.
+/// Limits on the requests waiting for the proposer. Further requests are refused as overloaded. The limits are large
+/// enough for 64 connections with 256 requests each, or for 256 values of maximum length.
 const QUEUE: Limits = Limits { waiting: "to be proposed", calls_max: 16_384, bytes_max: 256 << 20 };
 /// Maximum number of entries in flight. A higher limit would make entries smaller without making calls faster. The log
 /// writer syncs everything that is queued, and this many entries keep the writer busy.
@@ -44,7 +44,7 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 4;
 pub(crate) enum Failed {
     /// The request was not proposed and never will be, so a retry is safe.
     NotProposed { reason: NotProposed, message: String },
-    /// The request may have been proposed. Only a retry with the same seq can find out.
+    /// The request may have been proposed. Only a retry with the same seq can determine the outcome.
     Unknown(String),
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Proposer {
 
 struct Pending {
     request: Request,
-    /// Held until the request is part of an entry.
+    /// The request's place in the admission queue, held until the request is part of an entry.
     _place: Place,
     /// How many entries had been proposed when the request arrived.
     entries_before: u64,
@@ -145,7 +145,7 @@ impl Proposer {
         let turn = self.contention.take(&request).await;
         let pending =
             Pending { request, _place: place, entries_before, through_log: false, answer };
-        // The channel has capacity for every admitted request, so this fails only when the node stops.
+        // The channel has capacity for every admitted request, so sending fails only when the node stops.
         let sent = self.queue.try_send(pending);
         sent.map_err(|_| Failed::not_proposed(NotProposed::Stopping, "this node is stopping"))?;
         let attempt =
@@ -158,7 +158,7 @@ impl Proposer {
         attempt
     }
 
-    /// Proposes an entry without requests, which advances the clock and expires anything that is due.
+    /// Proposes an entry without requests. The entry advances the clock and expires anything that is due.
     pub(crate) async fn tick(raft: &Raft, epoch: &Epoch) {
         let entry =
             Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests: Vec::new() };
@@ -209,7 +209,7 @@ impl Worker {
             };
             let permit = Arc::clone(&self.in_flight).acquire_owned().await;
             let permit = permit.expect("this semaphore is never closed");
-            // Yield, so that requests that have reached the node but not this queue can join the entry.
+            // Yield, so that requests already on their way to this queue within the node can join the entry.
             runtime::yield_now().await;
             let Leader::Me(epoch) = self.lead.borrow().leader.clone() else {
                 reject_all(first, &mut queue);
@@ -221,7 +221,7 @@ impl Worker {
                 && open.bytes < limits::BATCH_BYTES_MAX
             {
                 let Ok(pending) = queue.try_recv() else { break };
-                // An entry may hold only one large request. A second one starts the next entry.
+                // An entry may hold only one large request. A second large request starts the next entry.
                 let bytes = pending.request.encoded_len_hint();
                 if !open.requests.is_empty() && open.bytes + bytes > limits::BATCH_BYTES_MAX {
                     next = Some(pending);
@@ -240,8 +240,8 @@ impl Worker {
             // The caller is gone, and may retry if it wants to.
             return;
         }
-        // Confirmed means two things. A quorum has followed this leader since the request arrived. And no write that
-        // the request depends on was in flight before the state was read.
+        // A request is confirmed if two conditions hold. First, a quorum has followed this leader since the request
+        // arrived. Second, no write that the request depends on was in flight before the state was read.
         let is_confirmed = self.counters.committed.load(Ordering::Relaxed) > pending.entries_before
             && is_quiet(&self.keys_in_flight, &pending.request);
         let state = self.applied.state();
@@ -290,9 +290,9 @@ impl Worker {
         let _ = answer.send(Ok(Response { revision, outcome }));
     }
 
-    /// Waits for a quorum to confirm the leader, and then tries to answer without an entry. This works if the state
-    /// still gives the same answer, and no write that the answer depends on is in flight. Otherwise the request goes
-    /// through the log.
+    /// Waits for a quorum to confirm the leader, and then tries to answer without an entry. No entry is needed if the
+    /// state still gives the same answer, and no write that the answer depends on is in flight. Otherwise the request
+    /// goes through the log.
     fn answer_behind_barrier(&self, mut pending: Pending) {
         let reads = self.reads.clone();
         let applied = Arc::clone(&self.applied);
@@ -309,7 +309,7 @@ impl Worker {
             }
             pending.through_log = true;
             if let Some(queue) = requeue.upgrade() {
-                // This fails only when the node stops. The caller then learns that nothing was proposed.
+                // Sending fails only when the node stops. The caller then learns that nothing was proposed.
                 let _ = queue.send(pending).await;
             }
         });
@@ -390,12 +390,12 @@ fn reject_all(first: Pending, queue: &mut mpsc::Receiver<Pending>) {
 
 fn fail_all(answers: Vec<oneshot::Sender<Attempt>>, failed: &Failed) {
     for answer in answers {
-        // It is fine if the caller has given up: it knows that the outcome is unknown.
+        // It is fine if the caller has given up: the caller already treats the outcome as unknown.
         let _ = answer.send(Err(failed.clone()));
     }
 }
 
-/// Whether none of the writes in flight affects an answer that is given without an entry.
+/// Whether the writes in flight cannot affect an answer that the request gets without a log entry.
 fn is_quiet(keys_in_flight: &KeysInFlight, request: &Request) -> bool {
     let keys_in_flight = locked(keys_in_flight);
     let relies_on = request.relies_on();

@@ -2,8 +2,8 @@
 //!
 //! Reads wait in a queue. A task takes all waiting reads and asks the leader, locally or over the network, for its
 //! commit index as confirmed by a quorum. The task waits until this node has applied that index, and then releases the
-//! reads. Reads that arrive in the meantime join the next round, so a round never serves a read that began after the
-//! round.
+//! reads. Reads that arrive in the meantime join the next round, so a round never serves a read that arrived after the
+//! round began.
 //!
 //! There are no lease reads: a restarted voter votes immediately, so a leader lease guarantees nothing.
 
@@ -26,17 +26,17 @@ use crate::runtime::{self, Instant, watch};
 
 /// Maximum number of waiting reads. Further reads are refused as overloaded.
 const WAITING_MAX: usize = 16_384;
-/// The round trips of one round on a follower: one to the leader, one from the leader to a quorum, one for the entries
-/// in flight, and one to connect.
+/// Number of round trips in one read round on a follower: one to the leader, one from the leader to a quorum, one for
+/// the entries in flight, and one to connect.
 const ROUND_TRIPS: u32 = 4;
 /// Timeout for one round between nearby nodes. A timeout is needed because a leader that has lost its quorum never
-/// answers. It is longer than an election, to avoid needless retries.
+/// answers. The timeout is longer than an election, to avoid needless retries.
 const ROUND_MAX: Duration = Duration::from_millis(1000);
 /// Pause after a round that failed immediately, for example because the leader has just stepped down.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// If a node's Raft has not reached the leader's term after this long, it is blocked on its disk and cannot apply
-/// committed entries. A healthy disk saves a term in milliseconds.
+/// Maximum time for this node's Raft to reach the leader's term. A Raft that takes longer is blocked on its disk and
+/// cannot apply committed entries. A healthy disk saves a term in milliseconds.
 const BEHIND_MAX: Duration = Duration::from_millis(200);
 
 /// Why a linearizable read failed. A failed read changes nothing.
@@ -98,18 +98,18 @@ impl Reads {
         self.confirmer.confirm_here(runtime::now() + self.round_max()).await
     }
 
-    /// How long one round may take on the measured links.
+    /// Timeout for one read round, based on the measured round-trip times of the links.
     pub(crate) fn round_max(&self) -> Duration {
         self.confirmer.round_max()
     }
 
-    /// The index that a linearizable read must see, if this node leads and a quorum confirms it.
+    /// The index that a linearizable read must see, if a quorum confirms that this node is the leader.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Option<u64> {
         self.confirmer.read_index(deadline).await
     }
 }
 
-/// The context for a round. It holds no sender for the queue of reads, so that the queue can close.
+/// The context for a read round. The context holds no sender for the queue of reads, so that the queue can close.
 #[derive(Clone)]
 struct Confirmer {
     raft: Raft,
@@ -142,12 +142,12 @@ async fn rounds(
             runtime::select! {
                 is_confirmed = round => if is_confirmed { break Ok(()) },
                 () = confirmer.stays_behind(term) => break Err(ReadFailed::Behind),
-                // Retry when the leader changes, because the old one may never answer.
+                // Retry when the leader changes, because the old leader may never answer.
                 changed = lead.changed() => if changed.is_err() { return },
             }
         };
         for done in waiting.drain(..) {
-            // The reader may have given up at its deadline. Nothing needs cleaning up then.
+            // The reader may have given up at its deadline, in which case there is nothing to clean up.
             let _ = done.send(outcome);
         }
     }
@@ -178,7 +178,7 @@ impl Confirmer {
         runtime::until(deadline, confirmed).await?
     }
 
-    /// Returns if Raft on this node fails to reach `term`, although the node has heard from that term's leader.
+    /// Completes only if this node's Raft fails to reach `term`, although the node has heard from that term's leader.
     async fn stays_behind(&self, term: u64) {
         let metrics = self.raft.server_metrics();
         let is_behind = || metrics.borrow_watched().vote.leader_id.term < term;

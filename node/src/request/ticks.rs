@@ -1,10 +1,10 @@
 //! Ticks: entries without requests that advance the cluster clock when no client writes.
 //!
-//! The leader proposes a tick when the next deadline is due. The leader also ticks when too much of its time in office
+//! The leader proposes a tick when the next deadline is due. The leader also ticks when too much of its time as leader
 //! is not yet recorded in an entry, because a new leader would lose that time. While anything has a deadline, the
-//! unrecorded time may be an eighth of the recorded time, or 50 ms, whichever is more. While a lease exists, the
-//! unrecorded time never exceeds a second. So ticks are frequent after an election and rare later, and deadlines expire
-//! no matter how often the leader changes.
+//! unrecorded time is limited to an eighth of the recorded time or 50 ms, whichever is more. While a lease exists, the
+//! unrecorded time never exceeds a second. So ticks are frequent after an election and rare later. Deadlines expire no
+//! matter how often the leader changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use crate::runtime::{self, watch};
 
 /// The longest time without an entry while a lease exists.
 const UNSTAMPED_MS_MAX: u64 = 1000;
-/// The longest time without an entry right after an election. This is one heartbeat interval, longer than most disks
-/// need to store an entry.
+/// Maximum time without an entry right after an election. The value is one heartbeat interval, which is longer than
+/// most disks need to store an entry.
 const UNSTAMPED_MS_MIN: u64 = 50;
-/// The ratio of a leader's recorded time to the time that may be unrecorded.
+/// A leader may leave unrecorded at most its recorded time divided by this number.
 const STAMPED_PARTS: u64 = 8;
-/// The shortest pause between two ticks. If more deadlines are due than one entry can handle, they expire over several
-/// ticks.
+/// Minimum pause between two ticks. If more deadlines are due than one entry can handle, the deadlines expire over
+/// several ticks.
 const TICK_PAUSE: Duration = Duration::from_millis(2);
 /// The shortest pause between two searches for the next deadline, however fast entries arrive.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);
@@ -103,8 +103,7 @@ mod tests {
         ticks.take_while(|at| *at <= lasts_ms).collect()
     }
 
-    // M7: when the leader changed every 0.9 s, the cluster clock lost all of that time, and a dead holder kept its
-    // claims.
+    // M7: when the leader changed every 0.9 s, the cluster clock did not advance, so a dead holder kept its claims.
     #[test]
     fn a_short_epoch_is_in_the_log_but_for_a_ninth() {
         for lasts_ms in [450, 900, 1500, 5000] {

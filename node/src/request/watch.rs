@@ -1,9 +1,10 @@
 //! A watch: a cursor into the recent history. A watch can wait for more changes.
 //!
 //! Invariants:
-//! - A watch returns every relevant revision after its cursor, whole, in order and once. The watch may return other
-//!   revisions too. The cursor never moves back.
-//! - A watch blocks nothing and buffers nothing. A reader that falls behind the history is told that it has.
+//! - A watch returns every relevant revision after its cursor: completely, in order and exactly once. The watch may
+//!   also return revisions that are not relevant. The cursor never moves back.
+//! - A watch blocks nothing and buffers nothing. If a reader falls behind the retained history, the watch tells the
+//!   reader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use crate::raft::history::watchers::{Filter, Watcher};
 use crate::raft::storage::machine::Applied;
 use crate::runtime;
 
-/// Approximate bytes per step: enough to use frames efficiently, and small enough that a thousand lagging watchers fit
-/// in memory.
+/// Approximate size of one step, in bytes. The size is large enough to use frames efficiently, and small enough that a
+/// thousand lagging watchers fit in memory.
 const STEP_BYTES_MAX: usize = 256 << 10;
 
 /// One reader's position in the history.
@@ -40,7 +41,7 @@ pub(crate) enum Step {
 }
 
 impl Watch {
-    /// Starts after `cursor`, with the events that match any of the filters. There must be at least one filter.
+    /// Starts a watch after `cursor`, for the events that match any of the filters. There must be at least one filter.
     pub(crate) fn new(applied: &Arc<Applied>, filters: Vec<Filter>, cursor: u64) -> Watch {
         let watcher = applied.history_mut().watch(filters, cursor);
         Watch { applied: Arc::clone(applied), watcher, cursor }

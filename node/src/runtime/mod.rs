@@ -27,7 +27,7 @@ pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no code panics while it holds this lock")
 }
 
-/// The long-lived tasks of one node. Dropping this aborts them, so that no task outlives its node.
+/// The long-lived tasks of one node. Dropping this value aborts the tasks, so that no task outlives its node.
 #[derive(Default)]
 pub(crate) struct Tasks {
     handles: Mutex<Vec<JoinHandle<()>>>,

@@ -23,11 +23,11 @@ use super::{Base, Instant, locked, now, watch};
 
 type RaftInstant = <Base as AsyncRuntime>::Instant;
 
-/// Timer resolution. A shorter sleep does not come from the ticker.
+/// Timer resolution. A sleep shorter than this cannot come from openraft's ticker task.
 const FINEST: Duration = Duration::from_millis(1);
 
-/// How long after the minimum election timeout the answer to a vote request still counts. This time is enough to open a
-/// new connection at the maximum distance. A vote that never arrives blocks nothing.
+/// Extra time, beyond the minimum election timeout, in which the answer to a vote request still counts. The time is
+/// enough to open a new connection over the longest supported distance. A vote that never arrives blocks nothing.
 pub(crate) const LATE_VOTE_MAX: Duration = Duration::from_secs(3);
 
 tokio::task_local! {
@@ -48,9 +48,9 @@ pub(crate) struct Pace {
 pub(crate) struct Aside {
     /// The latest leader heard from, if any.
     pub(crate) heard: Option<Heard>,
-    /// The term whose leadership this node has permanently resigned; 0 if none.
+    /// The term in which this node has permanently resigned as leader; 0 if there is no such term.
     pub(crate) resigned: u64,
-    /// The term in which this node has stopped sending as leader; 0 if none.
+    /// The term in which this node has stopped sending appends as leader; 0 if there is no such term.
     pub(crate) silent: u64,
 }
 
@@ -76,7 +76,7 @@ impl Pace {
         Arc::new(Pace { heartbeat, election_min, last: Mutex::default(), aside })
     }
 
-    /// Runs the future that starts openraft, so that its ticker uses this pace.
+    /// Runs the future that starts openraft, so that openraft's ticker uses this pace.
     pub(crate) async fn drive<F: Future>(self: &Arc<Pace>, start: F) -> F::Output {
         PACE.scope(Arc::clone(self), start).await
     }
@@ -93,7 +93,7 @@ impl Pace {
         locked(&self.last).heard = Some(now());
     }
 
-    /// Records the leader of a term, as seen in its appends.
+    /// Records the leader of a term, as learned from that leader's appends.
     pub(crate) fn heard_leader(&self, term: u64, leader: u64) {
         self.aside.send_if_modified(|aside| {
             let is_news = aside.heard.is_none_or(|before| before.term < term);
@@ -129,7 +129,7 @@ impl Pace {
         locked(&self.last).heard.map(|heard| heard.elapsed())
     }
 
-    /// For how long after `now` it is certain that no timer is due.
+    /// The length of time after `now` in which no timer can be due.
     fn quiet_for(&self, now: Instant) -> Duration {
         let last = locked(&self.last);
         let since = |at: Instant| now.saturating_duration_since(at);
@@ -191,7 +191,7 @@ impl AsyncRuntime for Paced {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        // openraft uses exactly the minimum election timeout for vote requests, and for no other call.
+        // Only openraft's vote requests have a timeout that equals the minimum election timeout.
         let is_for_a_vote = PACE.try_with(|pace| pace.election_min == duration).unwrap_or(false);
         Base::timeout(if is_for_a_vote { duration + LATE_VOTE_MAX } else { duration }, future)
     }

@@ -13,10 +13,11 @@ use tokio::task::JoinError;
 pub(crate) use tokio::task::{JoinHandle, yield_now};
 pub(crate) use tokio::time::Instant;
 
-/// The niceness of background work. It gives a tenth of the scheduling weight of other threads; see sched(7).
+/// The nice value of background threads, which get a tenth of the scheduling weight of other threads; see sched(7).
 const BACKGROUND_NICE: i32 = 10;
 
-/// Spawns a task. Either the owner keeps the handle, or the task ends with the node (see [`Tasks`](super::Tasks)).
+/// Spawns a task. The owner must either keep the handle or let the task end with the node (see
+/// [`Tasks`](super::Tasks)).
 pub(crate) fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -35,14 +36,14 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     }
 }
 
-/// Runs long work that is not latency-sensitive, such as receiving a snapshot, on a separate low-priority thread. This
-/// lets writes continue on machines with few cores.
+/// Runs long work that is not latency-sensitive, such as receiving a snapshot, on a separate low-priority thread. The
+/// low priority lets writes continue on machines with few cores.
 pub(crate) async fn background<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (done, wait) = oneshot::channel();
     std::thread::Builder::new().name("background".to_owned()).spawn(move || {
-        // On Linux this affects only the calling thread.
+        // On Linux this call affects only the calling thread.
         if let Err(error) = rustix::process::setpriority_process(None, BACKGROUND_NICE) {
             tracing::debug!(%error, "background work runs like any other");
         }
@@ -68,8 +69,8 @@ pub(crate) async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
-/// Sleeps until the time is a multiple of `period`, which takes 0.5 to 1.5 periods. The periodic tasks of an idle node
-/// then share one wake-up.
+/// Sleeps until the time is a multiple of `period`, so that the periodic tasks of an idle node share one wake-up. The
+/// sleep lasts 0.5 to 1.5 periods.
 pub(crate) async fn next_period(period: Duration) {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(now);
     tokio::time::sleep_until(*ORIGIN + period_end(ORIGIN.elapsed(), period)).await;
@@ -142,7 +143,7 @@ mod tests {
             sleep(Duration::from_secs(3600)).await;
         });
         has_begun.recv().expect("it begins");
-        // This returns only at the timeout, because the work blocks a thread.
+        // The shutdown returns only at its timeout, because the work blocks a thread.
         runtime.shutdown_timeout(Duration::from_millis(200));
         release.send(()).expect("it waits");
         let ended = self::runtime().block_on(task).expect_err("it does not finish");

@@ -30,15 +30,15 @@ pub(crate) fn new_key() -> Vec<u8> {
     key_pair().serialize_der()
 }
 
-/// The certificate of a node that has no CA yet. Other nodes look only at its key.
+/// The certificate of a node that has no CA yet. Other nodes check only the key in this certificate.
 pub(super) fn self_signed(key: &[u8]) -> io::Result<CertifiedKey> {
     let certificate =
         node_params(0, &BTreeSet::new()).self_signed(&parse(key)?).map_err(io::Error::other)?;
     certified(key, vec![certificate.into()])
 }
 
-/// Returns a node's certificate, followed by the CA's certificate. A joining node compares the CA's certificate with
-/// its join line.
+/// Returns a node's certificate, followed by the CA's certificate. A joining node checks the CA's certificate against
+/// the join line.
 pub(crate) fn signed(
     key: &[u8],
     node_id: u64,

@@ -32,7 +32,7 @@ pub(crate) struct Security {
     pub(crate) key: String,
     /// Whether this node listens beyond loopback.
     is_exposed: bool,
-    // Only locked briefly.
+    // This mutex is only held briefly.
     present: Mutex<Present>,
     /// The contents of TRUST. Locked while the file is written.
     saved: Mutex<Option<TrustFile>>,
@@ -103,8 +103,8 @@ impl Security {
         Ok(())
     }
 
-    /// From now on, presents a certificate signed by this CA. The certificate is not stored, so it always lists the
-    /// hosts that the node was last started with.
+    /// Makes the node present a certificate signed by this CA from now on. The certificate is not stored, so it always
+    /// lists the hosts that the node was last started with.
     pub(crate) fn certify(
         &self,
         node_id: u64,
@@ -142,7 +142,7 @@ impl Security {
         config
     }
 
-    /// The settings for calling a node. Without `ca_hash`, the caller must check that node's key.
+    /// The TLS settings for calling a node. Without `ca_hash`, the caller must check the called node's key.
     pub(crate) fn client(&self, ca_hash: Option<[u8; 32]>) -> ClientConfig {
         let mut config = holdfast_proto::tls::builder()
             .dangerous()

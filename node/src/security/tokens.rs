@@ -1,9 +1,9 @@
 //! Token rotation for credentials.
 //!
 //! Sessions and leases belong to the id of a credential's row, so that row never changes. Each later token gets its own
-//! row in the same table, named `token-ID-NUMBER` after the credential. Row number 0 is not a token: it retires the
-//! first token, and holds that token's hash with all bits inverted. The state machine treats the extra rows as
-//! credentials with the monitor role, so rotation needs no new command or feature level.
+//! row in the same table. The row is named `token-ID-NUMBER`, using the credential's id. The row with number 0 is not a
+//! token. Row 0 retires the first token, and holds the first token's hash with all bits inverted. The state machine
+//! treats the extra rows as credentials with the monitor role, so rotation needs no new command or feature level.
 //!
 //! Invariants:
 //! - A later token is equivalent to its credential in every respect, and is invalid without the credential.
@@ -40,7 +40,7 @@ pub(crate) fn is_valid(state: &State, token: u64, of: u64) -> bool {
     exists(of) && if token == of { !exists(!token) } else { exists(token) }
 }
 
-/// Whether this name is reserved, so that no credential may have it.
+/// Whether this name is reserved. No credential may have a reserved name.
 pub(crate) fn is_reserved(name: &str) -> bool {
     parse(name).is_some()
 }
@@ -92,7 +92,8 @@ impl Tokens {
         self.later.iter().filter(|later| !exists(later.of)).map(remove).collect()
     }
 
-    /// A random hash, which matches no token, for each hidden row. A renewal must replace every hash.
+    /// Returns a random hash for each hidden row, because a renewal must replace every hash. No token matches these
+    /// hashes.
     pub(crate) fn void_hashes(&self) -> impl Iterator<Item = (String, SecretHash)> {
         self.later.iter().map(|later| (later.row.name.clone(), rand::random()))
     }

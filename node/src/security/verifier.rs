@@ -16,7 +16,7 @@ use super::certificates;
 /// Verifies the node that is called.
 #[derive(Debug)]
 pub(super) struct OfCalled {
-    /// The hash of the CA that must have signed the called node's certificate. It comes from a join line.
+    /// The hash of the CA that must have signed the called node's certificate. The hash comes from a join line.
     pub(super) ca_hash: Option<[u8; 32]>,
 }
 
@@ -24,7 +24,7 @@ pub(super) struct OfCalled {
 #[derive(Debug)]
 pub(super) struct OfCaller;
 
-/// The methods that both traits have.
+/// Implements the methods that both verifier traits have.
 macro_rules! verify_signatures {
     () => {
         fn verify_tls12_signature(

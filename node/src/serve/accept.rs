@@ -29,11 +29,11 @@ use super::handshake::{Handshakes, Port};
 use crate::grpc::access::link::Link;
 use crate::runtime::{self, Instant};
 
-/// Descriptors that clients never get. An idle node uses 20. The rest are for an incoming snapshot, outgoing stored
-/// objects, and connections to and from other nodes.
+/// Number of file descriptors that clients never get. An idle node uses 20 of them. The rest are for an incoming
+/// snapshot, outgoing stored objects, and connections to and from other nodes.
 const RESERVED: usize = 256;
-/// Maximum connections from other nodes, as part of the reserve. Each node opens up to 8. The limit is lower if
-/// descriptors are very scarce.
+/// Maximum number of connections from other nodes. These connections use the reserved descriptors. Each node opens up
+/// to 8 connections. The limit is lower if descriptors are very scarce.
 const PEERS_MAX: usize = 128;
 /// How long a client may take to send the HTTP/2 preface, or to read one web page. Clients send the preface as soon as
 /// they connect, and scrapers give up after 10 s.
@@ -70,7 +70,7 @@ fn descriptors() -> usize {
 
 /// How many clients may be connected.
 fn clients_max(descriptors: usize) -> usize {
-    // With very few descriptors the node gets half of them.
+    // If the process has very few descriptors, the node reserves only half of them.
     descriptors.saturating_sub(RESERVED).max(descriptors / 2)
 }
 
@@ -114,7 +114,7 @@ impl Limit {
                         )
                     }),
                 },
-                // The other end is already gone, and accept(2) says to continue.
+                // The other end is already gone. accept(2) says to keep accepting after this error.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     self.log(|| format!("cannot accept {who} connections for now: {error}"));
@@ -132,7 +132,7 @@ impl Limit {
     }
 }
 
-/// A connection that counts towards a limit until it is closed.
+/// A connection that counts towards the connection limit until the connection is closed.
 pub(super) struct Connection {
     stream: Box<dyn Transport>,
     link: Arc<Link>,
@@ -164,7 +164,7 @@ impl Opening {
         self.missing.is_some_and(<[u8]>::is_empty)
     }
 
-    /// Whether the connection's deadline has passed. If `until` is set, it replaces the deadline.
+    /// Whether the connection's deadline has passed. If `until` is set, `until` is used as the deadline.
     fn is_overdue(&mut self, cx: &mut Context<'_>, until: Option<Instant>) -> bool {
         if let Some(until) = until.filter(|until| *until != self.deadline) {
             (self.deadline, self.timer) = (until, timer(until));

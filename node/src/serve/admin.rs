@@ -49,7 +49,7 @@ pub(super) async fn run(
             None => adding.await,
         };
         if let Err(error) = added {
-            // The other credentials still work.
+            // The node keeps running, because the other credentials still work.
             tracing::error!("cannot write {FILE}; the next start tries again: {error}");
         }
     }
@@ -135,7 +135,8 @@ async fn add(
     };
     change(node, command).await?;
     take_over(node)?;
-    // The file must work as soon as it exists. After a crash before this point, the next start adds another admin.
+    // Write the file only now, because the file must work as soon as it exists. After a crash before this point, the
+    // next start adds another admin.
     let (written, to) = (file.clone(), path.clone());
     runtime::blocking(move || written.write(&to)).await?;
     node.peers.security().trust(|trust| trust.owes_admin = false);

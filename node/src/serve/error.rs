@@ -9,8 +9,8 @@ use crate::request::node::Node;
 use crate::store::{DataDir, DirError, StoreError};
 use crate::tasks::rejoin::Unfit;
 
-/// Prefix of the stored reason why a directory may never start again. The id of the cluster that was recovered from the
-/// directory follows the prefix.
+/// Prefix of the stored reason that bars a directory from ever starting again. The prefix is followed by the id of the
+/// cluster that was recovered from the directory.
 pub(crate) const RECOVERED_AS: &str = "recovered as cluster ";
 
 /// The first thing to check when a directory is empty or new.
@@ -27,7 +27,7 @@ pub struct ServeError {
 }
 
 impl ServeError {
-    /// Says what failed, why, and what to do about it.
+    /// Creates an error that says what failed, why, and what to do about it.
     pub(crate) fn new(
         code: &'static str,
         what: impl Into<String>,
@@ -103,7 +103,7 @@ impl ServeError {
         ServeError::new("store-damaged", what, cause.to_string(), help)
     }
 
-    /// Why a node cannot be built from its directory.
+    /// The error for a node that cannot be built from its directory.
     pub(super) fn unusable(dir: &DataDir, unusable: Unusable) -> ServeError {
         match unusable {
             Unusable::Store(error) => error.into(),
@@ -119,7 +119,7 @@ impl ServeError {
         }
     }
 
-    /// Why a node may no longer take part in its cluster.
+    /// The error for a node that may no longer take part in its cluster.
     pub(super) fn unfit(unfit: &Unfit) -> ServeError {
         match unfit {
             Unfit::Replaced(by) => ServeError::replaced(by),
@@ -129,7 +129,7 @@ impl ServeError {
         }
     }
 
-    /// Why a node has stopped itself.
+    /// The error for a node that has stopped itself.
     pub(super) fn stopped(node: &Node, text: &str) -> ServeError {
         if let Some(conflict) = node.inbox.committed.conflict() {
             let what = "the leader lacks writes that this node has committed";
@@ -145,7 +145,7 @@ impl ServeError {
         }
     }
 
-    /// The directory lacks data that its node promised to keep.
+    /// The error for a directory that lacks data that its node promised to keep.
     pub(super) fn outdated(lost: &str) -> ServeError {
         if let Some(by) = lost.strip_prefix(RECOVERED_AS) {
             return ServeError::replaced(by);
@@ -182,7 +182,7 @@ impl ServeError {
 
     fn fault(text: &str) -> ServeError {
         let what = "the node stopped itself to protect acknowledged writes";
-        // The system's message for EMFILE and ENFILE. The storage engine only passes on the text.
+        // Match the system's message for EMFILE and ENFILE, because the storage engine passes on only the text.
         if text.contains("Too many open files") {
             let help = "the process ran out of file descriptors, not of disk: raise the limit of \
                         open files (LimitNOFILE= in the unit, or ulimit -n), then start it again";

@@ -2,8 +2,9 @@
 //!
 //! The running node only writes the decision to the file LIFE and restarts. The next start performs these steps before
 //! Raft runs, and repeats them after a crash:
-//! 1. The node forgets what it has heard from other nodes, because those records may describe the originals.
-//! 2. A guest stops being a copy. IDENTITY gets the new cluster id, which is the point of no return.
+//! 1. The node forgets what it has heard from other nodes, because those records may describe the original directories.
+//! 2. The directory of a guest (a member present at the fork) stops counting as a copy. IDENTITY gets the new cluster
+//!    id, and after that write the fork cannot be undone.
 //! 3. The founder applies its whole log, and derives the first state of the new cluster from the result. The other
 //!    nodes receive that state as a snapshot.
 //!
@@ -113,7 +114,8 @@ fn found(
     durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))
 }
 
-/// The fork's first state: it has new counters and no leases. The members stay, at their current addresses.
+/// Returns the fork's first state, which has new counters and no leases. The members are kept, with their current
+/// addresses.
 fn successor(mut state: State, fork: &Fork) -> io::Result<State> {
     let old = snapshot_meta(&state)?.last_membership;
     let mut members: BTreeMap<_, _> = old.nodes().map(|(id, it)| (*id, it.clone())).collect();

@@ -18,7 +18,7 @@ use crate::raft::storage::machine::{install_state, snapshot_meta};
 use crate::raft::types::{Member, Membership, Vote};
 use crate::store::{Building, DataDir, Identity, LogStore, StateStore, durable};
 
-/// How long to wait for a new single-node cluster before serving clients anyway.
+/// Maximum time to wait for a new single-node cluster to form. After this time, the node serves clients anyway.
 pub(super) const FORM_MAX: Duration = Duration::from_secs(2);
 
 /// The first node of a new cluster, as recorded by [`form`].

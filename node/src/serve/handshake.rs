@@ -33,12 +33,12 @@ pub(super) enum Port {
 pub(super) struct Handshakes {
     pub(super) gate: Gate,
     pub(super) links: Links,
-    /// Whether the client port is serving. An empty node with a seed also counts as serving.
+    /// Whether the client port is serving. An empty node that has a seed also counts as serving.
     pub(super) is_serving: watch::Receiver<bool>,
 }
 
 impl Handshakes {
-    /// `None` if the connection has ended or is refused.
+    /// Opens an accepted connection. Returns `None` if the connection has ended or is refused.
     pub(super) async fn open(
         &self,
         port: Port,

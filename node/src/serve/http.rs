@@ -1,4 +1,4 @@
-//! The HTTP endpoints on the client port: `/livez`, `/readyz`, `/metrics`, and those in [`web`].
+//! The HTTP endpoints on the client port: `/livez`, `/readyz`, `/metrics`, and the endpoints in [`web`].
 //!
 //! Probes and scrapers call a few times a minute, so each HTTP/1 connection is closed after its response instead of
 //! staying idle. Only `/v1` connections stay open.
@@ -42,7 +42,7 @@ pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
     Front { guard: Guard::of(node), security }.around(routes)
 }
 
-/// The routes that answer probes until the node is running. They report the node as alive but not ready.
+/// The routes that answer probes until the node is running. The answers report the node as alive but not ready.
 pub(super) fn probe_routes(dir: &DataDir, waiting: Option<&Arc<Waiting>>, guard: Guard) -> Routes {
     let alive = async || page(StatusCode::OK, TEXT, "alive\n".to_owned());
     let pages = Router::new()
@@ -149,7 +149,7 @@ async fn front(State(front): State<Arc<Front>>, request: Request, next: Next) ->
     let version = request.version();
     let mut response = if web::has(request.uri().path()) {
         let is_secured = front.security.as_ref().is_some_and(|security| security.is_secured());
-        // Box this future. Otherwise, it would make the future of every gRPC call larger.
+        // Box this future. Without the box, the future of every gRPC call would be larger.
         Box::pin(web::front(&front.guard, is_secured, request, next)).await
     } else {
         next.run(request).await

@@ -1,8 +1,8 @@
-//! Establishes this node's identity by forming a cluster, joining one or resuming in one.
+//! Establishes this node's identity by forming a cluster, joining a cluster, or resuming as a member.
 //!
-//! Forming and joining are explicit. A directory records its cluster, its node id and its incarnation. This module or
-//! the leader refuses a new directory with an old node id, a directory from another cluster, and a copied directory.
-//! Each refusal says what to do.
+//! Forming and joining are explicit steps. A directory records its cluster, its node id and its incarnation. Three
+//! kinds of directory are refused, either by this module or by the leader: a new directory with an old node id, a
+//! directory from another cluster, and a copied directory. Each refusal says what to do.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,8 @@ use crate::store::{DataDir, Identity};
 
 /// Pause between attempts to reach a cluster that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How much longer than [`LISTEN`] a founder listens once a connection has arrived. The extra time covers the round
-/// trips of TLS and the greeting.
+/// Extra time beyond [`LISTEN`] for which a founder listens once a connection has arrived. The extra time covers the
+/// round trips of TLS and the greeting.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 
 /// A node's established identity.
@@ -50,12 +50,12 @@ pub(super) struct Entry<'a> {
     pub(super) endpoints: &'a Endpoints,
     pub(super) gate: &'a Gate,
     pub(super) ready: &'a Ready,
-    /// Set for an empty node with a seed.
+    /// Set only if the node is empty and has a seed.
     pub(super) waiting: Option<&'a Arc<Waiting>>,
 }
 
 impl Entry<'_> {
-    /// Determines this node's identity, and persists it before any other node learns of it.
+    /// Determines this node's identity, and persists the identity before any other node learns of it.
     pub(super) async fn establish(&self, seed: Option<Seed>) -> Result<Established, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
         // On the wire, 0 means that there is no nonce.
@@ -113,8 +113,8 @@ impl Entry<'_> {
         Ok(Established { own, forms, is_moved, others })
     }
 
-    /// Forms or joins a cluster, unless the directory already has one. TRUST is written before IDENTITY, because a
-    /// directory with only IDENTITY looks like one from an older release.
+    /// Forms or joins a cluster, unless the directory already belongs to one. TRUST is written before IDENTITY, because
+    /// a directory without TRUST but with IDENTITY looks like a directory from an older release.
     async fn enter(&self, identity: Identity) -> Result<Identity, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
         let security = gate.security();
@@ -193,7 +193,8 @@ impl Entry<'_> {
         if self.dir.founds() && self.dir.trust()?.is_none() {
             others::check_none(&plain, &own, &members).await
         } else if self.gate.security().is_secured() {
-            // Skip the check: keys keep secured clusters apart, and an unauthenticated answer must not stop a member.
+            // Skip the check. The keys already separate secured clusters, and an unauthenticated answer must not stop a
+            // member.
             Ok(())
         } else {
             others::check_same(&plain, &own, &members).await
@@ -209,8 +210,8 @@ fn dialer(security: Arc<Security>) -> Dialer {
     Dialer { security, source: None }
 }
 
-/// Whether the directory is a copy, which is only allowed if the operator says so. The copy is not recorded as accepted
-/// until the node has verified that it lacks nothing.
+/// Returns whether the directory is a copy. A copy is refused unless the operator has allowed it. The copy is not
+/// recorded as accepted until the node has verified that no data is missing.
 fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     match dir.check_place(false) {
         Ok(()) if !dir.has_lost_heard() => Ok(false),
@@ -228,7 +229,8 @@ fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     }
 }
 
-/// Forms a new cluster. Refuses if other nodes treat this node as a member, because then its disk is missing.
+/// Forms a new cluster. Refuses if other nodes treat this node as a member, which means that this node's disk is
+/// missing.
 async fn found(identity: Identity, config: &Config, gate: &Gate) -> Result<Identity, ServeError> {
     tracing::warn!(
         "--form creates a new cluster whenever the data directory is empty: remove it from now on, \

@@ -62,8 +62,8 @@ pub(super) enum Asked {
 }
 
 impl Asking<'_> {
-    /// Retries until a cluster accepts this node. After each failure, `explain` returns why the node keeps waiting, or
-    /// an error that ends the wait.
+    /// Retries until a cluster accepts this node. After each failure, `explain` returns either the reason to keep
+    /// waiting, or an error that ends the wait.
     pub(super) async fn join_first(
         &self,
         Newcomer { identity, request, ready }: Newcomer<'_>,
@@ -108,7 +108,7 @@ impl Asking<'_> {
         }
     }
 
-    /// Asks to join. A node that belongs to a cluster never asks a different one.
+    /// Asks to join a cluster. A node that belongs to a cluster never asks a different cluster.
     pub(super) async fn ask(
         &self,
         endpoints: &[String],
@@ -125,7 +125,7 @@ impl Asking<'_> {
                 }
             };
             let mut call = tonic::Request::new(request.clone());
-            // After a restore, old and new nodes have each other's addresses, and must not join each other.
+            // After a restore, old and new nodes know each other's addresses. Neither may join the other's cluster.
             if let Some(cluster) =
                 self.roster.and_then(|roster| roster.own().cluster_id.parse().ok())
             {

@@ -57,8 +57,8 @@ use crate::tasks::health::timeline::Timeline;
 /// and does not retry.
 const HAND_OVER_MAX: Duration = Duration::from_millis(300);
 const HAND_OVERS_MAX: usize = 3;
-/// How long calls in flight may take to finish at shutdown. If nodes are far apart, calls get the time of one read
-/// round.
+/// Time that calls in flight get to finish at shutdown. If nodes are far apart, the calls get as long as one read round
+/// may take.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// A boxed future. With the box, the node's code is compiled only in this crate, not in each program that runs a node.
 pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -142,7 +142,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         () = &mut stop => None,
         Some(text) = stops => Some(ServeError::stopped(node, &text)),
         error = announce::run(node, &identity, &endpoints) => {
-            // No leader will answer this node again, so do not wait for the calls that it still holds.
+            // No leader will answer this node again, so do not wait for the calls that the node still holds.
             servers.abandon_clients();
             Some(error)
         }
@@ -195,7 +195,7 @@ impl Running {
         let parts = Parts { config, dir: dir.clone(), peers, forms, first_term, stop_reason };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
-        // Read the membership from the log, because the roster and the applied state may not have it yet.
+        // Read the membership from the log, because the roster and the applied state may not have the membership yet.
         let members = node.raft.with_raft_state(|state| {
             let members = state.membership_state.effective().membership().nodes();
             members.map(|(id, member)| (*id, member.clone())).collect()

@@ -16,8 +16,8 @@ use crate::store::boot_count::Fork;
 /// Timeout for a connected node to report its cluster: three times the longest round trip. Nodes that start together
 /// wait this long for each other.
 const STATUS_MAX: Duration = Duration::from_secs(1);
-/// Timeout for a node to report its cluster before a new cluster begins. It is longer than the usual timeout, because
-/// this check runs only once and a missed answer leads to two clusters.
+/// Timeout for a node to report its cluster before a new cluster begins. This timeout is longer than the usual one,
+/// because the check runs only once and a missed answer leads to two clusters.
 const FIRST_STATUS_MAX: Duration = Duration::from_secs(3);
 
 /// What a node reports to a plain-text caller.
@@ -56,8 +56,8 @@ pub(super) async fn check_same(
     Ok(())
 }
 
-/// Refuses to begin a cluster if an endpoint already belongs to a cluster. A cluster that has not begun has no other
-/// members.
+/// Refuses to begin a cluster if an endpoint already belongs to a cluster. The endpoint cannot belong to this node's
+/// cluster, because a cluster that has not begun has no other members.
 pub(super) async fn check_none(
     plain: &Dialer,
     own: &str,

@@ -30,20 +30,20 @@ pub struct Access {
     pub on_formed: Option<OnFormed>,
 }
 
-/// Receives the path of the admin's credential, and the join lines for two more nodes.
+/// A callback that receives the path of the admin's credential, and the join lines for two more nodes.
 pub(super) type OnFormed = Box<dyn FnOnce(&Path, &[JoinLine]) + Send + Sync>;
 
 /// Whether a node uses TLS.
 #[derive(Debug, Default)]
 pub enum Protection {
-    /// A new cluster is secured if it listens beyond loopback; an existing one stays as it is.
+    /// A new cluster is secured if it listens beyond loopback. An existing cluster keeps its mode.
     #[default]
     Usual,
-    /// A new cluster is secured even on loopback; an existing one must be secured.
+    /// A new cluster is secured even on loopback. An existing cluster must already be secured.
     Secured,
     /// The node joins a secured cluster with this join line, or has already done so.
     Invited(JoinLine),
-    /// Plain text at any address.
+    /// The node uses plain text, whatever address it listens on.
     Insecure,
 }
 

@@ -1,7 +1,7 @@
 //! Checks that nodes on other machines can reach a joining node or a member.
 //!
-//! A loopback address always means the local machine. If a node advertises one, every other node dials its own machine,
-//! where a different node may answer.
+//! A loopback address always means the local machine. If a node advertises a loopback address, every other node dials
+//! its own machine, where a different node may answer.
 //!
 //! Other address problems are not checked here, because the cluster dials a newcomer before accepting it.
 
@@ -16,22 +16,22 @@ use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::is_loopback;
 
-/// Refuses to join nodes on other machines with a loopback address.
+/// Refuses the join if this node has a loopback address and the members are on other machines.
 pub(super) async fn check(
     config: &Config,
     members: &[String],
     own: &Endpoints,
 ) -> Result<(), ServeError> {
     let (config, members, own) = (config.clone(), members.to_vec(), own.clone());
-    // This blocks to resolve names.
+    // The check blocks while it resolves names.
     runtime::blocking(move || look(&config, &members, &own)).await
 }
 
-/// Refuses a member that was started without its address and would listen on loopback, while the other members are on
+/// Refuses to start a member that would listen on loopback because no address was given, if the other members are on
 /// other machines.
 ///
-/// If the address was explicit or the directory was moved, this function only warns, because the other members may be
-/// about to move here too.
+/// If the address was explicit or the directory was moved, this function only warns. In those cases the other members
+/// may be about to move to this machine too.
 pub(super) async fn check_member(
     config: &Config,
     identity: &Established,
@@ -62,7 +62,7 @@ pub(super) async fn check_member(
 }
 
 fn look(config: &Config, members: &[String], own: &Endpoints) -> Result<(), ServeError> {
-    // If both addresses were explicitly set to loopback, something forwards them between machines.
+    // If both addresses were explicitly set to loopback, assume that their traffic is forwarded between machines.
     let is_meant = is_loopback(&own.client) && config.advertise_peer.is_some();
     if !is_loopback(&own.peer) || is_meant {
         return Ok(());
@@ -111,7 +111,7 @@ fn flags(config: &Config, ip: Option<IpAddr>) -> String {
     flags.join(" ")
 }
 
-/// Whether this machine has the address, so that a socket can be bound to it.
+/// Whether the address belongs to this machine, meaning that a socket can be bound to it.
 fn is_here(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }

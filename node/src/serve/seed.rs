@@ -1,7 +1,8 @@
-//! Starting with a seed: reads the seed, waits for a cluster, and writes the founder's initial state (decision 26).
+//! Starts a node that has a seed: reads the seed, waits for a cluster, and writes the founder's initial state (decision
+//! 26).
 //!
-//! Invariant: an empty node keeps waiting, whatever the other nodes answer. The operator fixes the cause of a refusal
-//! on another node, not on the waiting node.
+//! Invariant: an empty node keeps waiting, whatever the other nodes answer. If the node is refused, the operator fixes
+//! the cause on another node, not on the waiting node.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,7 +30,8 @@ use crate::store::{DataDir, Identity, LogStore, StateStore};
 /// Pause between rounds of asking the other nodes. Each round resolves their names, and the wait may last days.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The seed, if this start needs it: the node is empty, or an init has just made it the founder.
+/// Loads the seed if this start needs it. The seed is needed if the node is empty, or if an init has just made the node
+/// the founder.
 pub(super) fn load(config: &Config, dir: &DataDir) -> Result<Option<Seed>, ServeError> {
     let is_founder = dir.founds() && dir.accepted_founder()?.is_some();
     match &config.seed {
@@ -64,7 +66,7 @@ pub(super) fn waiting(
     Ok(Some(Waiting::new(seed.clone(), dir.clone(), gate.clone())))
 }
 
-/// Waits until a cluster accepts this node, or an init makes it the founder.
+/// Waits until a cluster accepts this node, or an init makes this node the founder.
 pub(super) async fn wait(
     newcomer: Newcomer<'_>,
     waiting: &Arc<Waiting>,
@@ -129,7 +131,8 @@ fn read(path: &Path, config: &Config) -> Result<Seed, ServeError> {
 }
 
 fn read_file(path: &Path) -> io::Result<(SeedFile, Authority)> {
-    // Keep the path out of errors. If the variable was set to the file's content, the path holds the CA's key.
+    // Keep the path out of errors. If the variable was set to the file's content by mistake, the path contains the CA's
+    // key.
     if path.to_string_lossy().contains("ca_key") && !path.exists() {
         return Err(io::Error::other("--seed takes the path of a file, not its content"));
     }

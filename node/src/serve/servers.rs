@@ -25,21 +25,22 @@ use crate::runtime::{self, watch};
 use crate::store::DataDir;
 use crate::web::guard::Guard;
 
-/// Maximum streams per client connection: its calls, 1,024 watches, and the 4,096 leases that can be attached to a
-/// node. Clients queue any further streams.
+/// Maximum number of streams per client connection. The limit covers the connection's calls, 1,024 watches, and the
+/// 4,096 leases that can be attached to a node. Clients queue any further streams.
 const STREAMS_MAX: u32 = CALLS_MAX + 1024 + 4096;
 /// The flow-control window of a client connection. Each stream gets 1 MiB, so an upload that waits for the log does not
 /// block the other calls.
 const CLIENT_WINDOW_BYTES: u32 = 8 << 20;
-/// The flow-control window of a peer connection and of each stream. The largest message takes one round trip.
+/// The flow-control window of a peer connection and of each stream. The window is large enough to send the largest
+/// message in one round trip.
 const PEER_WINDOW_BYTES: u32 = 16 << 20;
 /// Ping interval on all connections, so that the calls of a vanished caller are released.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(10);
-/// Maximum age of a connection until the node is running. Also the grace period for a call in flight.
+/// Maximum age of a connection while the node is starting. A call in flight then gets the same time again to finish.
 const EARLY_MAX: Duration = Duration::from_secs(10);
 
-/// Both servers. Dropping them closes both ports.
+/// The client server and the peer server. Dropping this value closes both ports.
 pub(super) struct Servers {
     pub(super) links: Links,
     /// Taken once the node is running.
@@ -50,7 +51,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Starts serving probes on the client port, and calls from other nodes through the gate.
+    /// Starts serving probes on the client port, and starts passing calls from other nodes through the gate.
     pub(super) fn start(
         gate: &Gate,
         dir: &DataDir,
@@ -65,7 +66,7 @@ impl Servers {
             .initial_stream_window_size(PEER_WINDOW_BYTES)
             .initial_connection_window_size(PEER_WINDOW_BYTES);
         // The peer server runs until dropped. A stopping node must keep receiving entries from the next leader, because
-        // its clients' last reads wait for those entries.
+        // the last reads of the node's clients wait for those entries.
         let peer = runtime::spawn(serve(
             peers,
             grpc::peer::routes::peer_routes(gate),
@@ -103,7 +104,7 @@ impl Servers {
         self.client.abort();
     }
 
-    /// Stops accepting client calls, gives those in flight `drain` to finish, and then closes both ports.
+    /// Stops accepting client calls, waits up to `drain` for the calls in flight, and then closes both ports.
     pub(super) async fn stop(mut self, drain: Duration) {
         self.stop.send_replace(true);
         // Calls that are not done by the deadline are cut off.
@@ -135,7 +136,7 @@ async fn answer_probes(
     let router = early.accept_http1(true).add_routes(probes);
     tokio::select! {
         routes = started => routes.ok(),
-        // Given a shutdown signal, even one that never fires, a dropped server tells its connections to go away.
+        // The shutdown signal never fires. It is passed so that dropping the server tells the connections to close.
         ended = router.serve_with_incoming_shutdown(incoming, std::future::pending()) => {
             tracing::error!("serve probes: {ended:?}");
             None

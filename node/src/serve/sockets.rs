@@ -8,7 +8,6 @@ use tokio::net::TcpListener;
 use super::ServeError;
 use crate::config::Config;
 
-/// Both listening sockets.
 pub(super) struct Sockets {
     pub(super) client: TcpListener,
     pub(super) peer: TcpListener,
@@ -34,7 +33,7 @@ impl Sockets {
 }
 
 impl Endpoints {
-    /// The request with which a node joins at these endpoints. With a `node_id` of 0, the cluster chooses the id.
+    /// Builds the join request for a node at these endpoints. If `node_id` is 0, the cluster chooses the id.
     pub(super) fn join_request(&self, node_id: u64, incarnation: u64) -> v1::JoinRequest {
         let Endpoints { client: client_endpoint, peer: peer_endpoint } = self.clone();
         v1::JoinRequest {

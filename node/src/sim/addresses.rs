@@ -24,7 +24,7 @@ struct Inner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Listener {
     pub(crate) machine: u64,
-    /// Whether a proxy sends each call to this address to one of several machines.
+    /// Whether several machines share this address, with a proxy that sends each call to one of them.
     pub(crate) is_shared: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Clients of a simulated cluster. Their links to the nodes are never cut, so any unknown outcome is caused by the
-//! cluster.
+//! Clients of a simulated cluster. The links from clients to nodes are never cut, so any unknown outcome is caused by
+//! the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub enum Seen {
     },
 }
 
-/// A watch on one node. It ends with the node's process.
+/// A watch on one node. The watch ends when the node's process ends.
 pub struct Watching(mpsc::UnboundedReceiver<Seen>);
 
 impl Watching {
@@ -161,7 +161,7 @@ impl World {
     }
 }
 
-/// The node's share of a client's timeout, which leaves time for the answer to arrive.
+/// The part of a client's timeout that the node may use. The rest is left for the answer to reach the client.
 fn share(timeout: Duration) -> Duration {
     timeout - timeout / 10
 }

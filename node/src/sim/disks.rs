@@ -39,7 +39,7 @@ impl World {
         Disk(std::mem::replace(&mut machine.disk, disk.0))
     }
 
-    /// Whether a node runs on a copy and has not yet verified that it lacks nothing.
+    /// Whether a node runs on a copied disk and has not yet verified that no data is missing.
     #[must_use]
     pub fn is_in_doubt(&self, id: u64) -> bool {
         locked(&self.machines).get(&id).is_some_and(|machine| machine.disk.is_copy())

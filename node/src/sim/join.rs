@@ -1,7 +1,7 @@
-//! A simulated node asks to join, or reports its new address.
+//! Lets a simulated node ask to join, or report its new address.
 //!
-//! `Cluster.Join` is a call on the client port, which is not simulated. This file replaces both of its ends:
-//! `serve::announce` and `grpc::services::join`.
+//! `Cluster.Join` is a call on the client port, and that port is not simulated. This file replaces both ends of the
+//! call: `serve::announce` and `grpc::services::join`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
     }
 }
 
-/// Whether asking again cannot help; see `grpc::status` and `serve::join`.
+/// Whether the refusal is permanent, so that a retry cannot help; see `grpc::status` and `serve::join`.
 fn is_final(refused: &Refused) -> bool {
     !matches!(
         refused,

@@ -17,7 +17,7 @@ use crate::runtime::{self, locked};
 
 /// The delay of a message on a healthy link.
 const DELAY: Range<Duration> = Duration::from_micros(100)..Duration::from_micros(1500);
-/// One message in this many takes longer, as after a lost packet or on a busy machine.
+/// One out of this many messages takes longer than usual, as after a lost packet or on a busy machine.
 const LATE_ONE_IN: u32 = 100;
 const LATE: Range<Duration> = Duration::from_millis(5)..Duration::from_millis(60);
 /// The delay before packets are resent on a healed link.
@@ -45,7 +45,7 @@ pub(super) struct Links {
 struct Inner {
     random: SmallRng,
     links: BTreeMap<(u64, u64), Link>,
-    /// Round-trip times, keyed by (lower machine id, higher machine id). Healing the links does not change them.
+    /// Round-trip times, keyed by (lower machine id, higher machine id). Healing the links does not change these times.
     distances: BTreeMap<(u64, u64), Duration>,
 }
 
@@ -96,7 +96,7 @@ impl Links {
         self.healed.notify_waiters();
     }
 
-    /// Waits until a message sent at `sent` arrives. Fails if it never does.
+    /// Waits until a message sent at `sent` arrives. Fails if the message never arrives.
     pub(super) async fn cross(&self, from: u64, to: u64, sent: Duration) -> Result<(), Failure> {
         let arrives = sent + self.round_trip(from, to) / 2 + self.delay(from, to);
         runtime::sleep(arrives.saturating_sub(runtime::since_start())).await;

@@ -76,7 +76,7 @@ impl World {
             address.to_owned();
     }
 
-    /// Routes an address to exactly these machines. If there are several, each call reaches one of them.
+    /// Routes an address to exactly these machines. If there are several machines, each call reaches one of them.
     pub fn route(&self, address: &str, machines: &[u64]) {
         self.note(format_args!("{machines:?} at {address}"));
         self.addresses.set(address, machines);
@@ -103,8 +103,8 @@ impl World {
         machines.get_mut(&id).expect("a machine of this world").others = others;
     }
 
-    /// Starts a machine's process, unless one is running or the machine is gone. Returns once the process accepts calls
-    /// or has ended. If `forms` is set and the disk belongs to no cluster, the process forms the cluster.
+    /// Starts a machine's process, unless a process is running or the machine is gone. Returns once the process accepts
+    /// calls or has ended. If `forms` is set and the disk belongs to no cluster, the process forms the cluster.
     pub async fn start(self: &Arc<World>, id: u64, forms: bool) {
         let (ready, is_ready) = oneshot::channel();
         self.launch(id, forms, ready);
@@ -134,7 +134,7 @@ impl World {
                 config: machine.config.clone(),
                 address: machine.address.clone(),
                 others: machine.others.clone(),
-                // Unique for each process.
+                // The nonce is unique for each process.
                 nonce: id << 32 | machine.starts,
                 forms,
             };
@@ -150,7 +150,7 @@ impl World {
         });
     }
 
-    /// Kills a machine's process immediately. Its unsynced writes may or may not survive.
+    /// Kills a machine's process immediately. The process's unsynced writes may or may not survive.
     pub fn crash(&self, id: u64) {
         let (host, process, disk) = {
             let mut machines = locked(&self.machines);
@@ -204,7 +204,7 @@ impl World {
         }
     }
 
-    /// Kills every process, so that nothing keeps the world in memory.
+    /// Kills every process, so that nothing keeps the simulated world alive in memory.
     pub fn end(&self) {
         let ids: Vec<u64> = locked(&self.machines).keys().copied().collect();
         for id in ids {

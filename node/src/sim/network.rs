@@ -8,7 +8,7 @@ use super::links::Failure;
 use super::world::{Process, World};
 use crate::runtime;
 
-/// How long a caller waits at an address that no machine has.
+/// How long a call to an unassigned address waits before it fails.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 impl World {
@@ -23,7 +23,8 @@ impl World {
 
     /// Sends a request and waits for its answer. The request arrives even if its caller has given up or died.
     ///
-    /// `accept` returns the handler, or `None` to refuse. The handler runs in the receiving process and dies with it.
+    /// `accept` returns the handler, or `None` to refuse the request. The handler runs in the receiving process and
+    /// ends when that process dies.
     pub(super) async fn exchange<F>(
         self: &Arc<World>,
         from: u64,

@@ -24,7 +24,7 @@ use super::world::{Process, World};
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::runtime::{self, Host};
 
-/// The time that each byte adds to a frame of a stream, so that a snapshot takes a while: 20 MB/s.
+/// Transfer time per byte of a stream's frame, equal to 20 MB/s. The delay makes a snapshot take a while.
 const BYTE_TIME: Duration = Duration::from_nanos(50);
 
 /// A frame of an HTTP body, or the error that ends the body.
@@ -62,7 +62,8 @@ impl Dialer {
         };
         let connected = runtime::until(runtime::now() + step, connect).await;
         let (to, server) = connected.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)?;
-        // Sleep for the time of a TLS handshake. The other two round trips are the TCP handshake and `Hello`.
+        // Sleep for the duration of a TLS handshake. The TCP handshake and `Hello` account for the other two round
+        // trips.
         runtime::sleep(world.links.round_trip(*from, to) * (DIAL_TRIPS - 2)).await;
         Ok((Channel { dialer: self.clone(), endpoint: endpoint.into(), server }, None))
     }
@@ -116,7 +117,7 @@ fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) ->
         let Some(frame) = frame else { return received };
         arrive.send(frame).expect("the receiver is in scope");
     }
-    // As in hyper, a task of the sending process reads the body. `None` marks its regular end.
+    // As in hyper, a task of the sending process reads the body. `None` means that the body has ended normally.
     let (send, mut in_flight) = mpsc::unbounded_channel();
     runtime::spawn(async move {
         let mut frames = frames.map(Some).chain(stream::iter([None]));

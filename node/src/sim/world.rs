@@ -1,7 +1,7 @@
 //! The simulated environment of the nodes: machines with disks, the network between them, and a trace of events.
 //!
-//! A machine is identified by its node's id. Its disk survives the death of its process. A process dies instantly,
-//! wherever its tasks are.
+//! A machine is identified by its node's id. A machine's disk survives when the machine's process dies. A process dies
+//! instantly, whatever its tasks are doing.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,7 +31,7 @@ pub struct World {
     pub(super) machines: Mutex<BTreeMap<u64, Machine>>,
     trace: Mutex<Trace>,
     faults: Mutex<Vec<String>>,
-    /// How many disks were created in addition to each machine's first.
+    /// Number of disks created so far, not counting each machine's first disk.
     pub(super) disks: AtomicU64,
     /// The highest index that had been written when a disk was last swapped.
     pub(super) written: AtomicU64,
@@ -103,7 +103,7 @@ impl Process {
 }
 
 impl World {
-    /// Creates a world without machines. With `prints`, events are also printed.
+    /// Creates a world without machines. If `prints` is set, events are also printed.
     #[must_use]
     pub fn new(seed: u64, prints: bool) -> Arc<World> {
         Arc::new(World {
@@ -133,8 +133,8 @@ impl World {
         self.node(id).map_or_else(Vec::new, |node| node.raft.voter_ids().collect())
     }
 
-    /// The voters that a node knows to be committed. Empty during a membership change, while the old voters still
-    /// count.
+    /// The voters in the committed membership, as a node knows it. Empty during a membership change, while the old
+    /// voters still count.
     #[must_use]
     pub fn settled_voters(&self, id: u64) -> Vec<u64> {
         let Some(node) = self.node(id) else { return Vec::new() };

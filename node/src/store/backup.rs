@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - Writing and checking need memory for only one record, regardless of the size of the state.
-//! - A reader returns no data from a record with a bad checksum. It reports the end only after verifying the hash of
-//!   the whole file, which also detects missing, repeated and reordered records.
+//! - A reader returns no data from a record with a bad checksum. A reader reports the end of the file only after
+//!   verifying the hash of the whole file. That hash also detects missing, repeated and reordered records.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -127,7 +127,8 @@ impl Writer<'_> {
 
 /// Reads a backup: first [`Reader::rows`], then [`Reader::bodies`].
 ///
-/// An error of the kind `InvalidData` means damage, and `Unsupported` a newer format.
+/// An error of the kind `InvalidData` means that the backup is damaged. `Unsupported` means that the backup has a newer
+/// format.
 pub(crate) struct Reader<R> {
     file: R,
     hash: blake3::Hasher,

@@ -88,7 +88,7 @@ impl StoreError {
         }
     }
 
-    /// What the operator can do about it.
+    /// What the operator can do about the error.
     pub fn help(&self) -> &'static str {
         match self {
             Self::Io { .. } => "check that the data directory is writable and its disk healthy",
@@ -118,12 +118,12 @@ impl StoreError {
         }
     }
 
-    /// Converts this to the I/O error of a write.
+    /// Converts this error to the I/O error that a write returns.
     pub(super) fn into_io(self) -> io::Error {
         if let Self::Io { source, .. } = self { source } else { io::Error::other(self.to_string()) }
     }
 
-    /// Converts the error of a read, which may indicate damage.
+    /// Converts the error of a read. Such an error may indicate damage.
     pub(super) fn read(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |error| match error.downcast::<Damaged>() {
             Ok(Damaged { path, cause }) => Self::Corrupt { path, cause },

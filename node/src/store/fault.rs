@@ -24,7 +24,7 @@ pub struct Fault(Arc<Inner>);
 struct Inner {
     text: OnceLock<String>,
     on_fault: OnFault,
-    /// Called after `on_fault`. The log uses this to fail the writes that wait on a hung engine.
+    /// Callbacks that run after `on_fault`. The log uses one to fail the writes that wait on a hung storage engine.
     listeners: Mutex<Vec<Listener>>,
 }
 

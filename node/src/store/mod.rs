@@ -77,7 +77,7 @@ pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Starts a write, and blocks until it is durable.
 pub(crate) fn durable(start: impl FnOnce(Done)) -> io::Result<()> {
     let (done, outcome) = mpsc::channel();
-    // The receiver waits below.
+    // The send cannot fail, because the receiver waits below.
     start(Box::new(move |result| drop(done.send(result))));
     outcome.recv().map_err(io::Error::other)?
 }

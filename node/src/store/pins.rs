@@ -43,7 +43,7 @@ impl Pins {
 
     /// Whether all current and future readers have a state at or after this index.
     pub fn are_behind(&self, index: u64) -> bool {
-        // Order matters: any earlier pin was taken before this index was published.
+        // Check the published index first: any pin of an earlier state was taken before this index was published.
         self.0.published.load(Ordering::Acquire) >= index
             && self.live().keys().next().is_none_or(|oldest| *oldest >= index)
     }

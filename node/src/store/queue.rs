@@ -30,16 +30,16 @@ pub(super) struct Queue<J> {
 
 struct Inner<J> {
     jobs: VecDeque<J>,
-    /// The size of the unfinished bounded jobs, including those already taken.
+    /// Total size in bytes of the unfinished bounded jobs, including those that the writer has taken.
     bytes: usize,
     closed: bool,
     /// Whether a queued job should wake the writer.
     urgent: bool,
-    /// Whether the writer is waiting with a timeout, and so will check soon by itself.
+    /// Whether the writer is waiting with a timeout, and so will soon check the queue without being woken.
     has_timer: bool,
-    /// When the oldest queued urgent job arrived.
+    /// Arrival time of the oldest urgent job in the queue.
     urgent_since: Option<Instant>,
-    /// When the oldest urgent job that the writer is working on arrived.
+    /// Arrival time of the oldest urgent job that the writer is working on.
     taken_since: Option<Instant>,
     /// The time at which a producer began to wait for space.
     full_since: Option<Instant>,
@@ -81,8 +81,8 @@ impl<J> Queue<J> {
         locked(&self.inner).add(job, 0, false)
     }
 
-    /// Adds a job, blocking until fewer than `bytes_max` bytes are unfinished. Wakes the writer only if the writer has
-    /// no timer, or if a quarter of `bytes_max` is queued.
+    /// Adds a job, blocking until the unfinished jobs total less than `bytes_max` bytes. Wakes the writer only if the
+    /// writer has no timer, or if a quarter of `bytes_max` is queued.
     pub(super) fn push_bounded(&self, job: J, bytes: usize, bytes_max: usize) -> Result<(), J> {
         let mut inner = locked(&self.inner);
         while inner.bytes >= bytes_max && !inner.closed {
@@ -142,8 +142,8 @@ impl<J> Queue<J> {
         Taken { jobs: std::mem::take(&mut inner.jobs), closed: inner.closed }
     }
 
-    /// Records that the writer has finished a job from [`Queue::push_bounded`]. A producer therefore waits for one job,
-    /// not for all that the writer has taken.
+    /// Records that the writer has finished a job from [`Queue::push_bounded`]. A blocked producer can then continue
+    /// without waiting for the other jobs that the writer has taken.
     pub(super) fn release(&self, bytes: usize) {
         let mut inner = locked(&self.inner);
         inner.bytes -= bytes;
@@ -160,7 +160,7 @@ impl<J> Queue<J> {
     }
 }
 
-/// Calls the callbacks of all writes in flight with one outcome. A fault turns success into an error.
+/// Passes one outcome to the callbacks of all writes in flight. After a fault, they get an error instead of success.
 pub(super) fn finish_all(in_flight: &Mutex<Vec<Done>>, outcome: &io::Result<()>, fault: &Fault) {
     // Taking the callbacks under the lock ensures that a fault raised before this line is seen below.
     let waiting = std::mem::take(&mut *locked(in_flight));

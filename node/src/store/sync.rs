@@ -27,9 +27,9 @@ use std::time::{Duration, Instant};
 use super::StoreError;
 
 static FAILED: OnceLock<String> = OnceLock::new();
-/// Syncs of the engine.
+/// Number of syncs made by the engine.
 static CALLS: AtomicU64 = AtomicU64::new(0);
-/// All other syncs.
+/// Number of syncs not made by the engine.
 static OWN_CALLS: AtomicU64 = AtomicU64::new(0);
 static UNSAFE_NO_SYNC: AtomicBool = AtomicBool::new(false);
 /// The time that [`FINISHED_MS`] counts from.
@@ -52,7 +52,7 @@ unsafe extern "C" {
 }
 
 /// Replaces libc's function of this name in every binary that links this crate. Syncs all data of `fd`, regardless of
-/// the range and flags, and sets `errno` on failure like libc.
+/// the range and flags. On failure, sets `errno` as libc does.
 // SAFETY: the signature is that of sync_file_range(2) on 64-bit Linux, where `off64_t` is `i64`.
 #[unsafe(no_mangle)]
 pub extern "C" fn sync_file_range(fd: c_int, offset: i64, bytes: i64, flags: c_uint) -> c_int {
@@ -211,7 +211,7 @@ pub(super) fn record(action: &str, error: &io::Error) {
     let _first_wins = FAILED.set(format!("{action} failed: {error}"));
 }
 
-/// Failing syncs, for tests only.
+/// Injects sync failures, for tests only.
 #[cfg(test)]
 pub(super) mod inject {
     use std::io;
@@ -220,7 +220,7 @@ pub(super) mod inject {
     const EIO: i32 = 5;
     static NEXT_FAILS: AtomicBool = AtomicBool::new(false);
 
-    /// Makes the next sync of this process fail. Use this only in a separate process.
+    /// Makes the next sync of this process fail. Call this function only in a separate process.
     pub(in crate::store) fn fail_next() {
         NEXT_FAILS.store(true, Ordering::SeqCst);
     }

@@ -67,7 +67,7 @@ fn the_log_is_a_map_from_index_to_entry() {
         let mut random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().expect("a directory");
         let mut data = open(dir.path());
-        // A tail small enough that most reads go to the files.
+        // Keep the tail small, so that most reads go to the files.
         let tail_bytes_max = if seed % 2 == 0 { 0 } else { 2000 };
         let (mut log, _) = LogStore::open_with(&data, tail_bytes_max).expect("open");
         let mut model: BTreeMap<u64, Bytes> = BTreeMap::new();
@@ -132,7 +132,7 @@ fn the_log_is_a_map_from_index_to_entry() {
 /// The bodies that a reader of a state should see.
 type BodyMap = BTreeMap<Hash, Arc<[u8]>>;
 
-/// One of a few bodies, the largest of which are stored in files.
+/// Picks a body from a small set. The largest bodies of the set are stored in files.
 fn body(random: &mut StdRng) -> (Hash, Arc<[u8]>) {
     let bytes: Arc<[u8]> =
         vec![random.random_range(0..12_u8); random.random_range(1..4) * 60_000].into();

@@ -3,8 +3,8 @@
 //! The membership records an endpoint for each member, and only a leader can change the membership. But electing a
 //! leader needs voters that can find each other. So while there is no leader, this node greets the other nodes at all
 //! their possible addresses. The greeting tells them this node's address. This node also announces itself to its
-//! configured endpoints, and each node that hears the announcement passes it on. It is enough if all nodes can find one
-//! member.
+//! configured endpoints, and each node that hears the announcement passes it on. So the nodes find each other as long
+//! as there is one member that they can all find.
 //!
 //! Invariant: a node stops if it learns that it was removed, has lost data, or is in a replaced cluster.
 
@@ -47,7 +47,7 @@ pub(crate) async fn news(node: &Node, client: &str, peer: &str) -> Result<News, 
         }
         let mut members = node.peers.roster().members();
         let recorded = members.remove(&own);
-        // A node that has just joined hears from the leader before it appears in its own membership.
+        // A node that has just joined hears from the leader before the node's copy of the membership lists the node.
         let is_recorded = recorded
             .as_ref()
             .is_none_or(|member| member.client_endpoint == client && member.peer_endpoint == peer);

@@ -1,9 +1,9 @@
 //! Raises the state's feature level, and enables the peer checks that depend on it.
 //!
 //! The state may only use features that every member can read, including learners. The leader asks the members, and
-//! raises the level as soon as all support it. From then on, no older release can participate. Each node sees the level
-//! in its applied state, and starts to require what all releases at that level do: a peer call must name its target
-//! node.
+//! raises the level as soon as all members support the new level. From then on, no older release can participate. Each
+//! node sees the level in its applied state. The node then requires each peer call to name its target node, as all
+//! releases at that level do.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::runtime::{self, Instant};
 
 /// Pause between polls while some members are too old or unreachable.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Timeout for raising the level, after which it is retried.
+/// Timeout for one attempt to raise the level. After a timeout, the leader tries again.
 const RAISE_MAX: Duration = Duration::from_secs(5);
 
 /// Runs until the state is at the newest level that this release knows.

@@ -32,10 +32,10 @@ use crate::store::{LogStore, StateStore};
 
 /// How often the log is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How often the log is checked when disk space is low, because the log then grows into the reserve between checks.
+/// How often the log is checked when disk space is low. Between checks, the log then uses up reserved space.
 const LOOK_EVERY_LOW: Duration = Duration::from_millis(100);
-/// The byte limit for each of the log's two parts. This many bytes after the newest snapshot trigger another snapshot,
-/// and this many bytes are kept from before a snapshot.
+/// The byte limit for each of the log's two parts, before and after the newest snapshot. When the part after the
+/// snapshot reaches this size, another snapshot is due. At most this many bytes are kept from before the snapshot.
 const LOG_BYTES_MAX: u64 = 128 << 20;
 /// The byte limit for each of the log's two parts when disk space is low. Together, the parts fill one log file.
 const LOG_BYTES_MIN: u64 = 4 << 20;
@@ -94,7 +94,7 @@ pub(crate) async fn watch(
     }
 }
 
-/// The snapshot index, capped to what the state has on disk; `None` if nothing is on disk.
+/// The snapshot index, capped at the last index that the state has on disk; `None` if nothing is on disk.
 fn durable(snapshot: Option<u64>, synced: u64) -> Option<u64> {
     snapshot.filter(|_| synced > 0).map(|snapshot| snapshot.min(synced))
 }
@@ -102,13 +102,13 @@ fn durable(snapshot: Option<u64>, synced: u64) -> Option<u64> {
 /// The limits of one log.
 struct Limits<F> {
     keep_entries: u64,
-    /// How many bytes the entries of a range take.
+    /// Returns the total size in bytes of the entries in a range.
     bytes_in: F,
 }
 
 impl<F: Fn(Range<u64>) -> u64> Limits<F> {
     /// The byte limit on this disk. The log's parts before and after the snapshot together take at most half of the
-    /// space above the free-space floor. So the log shrinks before disk space is low.
+    /// free space above the required minimum. So the log shrinks before disk space is low.
     fn bytes_max(&self, disk: Space) -> u64 {
         let without_log = disk.free_bytes.saturating_add((self.bytes_in)(0..u64::MAX));
         (without_log.saturating_sub(disk.floor_bytes) / 4).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
@@ -119,15 +119,15 @@ impl<F: Fn(Range<u64>) -> u64> Limits<F> {
         (self.bytes_in)(snapshot.map_or(0, |snapshot| snapshot + 1)..u64::MAX) >= bytes_max
     }
 
-    /// The index up to which the log can be purged, given a snapshot; `None` if everything is kept. A reduced byte
-    /// limit never purges entries after `slowest`.
+    /// The index up to which the log can be purged, given a snapshot; `None` if everything is kept. Entries after
+    /// `slowest` are never purged just because low disk space has reduced the byte limit.
     fn purgeable(&self, snapshot: u64, bytes_max: u64, slowest: u64) -> Option<u64> {
         let beyond_entries = snapshot.checked_sub(self.keep_entries);
         let for_room = self.beyond(snapshot, bytes_max).map(|upto| upto.min(slowest));
         beyond_entries.max(self.beyond(snapshot, LOG_BYTES_MAX)).max(for_room)
     }
 
-    /// The last entry that must be purged so that at most `bytes_max` remain up to the snapshot.
+    /// The index to purge up to, so that the remaining entries up to the snapshot take at most `bytes_max`.
     fn beyond(&self, snapshot: u64, bytes_max: u64) -> Option<u64> {
         let is_too_much = |first| (self.bytes_in)(first..snapshot + 1) > bytes_max;
         if !is_too_much(0) {
@@ -197,8 +197,8 @@ mod tests {
         }
     }
 
-    // Regression test: a node that had replayed many entries at startup purged them all, and could not start again
-    // after a crash.
+    // Regression test: a node replayed many entries at startup and purged them all. After a crash, the node could not
+    // start again.
     #[test]
     fn nothing_counts_as_a_snapshot_that_is_not_on_disk() {
         assert_eq!(durable(None, 900), None);

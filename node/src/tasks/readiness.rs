@@ -1,9 +1,9 @@
 //! Decides whether this node can currently serve linearizable calls, and if not, why.
 //!
 //! A leader is ready while a quorum answers it. A follower or learner is ready while it hears from the leader, can
-//! reach the leader, and has caught up. Silence ends readiness after one election timeout or a few round trips, because
-//! another node may lead by then. A node whose Raft is blocked on the disk is not ready, because it cannot apply what
-//! the others commit. A node whose disk is only slow is ready, and reports the slow disk.
+//! reach the leader, and has caught up. A node stops being ready after one election timeout or a few round trips
+//! without that contact, because another node may lead by then. A node whose Raft is blocked on the disk is not ready,
+//! because it cannot apply what the others commit. A node whose disk is only slow is ready, and reports the slow disk.
 
 use std::fmt;
 use std::time::Duration;
@@ -110,7 +110,8 @@ impl Node {
         self.config.election_max_ms.max(millis(far))
     }
 
-    /// Checks that a follower in contact with its leader can also call the leader, and can answer from local state.
+    /// Checks a follower that hears from its leader. The follower must also be able to call the leader, and to answer
+    /// from local state.
     fn follows(&self, lead: &Lead, leader: u64) -> Result<(), NotReady> {
         let applied = self.applied.index();
         if let Some(committed) = self.inbox.lag.behind(applied) {
@@ -127,7 +128,7 @@ impl Node {
         }
     }
 
-    /// Whether this node's Raft has not yet reached a term that the node has heard of.
+    /// Whether this node has heard of a term that its Raft instance has not reached yet.
     fn is_behind(&self, term: u64) -> bool {
         self.raft.server_metrics().borrow_watched().vote.leader_id.term < term
     }

@@ -1,12 +1,12 @@
 //! Keeps web sites from accessing a node through their visitor's browser.
 //!
-//! A site can attack in two ways. It can point its own name at the node's address (DNS rebinding), which shows in
-//! `Host`. Or it can send cross-origin requests, which show in `Origin` and `Sec-Fetch-Site`. Scripts cannot set any of
-//! these headers (Fetch Standard, "forbidden request-header").
+//! A site can attack in two ways. The site can point its own name at the node's address (DNS rebinding), which the
+//! `Host` header reveals. The site can also send cross-origin requests, which `Origin` and `Sec-Fetch-Site` reveal.
+//! Scripts cannot set any of these headers (Fetch Standard, "forbidden request-header").
 //!
 //! Invariants:
 //! - A request without these headers passes, because it does not come from a browser.
-//! - The port in `Host` is ignored, because tunnels and proxies change it.
+//! - The port in `Host` is ignored, because tunnels and proxies change the port.
 //! - Another origin may not read, embed or frame any response.
 //!
 //! This guard is not access control: any program can send headers that pass.
@@ -31,7 +31,7 @@ use crate::security::Security;
 pub struct Guard {
     /// The allowed host names besides `localhost`.
     hosts: Arc<BTreeSet<String>>,
-    /// `None` outside a node.
+    /// The node's security state; `None` if the guard is used outside a node.
     security: Option<Arc<Security>>,
 }
 
@@ -47,7 +47,7 @@ pub struct Refused {
 }
 
 impl Guard {
-    /// A guard for a server on loopback that has no name.
+    /// Creates a guard for a server that listens on loopback and has no host name.
     pub fn local() -> Guard {
         Guard { hosts: Arc::default(), security: None }
     }
@@ -111,7 +111,8 @@ impl Refused {
     }
 }
 
-/// Adds the headers that keep other sites from using a response. Keeps any existing cache and content security policy.
+/// Adds the headers that keep other sites from using a response. Does not replace an existing cache policy or content
+/// security policy.
 pub fn protect(headers: &mut HeaderMap) {
     let value = HeaderValue::from_static;
     headers.insert(X_CONTENT_TYPE_OPTIONS, value("nosniff"));
@@ -124,7 +125,8 @@ pub fn protect(headers: &mut HeaderMap) {
         .or_insert(value("default-src 'none'; frame-ancestors 'none'"));
 }
 
-/// Every `HOST:PORT` that a request is addressed to. The URI contains one in HTTP/2, or if the target is absolute.
+/// Every `HOST:PORT` that a request is addressed to. The URI contains one if the request uses HTTP/2 or has an absolute
+/// target.
 fn authorities<B>(request: &Request<B>) -> impl Iterator<Item = &str> {
     let headers = request.headers().get_all(HOST).into_iter().map(text);
     let target = request.uri().authority().map(|authority| authority.as_str());

@@ -18,11 +18,11 @@ use axum::response::{IntoResponse as _, Response};
 use crate::request::node::Node;
 use guard::Guard;
 
-/// Marks a response after which its HTTP/1 connection stays open.
+/// Marks a response whose HTTP/1 connection stays open afterwards.
 #[derive(Clone)]
 pub(crate) struct StaysOpen;
 
-/// The routes of a running node. Their requests must have passed `identify`.
+/// The routes of a running node. Requests must have passed `identify` before they reach these routes.
 pub(crate) fn routes(node: &Arc<Node>) -> Router {
     v1::routes(node).merge(page::routes(node))
 }

@@ -124,7 +124,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
     fs::write(&file, with_checksum(&rebooted)).expect("write");
     let dir = open(temp.path()).expect("open");
     dir.check_place(false).expect("the same directory");
-    // Commit ea948bb also compares the device, and must still be able to start.
+    // Commit ea948bb also compares the device number, and that release must still be able to start.
     let written = fs::read_to_string(&file).expect("read");
     let here = here.replace("device 65024", &format!("device {}", metadata.dev()));
     for line in here.lines().filter(|line| !line.starts_with("crc")) {
@@ -132,7 +132,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
     }
 }
 
-// N1: a tool that creates new files restores a backup into the same directory.
+// N1: a backup is restored into the same directory, by a tool that creates new files.
 #[test]
 fn files_that_were_put_back_in_place_are_refused() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -302,7 +302,7 @@ fn a_log_that_was_used_and_is_gone_is_not_begun_anew() {
     assert!(!temp.path().join("raft-log").exists());
 }
 
-// G1: this binary links the library like the shipped one does.
+// G1: this test binary links the library in the same way as the shipped binary.
 #[test]
 fn a_binary_that_links_the_library_syncs_for_real() {
     let temp = tempfile::tempdir().expect("a directory");

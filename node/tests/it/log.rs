@@ -1,5 +1,5 @@
-//! Tests the Raft log on disk: reading back across restarts and at the sizes where rows are split, and the number of
-//! syncs.
+//! Tests the Raft log on disk. The tests read entries back across restarts and at the sizes where rows are split, and
+//! count the syncs.
 
 use std::io;
 use std::path::Path;
@@ -148,7 +148,8 @@ fn many_appends_share_a_sync() {
         answers.recv_timeout(SOON).expect("an answer").expect("success");
     }
     let syncs = log.syncs() - before;
-    // The first one or two appends may be synced alone. The rest wait for those syncs, and are then synced together.
+    // The first one or two appends may each get their own sync. The rest wait for those syncs, and are then synced
+    // together.
     assert!((1..=16).contains(&syncs), "{syncs} syncs for 256 appends");
 }
 

@@ -372,14 +372,14 @@ fn a_crash_between_the_steps_of_an_install_leaves_the_old_state_or_the_new() {
     let old = [header(5), row("old", b"row")];
     let new = [&[header(70)], &snapshot(3)[..]].concat();
 
-    // Crash while writing rows: a directory with arbitrary content that CURRENT does not name.
+    // A crash while writing rows leaves a directory with arbitrary content. CURRENT does not name that directory.
     let (before, _) = before_and_after();
     fs::create_dir_all(before.path().join("state-2/large")).expect("create");
     fs::write(before.path().join("state-2/db"), b"half").expect("write");
     assert_eq!(open(before.path()).1, old);
     assert_eq!(names(before.path()), ["CURRENT", "LOCK", "state-1"]);
 
-    // All rows are synced, but CURRENT is still the old one.
+    // All rows are synced, but CURRENT still names the old state.
     let (before, after) = before_and_after();
     copy_dir(&after.path().join("state-2"), &before.path().join("state-2"));
     assert_eq!(open(before.path()).1, old);
@@ -392,7 +392,7 @@ fn a_crash_between_the_steps_of_an_install_leaves_the_old_state_or_the_new() {
     assert_eq!(open(before.path()).1, old);
     assert_eq!(names(before.path()), ["CURRENT", "LOCK", "state-1"]);
 
-    // CURRENT is the new one, but the old state is not yet fully removed.
+    // CURRENT names the new state, but the old state is not yet fully removed.
     let (before, after) = before_and_after();
     copy_dir(&before.path().join("state-1"), &after.path().join("state-1"));
     fs::remove_file(after.path().join("state-1/db")).expect("remove");

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use scale::{HANG, bound};
 
-/// How long to check that nothing arrives. Wrongly relayed bytes arrive much sooner.
+/// How long a test waits to confirm that nothing arrives. Wrongly relayed bytes would arrive much sooner.
 const QUIET: Duration = Duration::from_millis(100);
 
 /// A listening node 2 behind a network.
@@ -195,7 +195,7 @@ fn pattern(length: usize) -> Vec<u8> {
     (0..=250).cycle().take(length).collect()
 }
 
-/// Two sockets, and a relay between their other ends.
+/// Returns two sockets that are connected through a relay.
 async fn relayed(
     flow: Flow,
     patience: Option<Duration>,
@@ -224,7 +224,7 @@ async fn relayed(
 #[tokio::test]
 async fn what_is_held_is_bounded_and_none_of_it_is_lost() {
     let (mut near, mut far, rules, held) = relayed(Flow::Stall, None).await;
-    // More than fits into the relay and both sockets.
+    // This size exceeds the combined buffers of the relay and both sockets.
     let total = HELD_BYTES_MAX + (32 << 20);
     let writer = tokio::spawn(async move { near.write_all(&pattern(total)).await.map(|()| near) });
     let full = async {

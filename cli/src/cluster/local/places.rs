@@ -23,7 +23,7 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// Returns the locations of the named cluster, based on the environment.
+    /// Returns the file locations of the named cluster, as determined by environment variables.
     pub(crate) fn of(name: &LocalName) -> Outcome<Self> {
         let state = base_dir("XDG_STATE_HOME", ".local/state")?;
         let data = base_dir("XDG_DATA_HOME", ".local/share")?;

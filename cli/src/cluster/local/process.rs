@@ -88,7 +88,7 @@ impl ProcessId {
             Err(rustix::io::Errno::SRCH) => return Ok(false),
             Err(error) => return Err(error.into()),
         };
-        // Check the identity only after opening the pidfd, because the pid may have been reused before.
+        // Check the identity only after opening the pidfd, because the pid could be reused up to that moment.
         if self.state() == ProcessState::Stopped {
             return Ok(false);
         }
@@ -122,7 +122,7 @@ fn boot_id() -> String {
 
 #[cfg(test)]
 mod tests {
-    //! Tests that a process is recognised, and that another with the same pid is not.
+    //! Tests that a process is recognised, and that another process with the same pid is not mistaken for it.
 
     use std::process::{Command, Stdio};
 

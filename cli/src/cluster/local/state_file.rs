@@ -1,9 +1,10 @@
-//! The state file of a local cluster, which records its nodes, ports and processes between commands.
+//! The state file of a local cluster, which records the cluster's nodes, ports and processes between commands.
 //!
 //! Invariants:
-//! - The file is replaced atomically: written to a temporary name, synced, renamed, and the directory synced.
-//! - It is changed only under the [`Lock`].
-//! - A recorded process may have exited, so readers check the process too.
+//! - The file is replaced atomically: a temporary file is written, synced and renamed, and then the directory is
+//!   synced.
+//! - The file is changed only under the [`Lock`].
+//! - A recorded process may have exited, so readers also check whether the process is still running.
 //! - Only `down --purge` deletes data.
 
 use std::fs::{self, File, TryLockError};
@@ -21,16 +22,14 @@ use crate::words::node_name;
 
 /// The schema of the state file. A file with any other schema is refused.
 const SCHEMA: &str = "holdfast.local/v2";
-/// How long a command waits for another to release the cluster's lock.
+/// How long a command waits for another command to release the cluster's lock.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 
 /// A local cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LocalCluster {
-    /// The schema of the file.
     pub(crate) schema: String,
-    /// The cluster's name.
     pub(crate) name: String,
     /// Holds one directory per node.
     pub(crate) data_dir: PathBuf,
@@ -52,7 +51,7 @@ pub(crate) struct LocalCluster {
 pub(crate) enum Links {
     /// Through a proxy that cuts and delays links on command.
     Network,
-    /// Directly.
+    /// The nodes connect directly, without a proxy.
     Direct,
 }
 
@@ -60,23 +59,20 @@ pub(crate) enum Links {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LocalNode {
-    /// The node id.
     #[serde(rename = "node", with = "node_id")]
     pub(crate) id: u64,
     /// Where clients reach the node.
     pub(crate) endpoint: String,
     /// Where other nodes reach this node.
     pub(crate) peer: String,
-    /// The node's data directory.
     pub(crate) data_dir: PathBuf,
     /// Whether Holdfast created the data directory. A directory that already had content is never deleted.
     pub(crate) made_here: bool,
-    /// The node's log file.
     pub(crate) log: PathBuf,
-    /// Whether the node has ever been a voter. Such a node is started without the flags that form or join a cluster, so
-    /// that a wiped directory is noticed instead of initialised again.
+    /// Whether the node has ever been a voter. Such a node is started without the flags that form or join a cluster. A
+    /// wiped data directory is then detected instead of being initialised again.
     pub(crate) joined: bool,
-    /// The most recently started process. `None` after a command has stopped it.
+    /// The node's most recently started process. `None` after a command has stopped the process.
     pub(crate) process: Option<ProcessId>,
 }
 
@@ -170,7 +166,7 @@ impl LocalCluster {
         self.nodes.iter().find(|node| node.id == id).ok_or_else(|| self.no_such_node(id))
     }
 
-    /// The node with this id, mutably.
+    /// Returns a mutable reference to the node with this id.
     pub(crate) fn node_mut(&mut self, id: u64) -> Outcome<&mut LocalNode> {
         let missing = self.no_such_node(id);
         self.nodes.iter_mut().find(|node| node.id == id).ok_or(missing)
@@ -227,7 +223,7 @@ impl Lock {
     }
 }
 
-/// Returns `None` if another process holds the lock, or if the file was purged between opening and locking it.
+/// Returns `None` if another process holds the lock, or if the file was purged after opening but before locking.
 fn try_lock(path: &Path) -> io::Result<Option<File>> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir)?;

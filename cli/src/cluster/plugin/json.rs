@@ -6,13 +6,13 @@ use serde_json::{Map, Value, json};
 use super::{MasterReport, Report, SourceReport};
 use crate::words::millis;
 
-/// Adds the plug-in's fields to the object of `status`; they are `null` without a report.
+/// Adds the plug-in's fields to the JSON object of `status`. The fields are `null` if there is no report.
 pub(crate) fn add_to_status(object: &mut Value, report: Option<&Report>) {
     object["masters_idle"] = report.map_or(Value::Null, idle);
     object["buildbot"] = report.map_or(Value::Null, buildbot);
 }
 
-/// Adds the plug-in's fields to the object of a master.
+/// Adds the plug-in's fields to the JSON object of a master.
 pub(crate) fn add_to_master(object: &mut Value, report: &MasterReport) {
     object["layout"] = json!(report.layout().map(Layout::name));
     object["schedulers"] = json!(report.schedulers());
@@ -26,12 +26,12 @@ pub(crate) fn add_to_master(object: &mut Value, report: &MasterReport) {
     });
 }
 
-/// A change source with its master and its polls.
+/// Returns a change source as JSON, including its master and its polls.
 pub(crate) fn source(source: &SourceReport) -> Value {
     json!({ "changesource": source.name, "master": source.master, "poll": poll(source) })
 }
 
-/// The polls of a change source.
+/// Returns the polls of a change source as JSON.
 pub(crate) fn poll(source: &SourceReport) -> Value {
     source.poll.as_ref().map_or(Value::Null, |poll| {
         json!({

@@ -1,8 +1,8 @@
 //! Reads the plug-in's records from the cluster.
 //!
 //! Records are looked up by name, many at a time. A search is needed only for a change source that uses the shared
-//! layout and that no master lists. An example is a source that was given up because its poll hangs. Objects cannot be
-//! listed by class, so the search stops after a fixed number of pages.
+//! layout and that no master lists. An example is a source that its master gave up because the poll hangs. Objects
+//! cannot be listed by class, so the search stops after a fixed number of pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,11 +16,12 @@ use tokio::time::timeout;
 
 use super::{MasterReport, Report, SourceReport};
 
-/// Number of objects read concurrently. Most sites have no more objects than this, and a node allows far more waiting
-/// calls.
+/// Maximum number of objects read concurrently. Most sites have no more objects than this limit, and a node allows far
+/// more pending calls.
 const READS_MAX: usize = 128;
-/// How many pages of 1,000 objects `status` searches, in addition to its two round trips for the listed change sources.
-/// Masters with a shared database keep their state in that database, so their namespace rarely fills one page.
+/// Maximum number of pages, of 1,000 objects each, that `status` searches. The search comes on top of two round trips
+/// for the listed change sources. Masters with a shared database keep their state in that database, so their namespace
+/// rarely fills one page.
 const QUICK_PAGES_MAX: usize = 2;
 /// How many pages `changesource list` searches. That command may take a moment longer than `status`.
 const THOROUGH_PAGES_MAX: usize = 20;
@@ -43,7 +44,7 @@ pub(crate) async fn report(client: &Client, within: Duration) -> Option<Report> 
     Some(Report { masters, sources, has_all_polls })
 }
 
-/// Reads the records of these masters, and keeps their order.
+/// Reads the records of these masters, and returns the results in the order of the masters.
 pub(crate) async fn masters(
     client: &Client,
     masters: &[Master],
@@ -96,7 +97,7 @@ async fn find_polls(
         .await
 }
 
-/// The names of the change sources that have an object for their polls.
+/// Returns the names of the change sources whose polls are recorded in a stored object.
 async fn search_polls(client: &Client, pages_max: usize) -> Result<Vec<String>, Error> {
     let (mut names, mut after) = (Vec::new(), 0);
     for _ in 0..pages_max {
@@ -111,7 +112,7 @@ async fn search_polls(client: &Client, pages_max: usize) -> Result<Vec<String>, 
     Ok(names)
 }
 
-/// Adds each poll as it arrives, so that a caller that stops waiting keeps the polls read so far.
+/// Adds each poll record as it arrives. A caller that stops waiting therefore keeps the records read so far.
 async fn read_polls(
     client: &Client,
     names: BTreeSet<String>,

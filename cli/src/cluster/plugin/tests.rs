@@ -22,7 +22,7 @@ fn shared(name: &str, lease: Option<u64>, sources: &[&str]) -> MasterReport {
     master(name, lease, Some(status))
 }
 
-/// A master that took the claims of `from` three minutes ago.
+/// Builds the report of a master that took over the claims of master `from` three minutes ago.
 fn heir(name: &str, from: &str, schedulers: &[String], sources: &[&str]) -> MasterReport {
     let status = json!({
         "layout": "shared",

@@ -17,10 +17,10 @@ pub(crate) use holdfast_node::plugin::text::owns;
 
 /// Maximum number of masters in `status`. The largest known site has 14.
 const MASTERS_MAX: usize = 20;
-/// Maximum number of change sources in `status`, and of names in one line. This many can be read at a glance.
+/// Maximum number of change sources in `status`, and of names in one line. Small enough to read at a glance.
 const SHOWN_MAX: usize = 10;
 
-/// The headers of [`master_cells`].
+/// The column headers for the cells that [`master_cells`] returns.
 pub(crate) const MASTER_COLUMNS: [&str; 3] = ["LAYOUT", "SCHEDULERS", "LAST TAKE-OVER"];
 
 /// The wall clock, as the time since 1970.
@@ -28,7 +28,7 @@ pub(crate) fn now() -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// What `status` prints below the cluster's own lines. Warnings come last, next to the prompt.
+/// Returns the lines that `status` prints below the cluster's verdict. Warnings come last, next to the prompt.
 pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
     let idle = report.masters.iter().filter_map(|m| {
         let reason = m.idle.as_ref()?;
@@ -51,7 +51,7 @@ pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
     lines
 }
 
-/// The cells of a master under [`MASTER_COLUMNS`].
+/// Returns a master's table cells, one for each of [`MASTER_COLUMNS`].
 pub(crate) fn master_cells(report: &MasterReport, now: Duration) -> [String; 3] {
     let layout = or_dash(report.layout().map(Layout::name));
     let takeover = or_dash(report.takeover().map(|t| takeover_text(t, now)));
@@ -102,7 +102,7 @@ pub(crate) fn warnings<'a>(
     lines
 }
 
-/// The masters that are alive, and the newest take-over by any master.
+/// Returns lines that list the live masters and the most recent take-over by any master.
 fn masters_block(masters: &[MasterReport], now: Duration) -> Vec<String> {
     let alive: Vec<_> = masters.iter().filter(|m| m.has_status() && m.lease.is_some()).collect();
     let rows = alive.iter().take(MASTERS_MAX).map(|report| {
@@ -137,7 +137,7 @@ fn sources_block(sources: &[SourceReport], now: Duration) -> Vec<String> {
     lines
 }
 
-/// The line below a truncated table.
+/// Returns the line below a truncated table that says how many rows were omitted.
 fn left_out(all: usize, shown: usize, noun: &str, command: &str) -> Option<String> {
     let more = format!("more {noun}");
     (all > shown).then(|| format!("and {}: holdfast {command}", counted(all - shown, &more)))

@@ -71,7 +71,7 @@ impl Assessment {
         Failure::new(Code::NoQuorum, outage.what).cause(outage.cause).help(outage.help)
     }
 
-    /// Why the missing voters may have a quorum that the caller cannot see.
+    /// Returns a reason, if there is one, why the missing voters may have a quorum that the caller cannot see.
     fn doubt(&self) -> Option<String> {
         let known = self.reference.as_ref()?;
         let (id, leader) = (known.header.node_id, known.header.leader_id);

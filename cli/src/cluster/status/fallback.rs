@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Assessment, NodeView, State, Verdict};
 use crate::cluster::probe::{self, NodeStatus};
 
-/// A voter that the leader has heard from within this time counts as alive, even if the voter does not answer the
+/// A voter counts as alive if the leader has heard from it within this time, even if the voter does not answer the
 /// caller. This time is shorter than the polling period, so a voter that died before polling began never counts as
 /// alive.
 const HEARD_WITHIN: Duration = Duration::from_millis(700);
@@ -21,8 +21,8 @@ pub(super) fn judge(assessment: &mut Assessment) {
             let is_alive = |v: &&NodeView| v.runs() || v.silent.is_some_and(|s| s < HEARD_WITHIN);
             (assessment.voters().filter(is_alive).count() >= assessment.quorum()).then_some(leader)
         }
-        // The caller cannot reach the leader, but other nodes are sure who leads. A node that answers without claiming
-        // to lead is not the leader, whatever others believe.
+        // The caller cannot reach the leader, but other nodes are sure who leads. If a node answers and does not claim
+        // to lead, it is not the leader, even if other nodes say so.
         None => (ready.iter().map(|status| status.header.leader_id))
             .find(|id| *id != 0 && !assessment.node(*id).is_some_and(NodeView::runs))
             .filter(|_| assessment.voters_answering() >= assessment.quorum()),
@@ -47,7 +47,7 @@ pub(super) fn judge(assessment: &mut Assessment) {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of the verdict for nodes that cannot give one.
+    //! Tests of the fallback verdict for nodes that cannot give their own verdict.
 
     use super::*;
     use crate::cluster::probe::{Answers, Role};
@@ -55,8 +55,8 @@ mod tests {
     use crate::cluster::status::testing::Scene;
     use crate::cluster::status::tests::{plain, status_of};
 
-    /// Builds the answers of three voters, of which only `reached` answer. Node `leader` leads and has not heard from
-    /// the others for 45 s. A `leader` of 0 means that no node leads.
+    /// Builds the answers of a three-voter cluster in which only the nodes in `reached` answer. Node `leader` leads and
+    /// has not heard from the other nodes for 45 s. A `leader` of 0 means that no node leads.
     fn cluster(reached: &[u64], leader: u64) -> Answers {
         let mut scene = Scene { reached: reached.to_vec(), ..Scene::healthy() };
         scene.health.leader_id = leader;
@@ -108,7 +108,7 @@ mod tests {
     fn a_leader_that_claims_to_be_ready_alone_is_not_believed() {
         let mut answers = cluster(&[1], 1);
         assert_eq!(assess(&answers).verdict, Verdict::NoQuorum);
-        // If the leader hears the other nodes, they are unreachable only from the caller.
+        // If the leader hears from the other nodes, only the caller is unable to reach those nodes.
         for member in &mut status_of(&mut answers, 1).members[1..] {
             member.silent = Some(Duration::from_millis(40));
         }

@@ -1,11 +1,11 @@
 //! The verdict on a cluster: healthy, degraded, no quorum or unreachable.
 //!
-//! The nodes compute the verdict, and one answering node is enough. This module chooses among their verdicts, and adds
-//! what only the caller knows: which nodes the caller reaches, and whether two clusters answer. Nodes of older releases
-//! give no verdict, so `fallback` derives one from each node's status.
+//! The nodes compute the verdict, and one answering node is enough. This module chooses among the nodes' verdicts. It
+//! adds what only the caller knows: which nodes the caller reaches, and whether two clusters answer. Nodes of older
+//! releases give no verdict, so `fallback` derives a verdict from their statuses.
 //!
 //! The nodes need no quorum to answer, so on one machine the verdict takes under a second. A cluster that has just lost
-//! its leader is polled for most of that second, because an election takes half a second.
+//! its leader is polled for most of a second, because an election takes half a second.
 //!
 //! Invariants:
 //! - The verdict depends only on the answers ([`assess`] is pure).
@@ -79,11 +79,10 @@ pub(crate) struct NodeView {
 /// The verdict and the facts behind it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Assessment {
-    /// The verdict.
     pub(crate) verdict: Verdict,
     /// The node that gave this verdict, or `None` if no node could give one.
     pub(crate) judge: Option<u64>,
-    /// The members, ordered by id. If no node answers, the endpoints that were asked.
+    /// The members, ordered by id. If no node answers, this lists the endpoints that were asked instead.
     pub(crate) nodes: Vec<NodeView>,
     /// The status of the leader. Without a leader, the status of the best-informed node.
     pub(crate) reference: Option<NodeStatus>,
@@ -91,7 +90,7 @@ pub(crate) struct Assessment {
     pub(crate) leader: Option<u64>,
     /// The latest term; 0 if no node answers.
     pub(crate) term: u64,
-    /// How many voters may fail now.
+    /// Number of voters that may now fail without stopping writes.
     pub(crate) can_lose: usize,
     /// Active alarms, as (node, text).
     pub(crate) alarms: Vec<(u64, String)>,
@@ -99,7 +98,7 @@ pub(crate) struct Assessment {
     pub(crate) broken_links: Vec<BrokenLink>,
     /// Nodes of other clusters that answered, as (endpoint, cluster).
     pub(crate) strangers: Vec<(String, String)>,
-    /// The endpoints at which nodes of this cluster answered. Behind a proxy, they differ from the members' own.
+    /// The endpoints at which this cluster's nodes answered. Behind a proxy, these are not the members' own endpoints.
     pub(crate) answering: Vec<String>,
 }
 
@@ -123,7 +122,7 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
     }
     fallback::judge(&mut assessment);
     let best = best(&verdicts);
-    // A partitioned node reports no quorum, and a leader of an older release has no verdict to contradict it.
+    // A partitioned node reports no quorum. A leader of an older release gives no verdict to contradict that report.
     let is_old = |(judge, health): &(u64, &ClusterHealth)| {
         Some(*judge) == assessment.leader && !judges(health)
     };
@@ -138,10 +137,11 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
     assessment
 }
 
-/// Picks the verdict to trust, preferring a quorum and then the highest term. Also returns the node that gave it.
+/// Picks the verdict to trust, and returns it together with the node that gave it. Prefers a verdict with a quorum, and
+/// then the highest term.
 fn best<'a>(verdicts: &[(u64, &'a ClusterHealth)]) -> Option<(u64, &'a ClusterHealth)> {
     let given = || verdicts.iter().copied().filter(|(_, health)| judges(health));
-    // A leader knows sooner than its followers that it has lost its majority.
+    // A leader learns of a lost majority sooner than its followers do.
     let is_hearsay = |(judge, health): &(u64, &ClusterHealth)| {
         let leader = given().find(|(id, _)| *id == health.leader_id && id != judge);
         leader.is_some_and(|(_, own)| own.term >= health.term)
@@ -251,7 +251,6 @@ impl Assessment {
         self.nodes.iter().find(|node| node.id == Some(id))
     }
 
-    /// The voters.
     pub(crate) fn voters(&self) -> impl Iterator<Item = &NodeView> {
         self.nodes.iter().filter(|node| node.voter)
     }
@@ -261,7 +260,7 @@ impl Assessment {
         self.voters().filter(|node| node.status.is_some()).count()
     }
 
-    /// How many voters lead, or follow and have caught up.
+    /// Number of voters that are either the leader or a caught-up follower.
     pub(crate) fn voters_sound(&self) -> usize {
         self.voters().filter(|node| node.state == State::Sound).count()
     }
@@ -277,12 +276,12 @@ impl Assessment {
         self.nodes.iter().filter(|node| node.status.is_none() && node.state != State::Silent)
     }
 
-    /// How many voters are a majority.
+    /// Number of voters needed for a majority.
     pub(crate) fn quorum(&self) -> usize {
         self.voters().count() / 2 + 1
     }
 
-    /// Lists the alarms of all members. This includes members of older releases, whose alarms are unknown to other
+    /// Lists the alarms of all members. The list includes members of older releases, whose alarms are unknown to other
     /// nodes.
     fn add_alarms(&mut self) {
         let own = self.nodes.iter().filter_map(|node| Some((node.id?, node.alarms())));
@@ -305,7 +304,7 @@ impl Assessment {
             node.problem = Some(member.problem.clone()).filter(|problem| !problem.is_empty());
             node.silent =
                 (node.state == State::Silent).then(|| Duration::from_millis(member.silent_ms));
-            // The verdict is based on this report, so show the same report's alarms.
+            // The verdict is based on this report, so show the alarms from this report too.
             node.report = member.report.clone().or(node.report.take());
         }
         // The judging node cannot know of a slow disk on a member that sends no report.
@@ -340,7 +339,7 @@ impl Assessment {
                         && self.voters_answering() >= self.quorum();
                 is_sure && !self.nodes.iter().any(is_apart)
             }
-            // The running voters may be about to elect a leader, unless they are too few.
+            // If enough voters are running, they may be about to elect a leader.
             Verdict::NoQuorum => self.voters().filter(|node| node.runs()).count() < self.quorum(),
         }
     }
@@ -403,7 +402,7 @@ impl NodeView {
         }
     }
 
-    /// An endpoint that is not in any member list.
+    /// Creates the view of an endpoint that is not in any member list.
     fn at(endpoint: &str, answer: &Seen) -> Self {
         Self {
             id: answer.as_ref().ok().map(|status| status.header.node_id),

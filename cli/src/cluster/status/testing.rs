@@ -28,7 +28,7 @@ pub(crate) fn endpoint(id: u64) -> String {
 }
 
 impl Scene {
-    /// n2 leads, and all is well.
+    /// Builds a healthy cluster in which n2 leads.
     pub(crate) fn healthy() -> Self {
         let member = |node_id| MemberHealth {
             node_id,

@@ -27,7 +27,7 @@ pub(crate) fn text(assessment: &Assessment) -> String {
     lines.join("\n")
 }
 
-/// The line about the members that only the caller cannot reach.
+/// Returns the line that lists the members that other nodes can reach but the caller cannot.
 pub(crate) fn out_of_reach(assessment: &Assessment) -> Option<String> {
     let describe = |node: &NodeView| match &node.reason {
         Some(reason) => format!("{} ({}: {reason})", node.name(), node.endpoint),
@@ -39,7 +39,7 @@ pub(crate) fn out_of_reach(assessment: &Assessment) -> Option<String> {
     })
 }
 
-/// Each link with its round trip and its last error.
+/// Returns a table of the links, showing each link's round-trip time and last error.
 pub(crate) fn link_table(assessment: &Assessment) -> String {
     let rows = assessment.links().map(|(from, link)| {
         let state = if link.failing { "failing" } else { "working" };
@@ -55,7 +55,7 @@ pub(crate) fn link_table(assessment: &Assessment) -> String {
 }
 
 impl Assessment {
-    /// When the leader was elected, preferably as the leader itself reports it. 0 if no node knows.
+    /// When the leader was elected, or 0 if no node knows. The leader's own report is preferred.
     pub(super) fn leader_since_unix_ms(&self) -> u64 {
         let told = |node: &NodeView| node.status.as_ref().map(|s| s.leader_since_unix_ms);
         let leader = self.leader.and_then(|id| self.node(id));

@@ -1,7 +1,7 @@
 //! `holdfast changesource claim` and `release`, and how the owner of a change source is shown.
 //!
-//! A claim from the command line has no lease unless `--ttl` asks for one, because no process stays to renew the lease.
-//! The claim lasts until it is released or moved, or until its master is expired.
+//! A claim from the command line has no lease unless `--ttl` asks for one, because no process keeps running to renew
+//! the lease. The claim lasts until it is released or moved, or until its master is expired.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ async fn open_lease(connection: &Connection, master: &str, ttl: Duration) -> Out
     }
 }
 
-/// Returns the fence of a grant, or an error that names the current owner.
+/// Returns the fence if the claim was granted. Otherwise returns an error that names the current owner.
 pub(super) fn granted(name: &str, master: &str, claimed: Claimed) -> Outcome<u64> {
     match claimed {
         Claimed::Granted { token } => Ok(token),

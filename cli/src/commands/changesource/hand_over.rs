@@ -7,7 +7,8 @@
 //! Invariants:
 //! - Nothing changes unless the named master is queued for the change source under a live lease. Manual claims are the
 //!   only exception: if the owner has no lease and the queue is empty, any known master can get the change source.
-//! - The claim is released only under the fence that was read, so a master that got the claim in the meantime keeps it.
+//! - The claim is released only if its fence has not changed since it was read. So a master that got the claim in the
+//!   meantime keeps the claim.
 //!
 //! Requeueing a master takes two calls, so the master is out of the queue for about a millisecond. If this command is
 //! killed in that window, the master is not queued again until its lease or its watch restarts.
@@ -95,7 +96,7 @@ async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Ou
     }
 }
 
-/// Moves the change source to a master that is not queued. This is possible only between manual claims.
+/// Moves the change source to a master that is not queued. Only a manual claim can be moved this way.
 async fn by_hand(
     connection: &Connection,
     source: &ChangeSource,

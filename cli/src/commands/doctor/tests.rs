@@ -19,7 +19,7 @@ fn outcome(facts: &Facts) -> (u8, Vec<String>) {
     (exit(&facts.cluster, &findings).number(), findings.iter().map(line).collect())
 }
 
-/// Checks the exit code, and that each finding has one of these texts, in order.
+/// Checks the exit code, and checks that the findings match `texts` one by one, in order.
 #[track_caller]
 fn finds(change: impl FnOnce(&mut Scene), exit: u8, texts: &[&str]) {
     let mut scene = Scene::healthy();
@@ -31,7 +31,7 @@ fn finds(change: impl FnOnce(&mut Scene), exit: u8, texts: &[&str]) {
     }
 }
 
-/// Sets one node's round-trip time to both others.
+/// Sets the round-trip time from one node to both other nodes.
 fn move_away(scene: &mut Scene, id: u64, round_trip_us: u64) {
     for from in 1..=3 {
         let links = scene.report(from).links.iter_mut();

@@ -15,11 +15,11 @@ use super::processes::{self, Descendants};
 use super::signals::Signals;
 use crate::cluster::credential;
 
-/// The command gets SIGTERM some time before it is killed. That time is the ttl or the grace period, divided by this
-/// number.
+/// Divisor that determines how long before being killed the command gets SIGTERM. The notice time is the ttl or the
+/// grace period, divided by this number.
 const NOTICE_PART: u32 = 5;
-/// The grace period divided by this number is a safety margin. It covers the lease's own margin of 1 % plus 10 ms,
-/// because the grace period is at least 500 ms.
+/// Divisor that gives the safety margin as a fraction of the grace period. The safety margin covers the lease's own
+/// margin of 1 % plus 10 ms, because the grace period is at least 500 ms.
 const GRACE_MARGIN_PART: u32 = 20;
 
 /// A command that is about to run under a lock.
@@ -35,7 +35,7 @@ pub(super) struct Job<'a> {
 pub(super) enum Ended {
     /// The command exited, or was ended by a signal from elsewhere.
     With(u8),
-    /// The lock was lost, or about to be.
+    /// The lock was lost, or was about to be lost.
     Lost,
     GuardKilled,
     /// The guard could not be started or waited for.
@@ -100,8 +100,8 @@ impl Job<'_> {
                 // The guard may have been suspended.
                 processes::send(pid, Signal::CONT);
             }
-            // For a lost lock, this is the time of the loss. A late renewal does not save a command that is already
-            // being ended.
+            // If the lock is lost, `held_until` is the time of the loss. A late renewal does not save a command that is
+            // already being terminated.
             let newest = self.held_until();
             if (newest < until || (newest > until && !is_ending))
                 && sender.tell(&News::Until(newest))
@@ -111,7 +111,8 @@ impl Job<'_> {
         }
     }
 
-    /// How long the lock stays held even if this process dies before its next check, as a time since boot.
+    /// Returns the time, measured since boot, until which the lock is sure to stay held. The result is valid even if
+    /// this process dies before its next check.
     fn held_until(&self) -> Duration {
         let now = BootTime::now().since_boot();
         let lost_at = self.held.lease().lost_at().since_boot();

@@ -29,7 +29,7 @@ pub(super) struct Holder<'a> {
     pub(super) connection: &'a Connection,
     pub(super) args: &'a LockArgs,
     pub(super) name: &'a str,
-    /// Set with `--once-per`.
+    /// The current period, if `--once-per` was given.
     pub(super) period: Option<Period>,
     pub(super) output: Output,
 }
@@ -63,7 +63,7 @@ impl Holder<'_> {
         };
         let interrupt = Signal::INT.as_raw();
         if exit.number() == signals::exit_code(interrupt) && signals.has_seen_ctrl_c() {
-            // A shell stops its script or loop only if its child was ended by the signal itself.
+            // A shell stops a script or loop only if the child process was terminated by the signal itself.
             connect::close(&self.connection.client).await;
             signal_hook::low_level::emulate_default_handler(interrupt)
                 .map_err(processes::failure)?;
@@ -99,12 +99,12 @@ impl Holder<'_> {
             Ok(Err(skip)) => skip,
             Err(caught) => caught.into(),
         };
-        // If this fails, the lock expires after its ttl.
+        // If the release fails, the lock expires after its ttl.
         let _ = timeout(LEAVE_MAX, held.release()).await;
         Err(skip)
     }
 
-    /// Acquires the lock with enough time left to start the command. Returns `None` once `--wait` has passed.
+    /// Acquires the lock with enough lease time left to start the command. Returns `None` once `--wait` has passed.
     async fn hold(&self, signals: &mut Signals) -> Result<Option<HeldLock>, Skip> {
         let (lock, interrupted) = (self.lock(), Notify::new());
         let until = self.args.wait().and_then(|wait| Instant::now().checked_add(wait));
@@ -121,7 +121,7 @@ impl Holder<'_> {
             Err(caught) => {
                 interrupted.notify_one();
                 let leaving = async { holding.await.ok()??.release().await.ok() };
-                // If this fails, the place in the queue expires after its ttl.
+                // If leaving the queue fails, the queue entry expires after its ttl.
                 let _ = timeout(LEAVE_MAX, leaving).await;
                 Err(caught.into())
             }
@@ -149,7 +149,7 @@ impl Holder<'_> {
         }
     }
 
-    /// Waits until `until`, if given, or until interrupted.
+    /// Waits until the deadline `until`, if one is given. Returns early if interrupted.
     async fn wait(&self, until: Option<Instant>, interrupted: &Notify) {
         let mut is_noted = self.args.quiet;
         // Check the clock first, because even an expired timer does not fire at once. A caller that does not want to
@@ -229,7 +229,7 @@ impl Holder<'_> {
         };
         match self.output.format {
             _ if self.args.quiet => {}
-            // Standard output may be the file that the command would have written.
+            // Avoid standard output, which may be redirected to the file that the command would have written.
             Format::Text => self.output.note(&format!("skipped: {text}")),
             Format::Json | Format::Jsonl => self.output.answer(&text, || {
                 let schema = "holdfast.lock-skipped/v1";

@@ -53,8 +53,8 @@ pub(crate) fn show_line(name: &str) -> String {
     format!("holdfast lock show {name}")
 }
 
-/// Releases a lock by ending its holders' leases, so that the holders notice. A lease that is also used for something
-/// else is kept.
+/// Releases a lock by ending its holders' leases, so that the holders notice the release. A lease that is also used for
+/// something else is not ended.
 async fn release(
     connection: &Connection,
     name: &str,
@@ -102,7 +102,7 @@ fn free(name: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! Tests that a copyable command only names the lock and does nothing else.
+    //! Tests that a suggested command line only names the lock, and has no other effect when pasted.
     use super::*;
 
     #[test]

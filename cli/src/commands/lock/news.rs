@@ -1,8 +1,8 @@
 //! Messages from a lock's holder to its guard.
 //!
-//! The socket between the two is the guard's standard input, so that the command inherits no extra descriptor. The
-//! first message passes the caller's standard input, which the command will read (SCM_RIGHTS, unix(7)). Further
-//! messages are lines of text.
+//! The socket between the holder and the guard is the guard's standard input, so that the command inherits no extra
+//! descriptor. The first message passes the caller's standard input, which the command will read (SCM_RIGHTS, unix(7)).
+//! Further messages are lines of text.
 
 use std::io::{self, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
@@ -23,7 +23,7 @@ const ONE_DESCRIPTOR_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
 
 /// One message.
 pub(super) enum News {
-    /// The lock is held until this time since boot.
+    /// The lock is held until this time, measured since boot.
     Until(Duration),
     /// The holder has received a signal.
     Signal(Caught),
@@ -41,7 +41,7 @@ impl Sender {
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
         sendmsg(&ours, &[IoSlice::new(b"\n")], &mut control, SendFlags::empty())?;
-        // A suspended guard must not block the renewals.
+        // A suspended guard must not block the holder's lease renewals.
         ours.set_nonblocking(true)?;
         Ok((Sender(ours), theirs.into()))
     }

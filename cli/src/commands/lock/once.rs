@@ -23,13 +23,13 @@ use crate::cluster::{Connection, connect};
 use crate::output::{Code, Failure, Outcome};
 
 const CLASS: &str = "once-per";
-/// Number of periods kept for each period length. A host whose clock lags by more periods than this repeats runs. If a
-/// clock was ahead by fewer periods than this, its host has run those periods early. They are then skipped when their
-/// time comes.
+/// Number of periods kept for each period length. A host repeats runs if its clock lags by more periods than this
+/// limit. A host whose clock is ahead by fewer periods than this limit runs those periods early. Those periods are then
+/// skipped when their real time comes.
 const PERIODS_MAX: usize = 16;
 /// Pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How many pauses to wait for the holder of a busy lock to record the period.
+/// Maximum number of pauses while waiting for the holder of a busy lock to record the period.
 const LOOKS_MAX: u32 = 10;
 
 /// One period, by this machine's clock.
@@ -39,7 +39,7 @@ pub(super) struct Period {
     length: PeriodLength,
 }
 
-/// The record of one lock, as seen from one period.
+/// A lock's record of past runs, together with the current period.
 pub(super) struct Record<'a> {
     state: State,
     object: i64,
@@ -120,7 +120,7 @@ impl<'a> Record<'a> {
                 created.inspect_err(|error| is_in_doubt |= error.applied() == Applied::Unknown)
             };
             let error = match created.await {
-                // The fence identifies this caller's write, even one from an unanswered attempt.
+                // The fence identifies this caller's write, even if the write came from an unanswered attempt.
                 Ok(created) => return Ok((created.value != run).then(|| Run::read(&created.value))),
                 Err(error) => error,
             };
@@ -137,7 +137,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Evicts the oldest periods to make space for this one.
+    /// Evicts the oldest periods to make space for the current period.
     async fn forget_oldest(&self, held: &HeldLock) -> Result<(), Error> {
         let suffix = format!("/{}", self.period.length);
         let mut others = self.state.list(self.object).await?;

@@ -20,11 +20,11 @@ use super::signals;
 use crate::output::{Code, Failure};
 use crate::system::Stat;
 
-/// Pause before killing again: a process may have forked in the meantime.
+/// Pause between two rounds of killing. Another round is needed because a process may have forked meanwhile.
 const KILL_EVERY: Duration = Duration::from_millis(5);
 /// How many of the newest pids are checked in one round of `chase`. Checking more would take longer than a fork.
 const CHASED_MAX: i32 = 16;
-/// Limits `chase` on a machine where other programs fork constantly.
+/// Maximum number of rounds in `chase`. The limit matters on a machine where other programs fork constantly.
 const CHASE_ROUNDS_MAX: u32 = 32;
 
 /// The command's processes: all new descendants of this process.
@@ -33,7 +33,8 @@ pub(super) struct Descendants {
     callers_group: i32,
     /// The pid and start time of each process that existed before the command.
     strangers: BTreeSet<(i32, u64)>,
-    /// A process group that contains only pre-existing processes. Their later orphans are recognised by this group.
+    /// A process group that contains only pre-existing processes. The group id identifies any orphans that those
+    /// processes leave later.
     strangers_group: Option<i32>,
 }
 
@@ -76,7 +77,7 @@ impl Descendants {
         Ok(())
     }
 
-    /// Sends the signal once to each of the command's processes. Returns whether there were any.
+    /// Sends the signal once to each of the command's processes. Returns whether the command had any processes.
     pub(super) fn send(&self, signal: Signal) -> io::Result<bool> {
         let (ours, others) = self.search()?;
         let mut groups: BTreeSet<i32> = ours.iter().map(|it| it.group).collect();
@@ -94,11 +95,11 @@ impl Descendants {
         Ok(!ours.is_empty())
     }
 
-    /// Kills the command's newest processes, until no new one has been forked.
+    /// Kills the command's newest processes repeatedly, until no new process appears.
     ///
     /// A chain of processes that fork and exit is faster than a scan of all processes. A signal to the chain's process
-    /// group would stop the chain. That does not work if the group is the caller's, or if each process starts a new
-    /// group.
+    /// group would stop the chain. But a group signal does not work if the group is the caller's, or if each process
+    /// starts a new group.
     fn chase(&self) {
         let mut checked = 0;
         for _ in 0..CHASE_ROUNDS_MAX {
@@ -122,7 +123,7 @@ impl Descendants {
             || self.strangers_group == Some(process.group)
     }
 
-    /// The processes of the command, and all others.
+    /// Returns two lists: the command's processes, and all other processes.
     fn search(&self) -> io::Result<(Vec<Process>, Vec<Process>)> {
         let mut children = BTreeMap::<i32, Vec<Process>>::new();
         for entry in fs::read_dir("/proc")?.flatten() {
@@ -169,17 +170,17 @@ fn own_group() -> Option<i32> {
     Process::read(Pid::as_raw(Some(getpid()))).map(|me| me.group)
 }
 
-/// The process group for the command. With a terminal, that is this process's group. Otherwise the result is 0, which
-/// means a new group.
+/// Returns the process group for the command. If there is a terminal, the result is this process's group. Otherwise the
+/// result is 0, which means a new group.
 ///
 /// Under cron or a service manager, this process's group is orphaned. The group would stop being orphaned while the
-/// guard's child runs in it. When that child exits, the group is orphaned again, and the kernel sends it SIGHUP if any
-/// member is stopped (_exit(2)).
+/// guard's child runs in it. When that child exits, the group is orphaned again. The kernel then sends SIGHUP to the
+/// group if any member is stopped (_exit(2)).
 pub(super) fn group_for_command() -> i32 {
     fs::File::open("/dev/tty").ok().and_then(|_| own_group()).unwrap_or(0)
 }
 
-/// A command that runs this program, even if an upgrade has replaced the executable during a long wait.
+/// Returns a command that runs this program. Works even if an upgrade replaced the executable during a long wait.
 pub(super) fn this_program() -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("holdfast");

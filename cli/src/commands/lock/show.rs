@@ -82,7 +82,7 @@ fn user_text(lock: &LockUse, user: &LockUser) -> String {
     [Some(who), share(lock, user), since].into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-/// How much of a lock with a capacity is held or wanted.
+/// For a lock with a capacity, describes how many units this user holds or is waiting for.
 fn share(lock: &LockUse, user: &LockUser) -> Option<String> {
     Some(match (user.weight?, lock.capacity?) {
         (weight, capacity) if weight == capacity => "exclusive".to_owned(),

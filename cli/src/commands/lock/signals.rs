@@ -17,7 +17,7 @@ const OTHERS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 pub(super) struct Signals {
     /// Used only to wake the task.
     streams: Vec<unix::Signal>,
-    /// The signals with their senders, which tokio does not report.
+    /// The received signals and their senders. Tokio does not report the sender of a signal.
     arrived: SignalsInfo<WithRawSiginfo>,
     has_seen_ctrl_c: bool,
 }
@@ -38,7 +38,7 @@ impl Signals {
         let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
         let all = ENDING.into_iter().chain(OTHERS).map(Signal::as_raw);
         let caught = all.filter(|number| ignored & (1 << (number - 1)) == 0);
-        // Register this first, because handlers run in registration order.
+        // Register this handler first, because handlers run in registration order.
         let arrived = SignalsInfo::new(caught.clone())?;
         let streams = caught.map(|number| unix::signal(SignalKind::from_raw(number)));
         Ok(Signals {

@@ -78,7 +78,7 @@ pub(super) async fn revoke(connection: &Connection, id: u64, output: Output) -> 
     Ok(())
 }
 
-/// Adds or removes admitted names, and prints the resulting list.
+/// Adds or removes names on the list of admitted nodes, and prints the resulting list.
 pub(super) async fn admit(
     connection: &Connection,
     names: &[String],

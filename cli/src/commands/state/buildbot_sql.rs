@@ -1,7 +1,7 @@
 //! `holdfast state import --from-buildbot-sql URL` and `holdfast state export --to-buildbot-sql URL`: copies rows from
 //! and to a Buildbot master's SQL database.
 //!
-//! The Python package does the SQL, because SQLAlchemy is installed wherever Buildbot is. `python -m
+//! The Python package accesses the database, because SQLAlchemy is installed wherever Buildbot is. `python -m
 //! holdfast.buildbot.sql` converts a database to an export and back. A database is thus imported and checked like a
 //! file.
 
@@ -26,7 +26,7 @@ use crate::output::{Audience, Code, Exit, Failure, Outcome, Output, Progress};
 struct Written {
     /// How many rows were missing from the database or had a different value in it.
     written: u64,
-    /// How many change sources are in groups, which Buildbot does not support.
+    /// Number of change sources that are in groups. Buildbot does not support groups.
     ungrouped: u64,
 }
 
@@ -133,7 +133,8 @@ impl Python {
     }
 }
 
-/// Picks the interpreter. In order of preference: the named one, the one in this command's environment, any other.
+/// Picks the Python interpreter. Prefers the explicitly named interpreter, then the interpreter in this command's
+/// environment, and then any other.
 fn interpreter(named: Option<OsString>, exe: io::Result<PathBuf>) -> OsString {
     if let Some(named) = named.filter(|named| !named.is_empty()) {
         return named;

@@ -24,7 +24,7 @@ use value::{read_value, shown};
 
 pub(crate) use args::StateArgs;
 
-/// One key of one object, which a verb reads or writes.
+/// One key of one object, which a subcommand reads or writes.
 struct ObjectKey<'a> {
     connection: &'a Connection,
     object: &'a ObjectName,
@@ -32,7 +32,7 @@ struct ObjectKey<'a> {
     output: Output,
 }
 
-/// When `set` overwrites a value.
+/// The condition under which `set` overwrites a value.
 enum Condition {
     Always,
     Revision(u64),
@@ -185,7 +185,7 @@ impl ObjectKey<'_> {
         Ok((state, id))
     }
 
-    /// Prints the answer to a write. Its JSON also names the object and the key.
+    /// Prints the answer to a write. The JSON form also names the object and the key.
     fn answer(&self, text: &str, schema: &str, mut json: Value) {
         json["object"] = json!(self.object.to_string());
         json["key"] = json!(self.key);

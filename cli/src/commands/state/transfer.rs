@@ -1,8 +1,8 @@
-//! `holdfast state export` and `holdfast state import`: all rows of a namespace with their ids, as a file of JSON
-//! lines.
+//! `holdfast state export` and `holdfast state import`: transfer all rows of a namespace, including their ids, as a
+//! file of JSON lines.
 //!
-//! An import reads the whole file before it sends anything, so a damaged file changes nothing. It then sends the rows
-//! in idempotent batches, so an interrupted import can be resumed by running it again.
+//! An import reads the whole file before it sends anything, so a damaged file changes nothing. The import then sends
+//! the rows in idempotent batches, so an interrupted import can be resumed by running it again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufReader, BufWriter, Write};
@@ -21,7 +21,7 @@ use crate::words::ObjectName;
 
 /// Maximum number of rows in one import call.
 const ROWS_MAX: usize = 1000;
-/// A batch is sent once its names and values reach this many bytes. The cluster accepts twice as many.
+/// A batch is sent once its names and values total this many bytes. The cluster accepts twice this size.
 const BYTES_MAX: usize = 1 << 20;
 /// The hint for an import that ended early.
 const GO_ON: &str = "earlier lines may have been imported; run the command again to continue";
@@ -41,7 +41,7 @@ pub(crate) async fn export(
     Ok(Exit::Done)
 }
 
-/// Writes all rows. Returns their count and their revision.
+/// Writes all rows. Returns the number of rows and the revision at which they were read.
 pub(super) async fn write(
     connection: &Connection,
     out: impl Write,

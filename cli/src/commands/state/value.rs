@@ -48,13 +48,13 @@ pub(super) fn too_large(name: &str) -> Failure {
         .field("reason", "VALUE_TOO_LARGE")
 }
 
-/// Refuses a value that is not JSON. `alternative` tells the user how to store it anyway.
+/// Refuses a value that is not JSON. `alternative` tells the user how to store the value anyway.
 pub(crate) fn check_json(bytes: &[u8], alternative: &str) -> Outcome<()> {
     let refused = |cause: String, help: String| {
         let what = format!("the value is not JSON: {}", shown(bytes));
         Err(Failure::new(Code::NotJson, what).cause(cause).help(format!("{help}; {alternative}")))
     };
-    // JSON must be UTF-8 (RFC 8259, section 8.1), but this parser checks that only where it has to.
+    // JSON must be UTF-8 (RFC 8259, section 8.1), but the JSON parser validates the encoding only where it has to.
     let text = match holdfast_proto::text::decode(bytes) {
         Ok(text) => text,
         Err(cause) => return refused(cause, "write JSON as UTF-8".to_owned()),
@@ -72,7 +72,7 @@ pub(crate) fn check_json(bytes: &[u8], alternative: &str) -> Outcome<()> {
     refused(error.to_string(), help)
 }
 
-/// A value in one cell of a table.
+/// Formats a value for one cell of a table.
 pub(crate) fn shown(bytes: &[u8]) -> String {
     let text = bytes_line(bytes);
     match text.char_indices().nth(SHOWN_MAX) {

@@ -4,7 +4,7 @@ use holdfast_client::stm::{Key, KeyError, Part};
 
 use crate::output::{Code, Failure};
 
-/// Parses a variable's key as a Python literal. Any other word is a plain string.
+/// Parses a variable's key as a Python literal. A word that is not a literal is taken as a plain string.
 ///
 /// A word that looks like a number is accepted only in the number's canonical form. `7` and `1.5` are numbers. `007`,
 /// `1.10` and `12e4567` are refused: they may be meant as names, and as numbers they would collide with other keys.

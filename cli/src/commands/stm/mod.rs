@@ -29,7 +29,7 @@ use script::plan;
 
 pub(crate) use args::StmArgs;
 
-/// Maximum size of a script. No script needs more than twice 4,096 keys of 1 KiB, plus 8 MiB of values.
+/// Maximum size of a script, in bytes. No script needs more than 2 × 4,096 keys of 1 KiB, plus 8 MiB of values.
 const SCRIPT_BYTES_MAX: u64 = 32 << 20;
 
 /// Runs `holdfast stm …`.
@@ -279,7 +279,7 @@ fn content(value: &[u8], codec: CodecName) -> Outcome<Content> {
     Ok(Content::new(codec, value))
 }
 
-/// A value in a line of text: JSON as it is, everything else as bytes.
+/// Formats a value for a line of text. JSON is shown unchanged, and anything else is shown as bytes.
 fn content_text(content: &Content) -> String {
     match content.codec() {
         Codec::Json => shown(content.bytes()),
@@ -291,7 +291,7 @@ fn content_text(content: &Content) -> String {
     }
 }
 
-/// A variable as an answer, with the revision at which it was read.
+/// Returns a variable as JSON, including the revision at which the variable was read.
 fn row_at(variable: &Variable, revision: u64) -> Value {
     let mut row = row(variable);
     row["revision"] = json!(revision.to_string());

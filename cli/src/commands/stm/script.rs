@@ -6,7 +6,7 @@ use super::key::{bad_key, split_key};
 use crate::commands::state::value::check_json;
 use crate::output::{Code, Failure, Outcome};
 
-/// Maximum number of characters of a bad step that an error quotes.
+/// Maximum number of characters that an error message quotes from a bad step.
 const QUOTED_MAX: usize = 200;
 const STEPS: &str = "steps are: expect KEY VERSION, expect KEY absent, put KEY JSON, del KEY";
 

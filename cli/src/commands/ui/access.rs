@@ -1,9 +1,9 @@
 //! Decides which browser may see the page, since every user of the machine can connect to the proxy.
 //!
-//! A link works once, and gives the browser a secret path and a cookie. A request needs both. The path alone is not
-//! enough, because it shows in the address bar and the history. Cookies ignore ports (RFC 6265, section 8.5), so an
-//! unrestricted cookie would reach every server on this host. The cookie is therefore restricted to the secret path,
-//! which those servers do not know.
+//! A link works once, and gives the browser a secret path and a cookie. A request needs both the path and the cookie.
+//! The path alone is not enough, because it shows in the address bar and the history. Cookies ignore ports (RFC 6265,
+//! section 8.5), so an unrestricted cookie would reach every server on this host. The cookie is therefore restricted to
+//! the secret path, which the other servers do not know.
 //!
 //! Invariant: a link that is passed to a browser as an argument expires after [`ARGUMENT_LIFE`], because other users
 //! can read a process's arguments.
@@ -14,8 +14,8 @@ use holdfast_proto::secrets::sha256;
 
 /// The beginning of every link's path.
 pub(super) const LINKS: &str = "/open/";
-/// How long the link passed to a browser is valid: long enough for the browser to start. The link in the terminal still
-/// works afterwards.
+/// How long the link passed to a browser is valid: long enough for the browser to start. The link printed in the
+/// terminal still works after this time.
 const ARGUMENT_LIFE: Duration = Duration::from_secs(20);
 
 pub(super) struct Access {
@@ -29,7 +29,7 @@ pub(super) struct Access {
 
 /// What a browser gets for redeeming a link.
 pub(super) struct Pass {
-    /// Where the page is.
+    /// The secret path of the page.
     pub(super) path: String,
     /// The value of `Set-Cookie`.
     pub(super) cookie: String,
@@ -51,11 +51,11 @@ impl Access {
         self.browser.insert((link(), now + ARGUMENT_LIFE)).0.clone()
     }
 
-    /// Redeems a link, which invalidates it.
+    /// Redeems a link, so that the link cannot be used again.
     pub(super) fn redeem(&mut self, path: &str, now: Instant) -> Option<Pass> {
         let printed = self.terminal.take_if(|link| is_secret(path.as_bytes(), link));
         let passed = self.browser.take_if(|(link, _)| is_secret(path.as_bytes(), link));
-        // With Strict, a link clicked on another site would open the page without the cookie.
+        // With `SameSite=Strict`, a link clicked on another site would open the page without the cookie.
         let cookie = format!("{}; Path={}; HttpOnly; SameSite=Lax", self.cookie, self.path);
         (printed.is_some() || passed.is_some_and(|(_, end)| now <= end))
             .then(|| Pass { path: self.path.clone(), cookie })
@@ -65,7 +65,8 @@ impl Access {
         is_secret(path.as_bytes(), &self.path)
     }
 
-    /// Whether these `Cookie` headers contain the cookie. They may also contain cookies of other servers on this host.
+    /// Whether these `Cookie` headers contain the access cookie. The headers may also contain cookies of other servers
+    /// on this host.
     pub(super) fn has_cookie<'a>(&self, headers: impl Iterator<Item = &'a [u8]>) -> bool {
         let mut cookies = headers.flat_map(|header| header.split(|byte| *byte == b';'));
         cookies.any(|cookie| is_secret(cookie.trim_ascii(), &self.cookie))

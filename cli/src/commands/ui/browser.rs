@@ -22,7 +22,7 @@ pub(super) fn commands(variable: impl Fn(&str) -> Option<String>) -> Vec<String>
 pub(super) async fn open(commands: Vec<String>, link: String, output: Output) {
     for command in commands {
         let words = words(&command, &link);
-        // In its own process group, the browser outlasts the Ctrl-C that ends this command.
+        // Start the browser in its own process group, so that it survives the Ctrl-C that ends this command.
         let mut browser = Command::new(&words[0]);
         browser.args(&words[1..]).process_group(0);
         let ended =
@@ -38,7 +38,7 @@ pub(super) async fn open(commands: Vec<String>, link: String, output: Output) {
     }
 }
 
-/// Splits a command into at least one word. The link replaces `%s`, or is appended if there is no `%s`.
+/// Splits a command into at least one word. The link replaces `%s`. If there is no `%s`, the link is appended.
 fn words(command: &str, link: &str) -> Vec<String> {
     // A program's path may contain spaces, like those of Windows browsers under WSL.
     let mut words: Vec<String> =

@@ -1,8 +1,8 @@
-//! Fetches the page from the node that answered last, or from another if that node fails or is slow.
+//! Fetches the page from the node that answered last. Tries another node if that node fails or is slow.
 //!
 //! Invariants:
 //! - Each request gets a fresh page or an error. Nothing is cached, so a stale page cannot show a healthy cluster.
-//! - The token is sent only over TLS, to a node verified against the CA in the same file.
+//! - The token is sent only over TLS, and only to a node verified against the CA in the same credential file.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -26,7 +26,8 @@ use crate::cluster::{Probe, credential, status};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::human;
 
-/// Delay before the next node is asked too. A node that waits for an unresponsive peer answers in half this time.
+/// Delay before the request is also sent to the next node. Even a node that waits for an unresponsive peer answers in
+/// half this time.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
 /// Timeout for one node, even a distant one.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
@@ -79,7 +80,7 @@ impl Nodes {
         }
     }
 
-    /// The first page that arrives.
+    /// Returns the first page that any node delivers.
     pub(super) async fn page(&self, query: Option<&str>) -> Result<Response, Misses> {
         let target = query.map_or_else(|| "/".to_owned(), |query| format!("/?{query}"));
         let mut waiting = self.order().clone().into_iter();
@@ -179,7 +180,7 @@ async fn get(
     let (stream, request): (Box<dyn Transport>, _) = match credential::chosen() {
         None => (Box::new(stream), request),
         Some(chosen) => {
-            // The credential may have been rotated. Its file is missing for a moment while it is replaced.
+            // The credential may have been rotated. The credential file is briefly missing while it is being replaced.
             let file = match chosen.path().is_file() {
                 true => CredentialFile::read(chosen.path())?,
                 false => chosen.file().clone(),

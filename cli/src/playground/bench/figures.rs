@@ -38,7 +38,7 @@ pub(super) struct Run {
     clients: u32,
     elapsed: Duration,
     ops: u64,
-    /// How many calls failed, and with which codes.
+    /// Number of failed calls for each error code.
     errors: Vec<(&'static str, u64)>,
     unfinished: u64,
     /// The latencies, in the order of [`QUANTILES`].
@@ -101,7 +101,7 @@ impl Report {
         Report { args: args.clone(), nodes, interrupted: false, runs: Vec::new() }
     }
 
-    /// A sentence that says what was measured, and a table.
+    /// Returns the report as text: a sentence that says what was measured, followed by a table.
     pub(super) fn text(&self) -> String {
         let nodes = counted(self.nodes, "node");
         let shared = match self.args.connections {

@@ -2,7 +2,8 @@
 //!
 //! The measurement window begins after the warm-up. A closed loop counts the calls answered within the window. An open
 //! loop counts every call that was due within the window, and waits one more window length for late answers. A call
-//! that is still unanswered then counts as unfinished. Its latency is the time that it has waited so far.
+//! that has no answer after that extra wait counts as unfinished. The latency of an unfinished call is the time that
+//! the call has waited so far.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,14 +20,14 @@ use super::stop::Stop;
 use super::workload::{Caller, Failed};
 use crate::output::{Failure, Outcome};
 
-/// The highest latency that the histogram tracks. Calls time out before that.
+/// The highest latency that the histogram tracks. Calls time out before reaching this latency.
 const LATENCY_MAX: Duration = Duration::from_secs(600);
-/// Three significant digits.
+/// The histogram's precision, in significant digits.
 const DIGITS: u8 = 3;
 /// How often the scheduler checks whether the run is over.
 const NAP_MAX: Duration = Duration::from_millis(50);
 
-/// The parameters for measuring one number of clients.
+/// The parameters of one measurement, which uses a fixed number of clients.
 #[derive(Debug, Clone)]
 pub(super) struct Step {
     pub(super) warm_up: Duration,
@@ -46,11 +47,11 @@ pub(super) struct Measured {
     pub(super) ops: u64,
     /// Calls that failed, by the code of the error.
     pub(super) errors: BTreeMap<&'static str, u64>,
-    /// Calls of an open loop that were due and not answered.
+    /// Number of open-loop calls that were due but never answered.
     pub(super) unfinished: u64,
     /// The length of the measurement.
     pub(super) elapsed: Duration,
-    /// CPU time used by the cluster's processes, if they are known and all still run.
+    /// CPU time used by the cluster's processes. `None` if the processes are unknown or any of them has exited.
     pub(super) nodes_cpu: Option<Duration>,
     /// CPU time used by this process.
     pub(super) client_cpu: Option<Duration>,
@@ -88,7 +89,7 @@ struct Tally {
     end: Instant,
     /// In an open loop, the time at which unanswered calls count as unfinished.
     give_up: Instant,
-    /// The run was stopped, or is over.
+    /// Whether the run has finished or was stopped.
     over: AtomicBool,
     noted: Mutex<(Measured, Option<Failure>)>,
 }
@@ -118,7 +119,7 @@ impl Tally {
 /// Runs the clients for the length of the step, or until stopped. Returns the clients.
 ///
 /// # Errors
-/// The last call's error, if no call succeeded.
+/// Returns the last call's error if no call succeeded.
 pub(super) async fn drive(
     callers: Vec<Caller>,
     step: &Step,
@@ -202,7 +203,7 @@ async fn closed(mut caller: Caller, tally: Arc<Tally>) -> Caller {
     caller
 }
 
-/// Makes each call when it is due. If the previous call is still unanswered then, waits for that answer first.
+/// Makes each call when it is due, but not before the previous call has been answered.
 async fn open(
     mut caller: Caller,
     mut dues: mpsc::UnboundedReceiver<Instant>,
@@ -240,8 +241,8 @@ impl Schedule {
         self.first + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Tells the clients when their calls are due, until the window ends. Runs on its own thread, because the
-    /// resolution of async timers is about as long as a fast call.
+    /// Tells the clients when their calls are due, until the measurement window ends. Runs on its own thread, because
+    /// async timers are too coarse: one timer tick is about as long as a fast call.
     fn keep(&self, queues: &[mpsc::UnboundedSender<Instant>], tally: &Tally) {
         let mut next = queues.iter().cycle();
         for number in 0.. {

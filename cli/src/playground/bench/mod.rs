@@ -8,14 +8,15 @@
 //! - `figures`: results as text, JSON and CSV.
 //!
 //! # The model
-//! Each client has its own connections and session, unless `--connections` makes clients share them like the tasks of
-//! one program. In a *closed loop*, each client makes its next call when the previous one is answered. This measures
-//! peak throughput, but hides how long other calls would have waited (coordinated omission). In an *open loop*
-//! (`--rate`), calls are due at fixed times. Each is measured from its due time, even if it is sent late.
+//! By default, each client has its own connections and session. With `--connections`, clients share connections and
+//! sessions, like the tasks of one program. In a *closed loop*, each client makes its next call when the previous call
+//! is answered. A closed loop measures peak throughput, but hides how long other calls would have waited (coordinated
+//! omission). In an *open loop* (`--rate`), calls are due at fixed times. Each call is measured from its due time, even
+//! if it is sent late.
 //!
 //! # Invariants
-//! A failed call counts as an error, not as an operation. Ctrl-C ends a run early with the results so far and exit
-//! code 130. Afterwards the written data, or the whole temporary cluster, is deleted.
+//! A failed call counts as an error, not as an operation. Ctrl-C ends a run early: the command prints the results so
+//! far and exits with code 130. Afterwards the written data, or the whole temporary cluster, is deleted.
 
 mod args;
 mod cpu;
@@ -100,7 +101,7 @@ async fn measure_all(
     Ok(())
 }
 
-/// Measures one number of clients. Returns `None` if stopped before the first call.
+/// Runs one measurement with a fixed number of clients. Returns `None` if stopped before the first call.
 async fn measure(
     args: &BenchArgs,
     target: &Target,

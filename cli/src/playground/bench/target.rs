@@ -10,8 +10,8 @@ use crate::cluster::{Probe, endpoints, status};
 use crate::output::{Code, Failure, Outcome, Output};
 use crate::playground::local::up::{UpArgs, up};
 
-/// The files of a temporary cluster. They are stored next to other local clusters, not in the temp directory. The temp
-/// directory may be in memory, where a sync costs nothing.
+/// The files of a temporary cluster. The files are stored next to other local clusters, not in the temp directory. The
+/// temp directory may be in memory, where a sync costs nothing.
 #[derive(Debug)]
 pub(super) struct Scratch {
     pub(super) places: Places,

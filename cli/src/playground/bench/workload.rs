@@ -16,11 +16,11 @@ use crate::output::{Code, Failure, Outcome};
 const NAMESPACE: &str = "_bench";
 /// How long a call may take before it counts as failed.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(10);
-/// How long tidying up may take.
+/// Timeout for the cleanup after a run.
 const CLEAN_WITHIN: Duration = Duration::from_secs(10);
-/// How many keys each client has. The client uses them in turn.
+/// Number of keys per client. Each client cycles through its keys.
 const KEYS: u64 = 10;
-/// Reads for each write of the mixed workload.
+/// Number of reads per write in the mixed workload.
 const READS_PER_WRITE: u64 = 3;
 /// The lease duration, long enough that no lease is lost on a busy machine.
 const LEASE: Duration = Duration::from_secs(60);
@@ -45,7 +45,7 @@ enum Kind {
 #[derive(Debug)]
 struct Value {
     bytes: usize,
-    /// Differs from run to run.
+    /// A seed that differs from run to run.
     seed: u64,
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn callers(args: &BenchArgs, target: &Target, count: u32) -> Ou
 }
 
 fn client(target: &Target, index: u32) -> Client {
-    // Spread the clients over the nodes, like the masters of a site. Each soon finds the leader.
+    // Spread the clients over the nodes, like the masters of a site. Each client soon finds the leader.
     let mut endpoints = target.endpoints.clone();
     let shift = usize::try_from(index).unwrap_or(0) % endpoints.len().max(1);
     endpoints.rotate_left(shift);
@@ -176,7 +176,7 @@ impl Caller {
     }
 }
 
-/// Why a call does not count.
+/// Why a call does not count as a successful operation.
 #[derive(Debug)]
 pub(super) enum Failed {
     /// The call failed.
@@ -211,7 +211,7 @@ impl From<persistence::Error> for Failed {
 }
 
 impl Failed {
-    /// Converts this to a user-facing error.
+    /// Converts the failure to a user-facing error.
     pub(super) fn failure(&self) -> Failure {
         match self {
             Self::Call(error) => connect::failure(error),

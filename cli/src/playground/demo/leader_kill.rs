@@ -14,7 +14,7 @@ use crate::playground::local::nodes::{kill_quietly, leader_node};
 use crate::playground::local::ready::NAMESPACE;
 use crate::words::{measured, millis, node_name};
 
-/// The number of writes before the kill, and also the number after it.
+/// Number of writes before the leader is killed. The same number of writes follows the kill.
 const WRITES: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -14,7 +14,7 @@ use crate::output::{Outcome, bytes_text};
 use crate::playground::local::ready::NAMESPACE;
 use crate::words::{measured, millis};
 
-/// Callers for each node.
+/// Number of callers per node.
 const CALLERS_PER_NODE: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -51,7 +51,6 @@ impl Race {
     }
 }
 
-/// Runs the race.
 pub(super) async fn run(endpoints: &[String]) -> Outcome<Race> {
     let callers = endpoints.len() * CALLERS_PER_NODE;
     let start = Arc::new(Barrier::new(callers + 1));

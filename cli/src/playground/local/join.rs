@@ -98,7 +98,8 @@ async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
     Ok((cluster, id, started))
 }
 
-/// Picks ports ten above the last node's, as `up` does, or any free ports if those are taken.
+/// Picks ports that are ten higher than the last node's ports, as `up` does. If those ports are taken, picks any free
+/// ports.
 fn next_ports(cluster: &LocalCluster) -> Outcome<Pair> {
     let last = cluster.nodes.iter().filter_map(|node| ports::of(&node.endpoint)).max();
     let behind = last.and_then(|last| ports::behind(last).ok());
@@ -115,7 +116,7 @@ async fn note_joined(places: &Places, id: u64) -> Outcome<()> {
     cluster.save(places, &lock)
 }
 
-/// Forgets a node that exited before it joined. A node that still runs is left to finish joining.
+/// Removes the record of a node that exited before it joined. A node that still runs is left to finish joining.
 async fn take_back(places: &Places, id: u64) -> Outcome<()> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;

@@ -64,7 +64,7 @@ pub(crate) async fn pause(places: &Places, node: NodeRef, output: Output) -> Out
     Ok(())
 }
 
-/// Resumes a frozen node, or all of them if no node is given.
+/// Resumes a frozen node. If no node is given, resumes all frozen nodes.
 pub(crate) async fn resume(places: &Places, node: Option<NodeRef>, output: Output) -> Outcome<()> {
     let nodes = match node {
         Some(node) => vec![running(places, node).await?],
@@ -173,8 +173,8 @@ async fn launch(places: &Places, id: u64) -> Outcome<(LocalNode, Vec<Started>)> 
     Ok((node, started))
 }
 
-/// Stops a removed member and forgets it. Keeps the member's data directory and returns that directory's path. Returns
-/// `None` if no node of this cluster has `endpoint`.
+/// Stops a removed member and deletes its record. Keeps the member's data directory and returns that directory's path.
+/// Returns `None` if no node of this cluster has `endpoint`.
 pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<PathBuf>> {
     let cluster = LocalCluster::require(places)?;
     let Some(node) = cluster.nodes.iter().find(|node| node.endpoint == endpoint) else {

@@ -1,8 +1,8 @@
 //! Assigns ports to the nodes of a local cluster.
 //!
-//! With base port B, node i serves clients on B + 10 i, and peers on the next port. Base port 0 picks free ports. These
-//! ports lie below the kernel's ephemeral range, so that a restarted node finds its port free. The block of ports is
-//! derived from the pid, so that clusters started at the same time do not collide.
+//! With base port B, node i serves clients on port B + 10 i, and peers on the next port. A base port of 0 picks free
+//! ports. The picked ports lie below the kernel's ephemeral range, so that a restarted node finds its port free. The
+//! block of ports is derived from the pid, so that clusters started at the same time do not collide.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::{fs, io};
@@ -15,7 +15,7 @@ const STEP: u16 = 10;
 pub(crate) const BASE_DEFAULT: u16 = 7480;
 /// The search for free ports starts here.
 const FREE_MIN: u16 = 10_000;
-/// A block holds the ports of nine nodes, the most that `up` starts.
+/// Number of ports in a block. A block is large enough for nine nodes, the maximum that `up` starts.
 const BLOCK: u16 = 32;
 
 /// The client and the peer port of a node.

@@ -91,8 +91,8 @@ impl Startup<'_> {
     }
 }
 
-/// Assesses the cluster until it is healthy and `is_enough` returns true. After `within`, fails with the last
-/// assessment.
+/// Assesses the cluster repeatedly until it is healthy and `is_enough` returns true. If that takes longer than
+/// `within`, fails with the last assessment.
 pub(crate) async fn until_healthy(
     probe: &Probe,
     within: Duration,

@@ -1,4 +1,4 @@
-//! The output of a start: the nodes, the time taken, how many nodes can fail, and what to do next.
+//! The output after starting a cluster: the nodes, the time taken, how many nodes can fail, and what to do next.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::cluster::probe::{NodeStatus, role_name};
 use crate::output::{Output, one_line, or_dash};
 use crate::words::{can_fail, human, millis};
 
-/// A node's line in the output of a start.
+/// A node's line in the output that is printed after starting a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeLine {
     node: LocalNode,
@@ -18,7 +18,7 @@ pub(crate) struct NodeLine {
     role: &'static str,
 }
 
-/// The result of a completed start.
+/// The result of successfully starting a cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
     pub(crate) places: Places,
@@ -60,7 +60,7 @@ impl NodeLine {
 }
 
 impl Report {
-    /// How many of the voters can fail while the rest can still write.
+    /// Number of voters that can fail without stopping writes.
     pub(crate) fn can_lose(&self) -> usize {
         self.voters.saturating_sub(1) / 2
     }

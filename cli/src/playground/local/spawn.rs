@@ -1,7 +1,8 @@
 //! Starts a node's process so that it outlives this command.
 //!
-//! The node runs in its own session (`--own-session`), reads no input, and writes to its log file. It is configured by
-//! flags. From the environment it inherits only settings that are the same for all nodes, such as the heartbeat.
+//! The node runs in its own session (`--own-session`), reads no input, and writes to its log file. The node is
+//! configured by flags. It inherits from the environment only those settings that are the same for all nodes, such as
+//! the heartbeat.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -28,13 +29,12 @@ const ENV_OF_ONE_NODE: &[&str] = &[
     "HOLDFAST_JOIN",
 ];
 
-/// How much of a log is searched for a node's final error.
+/// Number of bytes of a log that are searched for a node's final error.
 const LAST_WORDS_BYTES: u64 = 64 * 1024;
 
 /// A node that was just started and is still being watched.
 #[derive(Debug)]
 pub(crate) struct Started {
-    /// The node id.
     pub(crate) id: u64,
     child: Child,
     log: PathBuf,
@@ -44,9 +44,9 @@ pub(crate) struct Started {
 /// How a node enters its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// Start with its existing data.
+    /// Start with the node's existing data.
     Existing,
-    /// Form a new cluster as its first node.
+    /// Form a new cluster, with this node as the first member.
     Form,
     /// Join the cluster at these client endpoints.
     Join(Vec<String>),
@@ -105,7 +105,7 @@ impl Started {
     }
 }
 
-/// Forms the cluster in the data directory of its first node, unless an earlier start has done so.
+/// Forms the cluster in the first node's data directory, unless an earlier start has already formed the cluster.
 fn form(node: &LocalNode) -> Outcome<()> {
     match holdfast_node::form(&node.data_dir, Some(node.id)) {
         Ok(_) => Ok(()),

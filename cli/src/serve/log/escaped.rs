@@ -25,7 +25,7 @@ impl<'writer> FormatFields<'writer> for Fields {
     }
 }
 
-/// Escapes and forwards JSON lines, one for each `write`.
+/// Escapes and forwards JSON lines. Each `write` carries one line.
 pub(super) struct Json<W>(pub(super) W);
 
 impl<W: Write> Write for Json<W> {

@@ -30,12 +30,13 @@ const TARGET: &str = "holdfast::log";
 const LEVELS_DEFAULT: &str = "warn,openraft=error,holdfast=info";
 /// The levels that `HOLDFAST_LOG` may name.
 const LEVELS: &str = "off, error, warn, info, debug or trace";
-/// How long an exiting node waits for its log to be written. It then waits as long again for its error message.
+/// How long an exiting node waits for its log to be written. The same timeout then applies to writing the node's error
+/// message.
 const LAST_LINES_WITHIN: Duration = Duration::from_secs(1);
 
 static SINK: OnceLock<Sink> = OnceLock::new();
 
-/// Starts the log. It leaves out the events for which `is_noise` is true.
+/// Starts the log. Events for which `is_noise` returns true are omitted.
 pub(crate) fn start(format: LogFormat, is_noise: fn(&Metadata<'_>) -> bool) -> Outcome<()> {
     let wanted = env::var_os("HOLDFAST_LOG").unwrap_or_default();
     let wanted = wanted.to_string_lossy();

@@ -3,9 +3,9 @@
 //! # Invariants
 //!
 //! - While the output works, a logging call returns only after its line is written, so even SIGKILL loses no line.
-//! - When the output stalls, calls in progress wait for [`WAIT_MAX`]. Later calls return without waiting, for as long
-//!   as the thread is behind.
-//! - Lines keep their order. Dropped lines are counted, and each run of them is replaced by a notice.
+//! - When the output stalls, calls in progress wait for [`WAIT_MAX`]. Later calls return without waiting until the
+//!   writer thread has caught up.
+//! - Lines keep their order. Dropped lines are counted, and each sequence of dropped lines is replaced by one notice.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -16,9 +16,9 @@ use std::time::Duration;
 use holdfast_node::process::count_dropped_log_line;
 use rustix::io::Errno;
 
-/// New lines are dropped once this many bytes are queued: several thousand lines.
+/// New lines are dropped once this many bytes are queued. The limit allows for several thousand lines.
 const WAITING_BYTES_MAX: usize = 1 << 20;
-/// How long a logging call waits for its line to be written. This is less than a heartbeat interval.
+/// How long a logging call waits for its line to be written. The wait is shorter than a heartbeat interval.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// A handle to the log output. Each `write` is one line, and never fails.
@@ -61,7 +61,7 @@ impl Sink {
         Ok(sink)
     }
 
-    /// Waits until all lines so far are written or dropped, or this time has passed.
+    /// Waits until all lines logged so far are written or dropped. Waits for at most `within`.
     pub(super) fn drain(&self, within: Duration) {
         self.0.wait(self.0.lock(), within);
     }
@@ -149,7 +149,7 @@ impl Queue {
     }
 }
 
-/// Writes without locking `io::Stderr`, because a stalled write would then block all other threads.
+/// Writes without locking `io::Stderr`, because a stalled write that holds the lock would block all other threads.
 fn write_all(output: impl AsFd, mut bytes: &[u8]) -> Result<(), Errno> {
     while !bytes.is_empty() {
         match rustix::io::write(&output, bytes) {

@@ -30,7 +30,7 @@ pub enum Slots {
     Named(Vec<String>),
 }
 
-/// How a lock is held. Start from `LockOptions::default()`: one slot, 10 s, no grace.
+/// Options for holding a lock. Start from `LockOptions::default()`: one slot, a 10 s ttl and no grace period.
 #[derive(Debug, Clone)]
 pub struct LockOptions {
     /// How many holders the lock can have.
@@ -38,7 +38,8 @@ pub struct LockOptions {
     /// How long the lock stays taken after its holder has died, 500 ms to 24 h.
     pub ttl: Duration,
     /// How long the lock stays taken after a node has seen the holder's connection break: 500 ms to `ttl`. Zero means
-    /// the whole ttl. See [`LeaseHolder::open_with_grace`](crate::LeaseHolder::open_with_grace) for the risk.
+    /// the whole ttl. See [`LeaseHolder::open_with_grace`](crate::LeaseHolder::open_with_grace) for the risk of a short
+    /// grace period.
     pub grace: Duration,
 }
 
@@ -60,13 +61,13 @@ pub struct Grant {
 /// A lock that is held or waited for. [`LockUse`] also identifies the holders and waiters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lock {
-    /// Its name.
+    /// The name of the master.
     pub name: String,
     /// How many holders the lock can have.
     pub slots: Slots,
-    /// Its holders.
+    /// The holders of the lock.
     pub holders: Vec<LockHolder>,
-    /// The leases that wait for it, in the order in which they will get it.
+    /// The leases that wait for the lock, in queue order.
     pub waiting: Vec<u64>,
 }
 
@@ -75,14 +76,14 @@ pub struct Lock {
 pub struct LockHolder {
     /// The grant.
     pub grant: Grant,
-    /// The lease that holds it.
+    /// The lease that holds the slot.
     pub lease: u64,
     /// Time until the lease expires, unless it is renewed.
     pub remaining: Duration,
 }
 
 impl Client {
-    /// Locks and their holders.
+    /// Returns the API for locks and their holders.
     #[must_use]
     pub fn locks(&self) -> Locks {
         Locks { client: self.clone() }
@@ -106,7 +107,7 @@ impl Locks {
         Ok(self.describe_all().await?.into_iter().map(Lock::from).collect())
     }
 
-    /// As [`Locks::get`], with the capacity and details of the holders and waiters.
+    /// Like [`Locks::get`], but also returns the lock's capacity and details about its holders and waiters.
     ///
     /// # Errors
     /// As for any read.
@@ -116,7 +117,7 @@ impl Locks {
         Ok(self.client.read(request).await?.lock.map(LockUse::from))
     }
 
-    /// As [`Locks::list`], with the capacities and details of the holders and waiters.
+    /// Like [`Locks::list`], but also returns each lock's capacity and details about its holders and waiters.
     ///
     /// # Errors
     /// As for any read.
@@ -134,7 +135,7 @@ impl Locks {
         }
     }
 
-    /// Frees the slot that is held under this token; returns whether there was one. The holder keeps its
+    /// Frees the slot that is held under this token, and returns whether such a slot existed. The holder keeps its
     /// lease, and learns of the loss only when a write under the token is refused.
     ///
     /// # Errors

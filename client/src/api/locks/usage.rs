@@ -10,15 +10,15 @@ use super::{Grant, Lock, LockHolder, Slots};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockUse {
-    /// Its name.
+    /// The name of the master.
     pub name: String,
-    /// How many holders the lock can have. For a lock with a capacity, this is the capacity, capped at 1,024.
+    /// Maximum number of holders. For a lock with a capacity, this number is the capacity, but at most 1,024.
     pub slots: Slots,
     /// The lock's number of units, if a current holder or waiter has specified a capacity.
     pub capacity: Option<u64>,
-    /// Its holders, by slot.
+    /// The holders of the lock, ordered by slot.
     pub holders: Vec<(LockHolder, LockUser)>,
-    /// Its waiters, in the order in which they will get it.
+    /// The waiters for the lock, in queue order.
     pub waiting: Vec<LockUser>,
 }
 
@@ -26,11 +26,11 @@ pub struct LockUse {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockUser {
-    /// Its lease.
+    /// The lease of the holder or waiter.
     pub lease: u64,
     /// The units held or waited for; an exclusive request takes all units. `None` if the lock has no capacity.
     pub weight: Option<u64>,
-    /// `None` if the client or a node ran an older release at the time of the request.
+    /// Who asked for the lock. `None` if the client or a node ran an older release at the time of the request.
     pub requester: Option<Requester>,
     /// When this user got the lock or began to wait, by the leader's wall clock. `None` if a node ran an older release
     /// at the time of the request.
@@ -41,11 +41,11 @@ pub struct LockUser {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Requester {
-    /// The name of its host.
+    /// The client's host name.
     pub host: String,
-    /// Its process id; 0 if unknown.
+    /// The client's process id; 0 if unknown.
     pub pid: u32,
-    /// A free-form label, by default the name of its program.
+    /// A free-form label, by default the name of the client's program.
     pub label: String,
 }
 

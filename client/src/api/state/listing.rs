@@ -8,11 +8,11 @@ use crate::ground::Error;
 /// An object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
-    /// Positive and never reused.
+    /// The object's id, which is positive and never reused.
     pub id: i64,
-    /// Its name, unique within its class.
+    /// The object's name, unique within its class.
     pub name: String,
-    /// Its class.
+    /// The object's class.
     pub class_name: String,
 }
 

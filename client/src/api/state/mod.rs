@@ -21,10 +21,10 @@ use crate::ground::{Cause, Deadline, Error, grouped};
 
 /// Longest value, in bytes (1 MiB).
 const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Number of retries without a pause. After a failed comparison, the leader reserves the value's next write for a
-/// caller that retries at once.
+/// Number of retries without a pause. After a failed comparison, the leader reserves the next write of the value for
+/// the caller, provided that the caller retries at once.
 pub(crate) const ROUNDS_AT_ONCE: u32 = 3;
-/// Pause after a failed comparison in [`State::update`]. Doubles up to 64 times this value.
+/// First pause after a failed comparison in [`State::update`]. The pause doubles, up to 64 times this value.
 const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 
 /// Object state of one namespace. See [`Client::state`](crate::Client::state).
@@ -44,7 +44,7 @@ pub struct Value {
     pub revision: u64,
 }
 
-/// The result of an overwriting write.
+/// The result of a write that overwrites a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Written {
     /// Whether the value was written. False if the comparison failed, or if a concurrent write of another session was
@@ -58,7 +58,7 @@ pub struct Written {
     pub revision: u64,
 }
 
-/// The result of a creating write.
+/// The result of a write that creates a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Created {
     /// Whether this call created the value; true for exactly one caller.
@@ -83,7 +83,7 @@ pub struct StateItem {
 }
 
 impl Client {
-    /// Object state.
+    /// Returns the API for object state.
     #[must_use]
     pub fn state(&self) -> State {
         State { client: self.clone() }
@@ -121,8 +121,7 @@ impl State {
         self.get_with(object, name, false).await
     }
 
-    /// As [`State::get`], but from the state of the node that answers, which may be out of date. Needs no
-    /// quorum.
+    /// Like [`State::get`], but reads the answering node's local state, which may be out of date. Needs no quorum.
     ///
     /// # Errors
     /// As for any read.

@@ -14,29 +14,29 @@ use crate::ground::{Error, Header};
 pub enum Row {
     /// A master; imported as inactive.
     Master {
-        /// The master's id. Like the ids of all rows, it is 1 to 2^53.
+        /// The master's id. Every row id is between 1 and 2^53.
         id: i64,
-        /// Its name, unique within the namespace.
+        /// The name, unique within the namespace.
         name: String,
-        /// When it was last active, by wall clock, in milliseconds since 1970. For display only.
+        /// When the master was last active, by wall clock, in milliseconds since 1970. For display only.
         last_active_ms: u64,
     },
     /// A change source; imported as unowned.
     ChangeSource {
-        /// Its id.
+        /// The id, which an import preserves.
         id: i64,
-        /// Its name, unique within the namespace.
+        /// The name, unique within the namespace.
         name: String,
-        /// Its group.
+        /// The change source's group.
         group: Option<String>,
     },
-    /// An object; precedes its values.
+    /// An object. The object's row comes before the rows of its values.
     Object {
-        /// Its id.
+        /// The id, which an import preserves.
         id: i64,
-        /// Its name, unique within its class.
+        /// The object's name, unique within its class.
         name: String,
-        /// Its class.
+        /// The object's class.
         class_name: String,
     },
     /// A value of an object.
@@ -68,16 +68,18 @@ impl State {
         Ok(Export { parts: Parts::new("the export", opened, self.client.pool()) })
     }
 
-    /// Imports rows with their ids, all or none; returns the number of new rows. Skips rows that already
-    /// exist with the same content, so an import can be repeated. Ids that the cluster assigns later are
-    /// above all imported ones. Up to 1,000 rows and 2 MiB; a row counts as its names, its value and 40
-    /// bytes.
+    /// Atomically imports rows with their ids, and returns the number of new rows. Skips rows that already exist with
+    /// the same content, so an import can be repeated. Ids that the cluster assigns later are higher than all imported
+    /// ids. One call imports up to 1,000 rows and 2 MiB. The size of a row is the length of its names and its value,
+    /// plus 40 bytes.
     ///
     /// # Errors
-    /// As for any write; refused as `IMPORT_CONFLICT` if a row conflicts with an existing one (see the
-    /// fields `nth`, which counts from 0, `row` and `found`), as `UNKNOWN_OBJECT` if a value comes before
-    /// its object, as `CHANGE_SOURCE_IN_USE` if the group of a change source is owned, and as
-    /// `OUT_OF_BOUNDS` beyond a limit.
+    /// As for any write. Refused as:
+    /// - `IMPORT_CONFLICT` if a row conflicts with an existing one. See the fields `nth` (counted from 0), `row` and
+    ///   `found`.
+    /// - `UNKNOWN_OBJECT` if a value comes before its object.
+    /// - `CHANGE_SOURCE_IN_USE` if the group of a change source is owned.
+    /// - `OUT_OF_BOUNDS` if a limit is exceeded.
     pub async fn import(&self, rows: Vec<Row>) -> Result<u64, Error> {
         let rows = rows.into_iter().map(to_wire).collect();
         let request = proto::ImportRequest { context: None, namespace: self.namespace(), rows };
@@ -95,8 +97,8 @@ impl Export {
     /// Returns the next rows, or `None` at the end of the export.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] with reason `SLOW_READER` if it was
-    /// not read for 10 s. In both cases start a new export.
+    /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] with reason `SLOW_READER` if the stream was not
+    /// read for 10 s. After either error, start a new export.
     pub async fn next(&mut self) -> Result<Option<Vec<Row>>, Error> {
         let part = self.parts.next().await?;
         Ok(part.map(|part| part.rows.into_iter().filter_map(from_wire).collect()))

@@ -21,7 +21,7 @@ pub enum WatchFilter {
     ChangeSource(Option<i64>),
     /// One stored object, or all of them.
     StoredObject(Option<u64>),
-    /// STM variables whose encoded keys start with these bytes; empty for all.
+    /// STM variables whose encoded keys start with these bytes. An empty prefix matches all variables.
     Variable(Vec<u8>),
 }
 
@@ -39,11 +39,11 @@ pub struct Change {
 pub enum Event {
     /// An object was created.
     ObjectCreated {
-        /// Its id.
+        /// The object's id.
         object: i64,
-        /// Its name.
+        /// The name.
         name: String,
-        /// Its class.
+        /// The object's class.
         class_name: String,
     },
     /// A value was written.
@@ -68,38 +68,38 @@ pub enum Event {
         object: i64,
         /// The value's name.
         name: String,
-        /// The token of the caller; `None` if the right is free.
+        /// The token of the caller that now has the right to create; `None` if no caller has the right.
         token: Option<u64>,
     },
     /// A master was created or changed.
     Master {
-        /// Its id.
+        /// The id, which an import preserves.
         id: i64,
-        /// Its name.
+        /// The name.
         name: String,
-        /// Whether it is active.
+        /// Whether the master is active.
         active: bool,
-        /// Its lease, if it has one.
+        /// The master's lease, if any.
         lease: Option<u64>,
-        /// How many change sources it owns.
+        /// Number of change sources that the master owns.
         claims: u32,
     },
     /// A change source was created or changed.
     ChangeSource {
-        /// Its id.
+        /// The id, which an import preserves.
         id: i64,
-        /// Its name.
+        /// The name.
         name: String,
-        /// The id of the owner and the token of the claim; `None` if it is free.
+        /// The id of the owner and the token of the claim; `None` if the change source is free.
         owner: Option<(i64, u64)>,
-        /// The group it is in.
+        /// The change source's group.
         group: Option<String>,
     },
     /// A stored object was written or removed.
     StoredObject {
-        /// Its id.
+        /// The object's id.
         id: u64,
-        /// Its class; empty if it was removed.
+        /// The object's class; empty if the object was removed.
         class_name: String,
         /// The revision that made the object visible, which may be slightly earlier than the revision of the change.
         /// `None` if the object was removed.
@@ -107,9 +107,9 @@ pub enum Event {
     },
     /// An STM variable was written or deleted.
     Variable {
-        /// Its encoded key.
+        /// The variable's encoded key.
         key: Vec<u8>,
-        /// Its version: the number of writes since it was created. `None` if it was deleted.
+        /// The version, which is the number of writes since the variable was created. `None` after a deletion.
         version: Option<u64>,
     },
 }
@@ -137,7 +137,7 @@ pub(super) fn filter(filter: &WatchFilter) -> proto::WatchFilter {
     proto::WatchFilter { what: Some(what) }
 }
 
-/// Returns `None` for an unknown kind of event, and for a lock event, which `locks::watch` delivers instead.
+/// Converts an event. Returns `None` for unknown kinds and for lock events, which `locks::watch` delivers.
 pub(super) fn change(event: proto::WatchEvent) -> Option<Change> {
     use proto::watch_event::Event as Wire;
     let revision = event.revision;

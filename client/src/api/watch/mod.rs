@@ -27,7 +27,7 @@ use crate::ground::{CALL_TIMEOUT_MAX, Error, Header};
 
 /// How often an idle stream reports its progress.
 const PROGRESS: Duration = Duration::from_secs(1);
-/// Silence after which a stream counts as broken.
+/// A stream counts as broken if it sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Options of a watch. [`WatchOptions::default`] watches all changes in the namespace from now on.
@@ -35,7 +35,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 pub struct WatchOptions {
     /// The first revision to report; `None` means from now on.
     pub from_revision: Option<u64>,
-    /// Changes that match any of these filters are reported; without filters, every change is.
+    /// The watch reports changes that match any of these filters. Without filters, the watch reports every change.
     pub filters: Vec<WatchFilter>,
 }
 
@@ -43,11 +43,11 @@ pub struct WatchOptions {
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    /// The watched cluster, or `None` until the first stream reports it.
+    /// The watched cluster, or `None` until the first stream reports the cluster id.
     cluster: Option<ClusterId>,
     filters: Vec<proto::WatchFilter>,
-    /// All matching changes up to this revision have been delivered. `None` until the first stream reports where it
-    /// starts.
+    /// All matching changes up to this revision have been delivered. `None` until the first stream reports its start
+    /// revision.
     cursor: Option<u64>,
     /// Changes that were received but not yet delivered, and where the cursor will be after their delivery.
     received: VecDeque<proto::WatchEvent>,
@@ -106,8 +106,8 @@ impl Watch {
         Ok(watch)
     }
 
-    /// All changes up to this revision have been reported. A new watch from the next revision continues where this one
-    /// left off.
+    /// Returns the revision up to which all changes have been reported. To continue with a new watch, start that watch
+    /// at the next revision.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.cursor.unwrap_or(0)
@@ -129,7 +129,7 @@ impl Watch {
         }
     }
 
-    /// As [`Watch::next`], for changes of all kinds.
+    /// Like [`Watch::next`], but returns events of all kinds.
     pub(crate) async fn next_event(&mut self) -> Result<proto::WatchEvent, Error> {
         loop {
             if let Some(change) = self.received.pop_front() {
@@ -187,7 +187,7 @@ impl Watch {
         loop {
             let request = self.request();
             let cluster = pool.cluster_of_watch(self.cluster.as_ref(), &request)?;
-            // A node's refusal, such as for compacted history. It is returned only after all other nodes were asked.
+            // A node's refusal, for example because of compaction. Returned only after all other nodes were asked.
             let mut refused = None;
             let mut others_may_answer = false;
             for endpoint in self.in_order(&pool) {
@@ -242,7 +242,6 @@ impl Watch {
         endpoints
     }
 
-    /// Builds the request for a new stream.
     fn request(&self) -> proto::WatchRequest {
         proto::WatchRequest {
             namespace: self.client.namespace().to_owned(),
@@ -252,7 +251,7 @@ impl Watch {
         }
     }
 
-    /// Opens a stream on one node, and waits until it reports its start revision.
+    /// Opens a stream on one node, and waits until the node reports the start revision.
     async fn open_at(
         &mut self,
         pool: &Pool,

@@ -27,7 +27,7 @@ use crate::ground::Error;
 const WAIT_MIN: Duration = Duration::from_millis(250);
 /// Maximum time to wait for the other endpoints.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// How many round trips the other endpoints get: one each for TCP, TLS and the call, and one to spare.
+/// Number of round trips to wait for the other endpoints: one each for TCP, TLS and the call, and one to spare.
 const ROUND_TRIPS: u32 = 4;
 /// How long a failed check is cached before the endpoints are asked again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -36,7 +36,8 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct EndpointCheck {
     is_certain: AtomicBool,
-    /// The time and error of the last failed check. Locked during a check, so that other callers wait for the result.
+    /// The time and error of the last failed check. The mutex is held during a check, so that other callers wait for
+    /// the result.
     divided: Mutex<Option<(Instant, Error)>>,
 }
 
@@ -45,7 +46,7 @@ impl EndpointCheck {
         self.is_certain.load(Ordering::Acquire)
     }
 
-    /// Runs the check. Call it after the first answer; `first_took` is how long that answer took.
+    /// Runs the check. Call this after the first answer; `first_took` is how long that answer took.
     ///
     /// # Errors
     /// Refused as `TWO_CLUSTERS`.
@@ -71,7 +72,7 @@ impl EndpointCheck {
         if let Some((elsewhere, other)) = strangers.into_iter().next() {
             let error = two_clusters((&address, &own), (elsewhere.address(), &other));
             *divided = Some((Instant::now(), error.clone()));
-            // Let the next answer choose the cluster again.
+            // Let the next answer determine the client's cluster again.
             pool.forget_cluster();
             return Err(error);
         }
@@ -85,8 +86,8 @@ impl EndpointCheck {
     }
 }
 
-/// Completes when it is time to stop waiting for the other endpoints: after `wait`, or sooner if `first` has a short
-/// round trip.
+/// Completes when the client should stop waiting for the other endpoints. The wait lasts at most `wait`, and is shorter
+/// if `first` has a short round trip.
 async fn patience(first: Arc<Endpoint>, wait: Duration) {
     let began = Instant::now();
     let measure = async {

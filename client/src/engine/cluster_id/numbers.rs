@@ -1,12 +1,13 @@
 //! Tracks numbers that are valid in only one cluster: ids, leases and revisions.
 //!
 //! Every cluster counts from 1, so the numbers of two clusters look alike. A client that has only ever talked to one
-//! cluster accepts any number from its program. After a switch of cluster, it accepts only numbers that the new cluster
-//! has returned. The program must look up all others again.
+//! cluster accepts any number from its program. After switching clusters, the client accepts only numbers that the new
+//! cluster has returned. The program must look up all other numbers again.
 //!
 //! Invariant: a number that the current cluster has returned is never refused.
 //!
-//! Limitation: an old number goes unnoticed if the new cluster has returned the same number for something else.
+//! Limitation: a number from the old cluster is not detected if the new cluster has returned the same number for
+//! something else.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +48,7 @@ impl KnownNumbers {
         answer.numbers(&mut |sort, first, last| self.add(sort, first, last));
     }
 
-    /// Whether a watch can start at this revision: it must be one that the cluster returned, or the next one.
+    /// Whether a watch can start at this revision. The cluster must have returned this revision or the previous one.
     pub(crate) fn has_revision(&self, from: u64) -> bool {
         [from, from.saturating_sub(1)].iter().any(|known| self.has(Sort::Revision, *known, *known))
     }
@@ -73,7 +74,7 @@ impl KnownNumbers {
         if self.has(sort, first, last) {
             return;
         }
-        // At the limit of ranges, count the numbers in the gap as returned, so that no returned number is forgotten.
+        // If no more ranges fit, treat the numbers in the gap as returned, so that no returned number is forgotten.
         let is_full = self.ranges.len() >= RANGES_MAX;
         let (mut first, mut last) = (first, last);
         match self.before(sort, first) {
@@ -192,7 +193,7 @@ mod tests {
         known.add(Sort::Lease, 1, 1);
         assert_eq!(known.ranges.len(), RANGES_MAX);
         assert!(known.has(Sort::Lease, 1, 3));
-        // The first number of its kind has no range to extend.
+        // This is the first object id, so there is no range to extend.
         known.add(Sort::Object, 1, 1);
         assert!(known.has(Sort::Object, 1, 1));
     }

@@ -49,7 +49,7 @@ pub(crate) enum Heard {
 }
 
 impl Tracker {
-    /// Starts as if `cluster` had answered first.
+    /// Creates a tracker that behaves as if `cluster` had answered first.
     pub(crate) fn at(cluster: Option<ClusterId>) -> Tracker {
         Tracker { present: cluster, ..Tracker::default() }
     }
@@ -58,7 +58,7 @@ impl Tracker {
         self.present.as_ref()
     }
 
-    /// Forgets the first cluster, so that the next answer chooses again.
+    /// Forgets the current cluster, so that the next answer determines the client's cluster.
     pub(crate) fn forget(&mut self) {
         self.present = None;
     }
@@ -94,7 +94,7 @@ impl Tracker {
         Heard::Foreign(text)
     }
 
-    /// Returns the cluster that a request is bound to by its ids or other numbers, or `None` if it has no numbers.
+    /// Returns the cluster that issued a request's ids or other numbers, or `None` if the request has no numbers.
     ///
     /// # Errors
     /// Refused as `OTHER_CLUSTER` if the numbers belong to a cluster that was replaced.
@@ -151,22 +151,22 @@ impl Tracker {
     }
 }
 
-/// Whether `new` has replaced `old`. This is true if `new` was recovered from `old`. It is also true if `new` answers
-/// at the addresses of `old`, and no endpoint answers for `old`.
+/// Whether cluster `new` has replaced cluster `old`. Returns true if `new` was recovered from `old`. Also returns true
+/// if `new` answers at the addresses of `old`, and no endpoint answers for `old`.
 fn is_replaced(old: &ClusterId, new: &ClusterId, endpoints: &[Arc<Endpoint>]) -> bool {
     if succeeds(new, old) || succeeds(old, new) {
         return succeeds(new, old);
     }
     let is_there = |endpoint: &&Arc<Endpoint>| endpoint.cluster().as_ref() == Some(new);
     let configured = || endpoints.iter().filter(|endpoint| !endpoint.is_learned());
-    // Require a majority, or the other endpoints might be a quorum of the old cluster that is briefly unreachable.
+    // Require a majority. Otherwise the other endpoints might be a briefly unreachable quorum of the old cluster.
     2 * configured().filter(is_there).count() > configured().count()
         && endpoints.iter().any(|e| is_there(&e) && e.own_cluster().as_ref() == Some(old))
         && endpoints.iter().all(|endpoint| is_there(&endpoint) || endpoint.is_avoided())
 }
 
-/// The error for a watch of cluster `watched` when the client now talks to `present`. The watcher must recover as it
-/// does from any other gap in the history, so the reason is also `COMPACTED`.
+/// The error for a watch of cluster `watched` after the client has switched to cluster `present`. The reason is
+/// `COMPACTED`, because the watcher must recover as it would from any other gap in the history.
 fn watched_other(watched: &str, present: &str) -> Error {
     let message = format!(
         "the watched cluster {watched} has been replaced by cluster {present}; read the state and \

@@ -27,10 +27,10 @@ impl ClusterStore {
         self.list_all(filter, Detail::Ids, id_of).await
     }
 
-    /// As [`Store::list`](crate::persistence::Store::list), with class, metadata and size of each object.
+    /// Like [`Store::list`](crate::persistence::Store::list), but also returns each object's class, metadata and size.
     ///
     /// # Errors
-    /// Those of [`Store::list`](crate::persistence::Store::list).
+    /// The same errors as [`Store::list`](crate::persistence::Store::list).
     pub async fn list_records(&self, filter: &Filter) -> Result<Vec<Listed>, Error> {
         self.list_all(filter, Detail::Records, listed_of).await
     }
@@ -101,7 +101,7 @@ impl ClusterStore {
     }
 
     /// Returns the next object. A broken stream is reopened after the last returned object, on another node if needed.
-    /// Once objects have been returned, the listing can continue only at their revision.
+    /// Once the listing has returned an object, the listing can continue only at the same revision.
     async fn next(&self, listing: &mut Listing) -> Result<Option<proto::ObjectRecord>, Error> {
         let began = Instant::now();
         let deadline = Deadline::after(self.inner.config.call_timeout);

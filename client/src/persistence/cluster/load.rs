@@ -15,10 +15,10 @@ use crate::persistence::tree::{Growing, Stored, Tree};
 
 /// Maximum number of objects in one request.
 const IDS_MAX: usize = 65_536;
-/// Maximum tries for a load whose objects change concurrently.
+/// Maximum number of attempts for a load whose objects change concurrently.
 const TRIES_MAX: u32 = 16;
-/// Maximum tries for a load that finds a dangling reference. A retry can help, because the object may have been removed
-/// after its parent was read.
+/// Maximum number of attempts for a load that finds a dangling reference. A retry can help, because the object may have
+/// been removed after its parent was read.
 const ABSENT_MAX: u32 = 3;
 
 /// Objects at one revision.
@@ -39,7 +39,8 @@ impl ClusterStore {
                 Tried::Changed => {}
                 Tried::Absent { id, parent } => {
                     absent += 1;
-                    // A missing root is final, because nothing was read before it.
+                    // Do not retry if the root is missing: the root is read first, so no stale parent can explain its
+                    // absence.
                     if parent.is_none() || absent == ABSENT_MAX {
                         return Err(Error::Load { id, parent, store: self.inner.name.clone() });
                     }
@@ -76,7 +77,7 @@ impl ClusterStore {
                     let Some((made, record)) = found.remove(id) else {
                         return Ok(Tried::Absent { id: *id, parent: tree.parent(*id) });
                     };
-                    // An object that was not written after the root was read is consistent with the root.
+                    // An object is consistent with the root unless the object was written after the root was read.
                     if made > at {
                         return Ok(Tried::Changed);
                     }

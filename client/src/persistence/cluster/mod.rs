@@ -74,8 +74,8 @@ struct Session {
     blocks: Mutex<IdBlocks>,
 }
 
-/// The progress of the current transfers, in bytes of bodies; for progress bars. Concurrent calls of one
-/// store are added up.
+/// The progress of the current transfers, for progress bars. Progress is measured in bytes of object bodies, summed
+/// over all concurrent calls of one store.
 #[derive(Debug, Default)]
 pub struct Progress {
     done: AtomicU64,
@@ -204,7 +204,7 @@ impl Session {
         })
     }
 
-    /// Makes a write, exactly once. If the session had expired, the write was not executed and is retried.
+    /// Makes a write, exactly once. Retries if the session had expired, because the write was then not executed.
     async fn write<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         match self.client.write(request.clone()).await {
             Err(crate::Error::SessionExpired { .. }) => self.client.write(request).await,
@@ -288,7 +288,7 @@ numbered! {
     AbandonUploadRequest { upload_id: Upload }
     AbandonUploadResponse {}
     LoadObjectsRequest { ids: StoredObject }
-    // Contains only the requested ids.
+    // This response contains only the requested ids.
     LoadObjectsResponse {}
     RemoveObjectsRequest { ids: StoredObject }
     RemoveObjectsResponse {}

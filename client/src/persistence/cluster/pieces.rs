@@ -9,7 +9,7 @@ use crate::persistence::record::Record;
 
 /// Maximum chunk size in bytes (512 KiB). Shorter bodies are sent inline with their objects.
 const CHUNK_BYTES: usize = 512 << 10;
-/// Maximum bytes in flight (4 MiB): about what a fast network and disk handle during one sync.
+/// Maximum bytes in flight (4 MiB): about as much as a fast network and disk can handle during one disk sync.
 const WINDOW_BYTES: usize = 4 << 20;
 /// Maximum number of pieces in flight.
 pub(super) const WINDOW_PIECES: usize = 64;
@@ -36,7 +36,7 @@ pub(super) struct Queue<'a> {
 }
 
 impl<'a> Queue<'a> {
-    /// Creates a queue whose numbering continues after `before` earlier pieces.
+    /// Creates a queue. `before` is the number of earlier pieces, and the numbering continues from there.
     pub(super) fn new(pieces: &'a [Piece], before: usize) -> Queue<'a> {
         Queue { pieces, before, answered: 0, in_flight: VecDeque::new() }
     }
@@ -171,7 +171,7 @@ mod tests {
             .collect();
         assert_eq!((lengths, names), (vec![1024, 1024, 452], Vec::new()));
 
-        // Counting class and body, the second object fills the message exactly.
+        // The second object's class name and body fill the message exactly.
         let half = (BYTES_MAX / 2) - 4;
         let (bodies, _) = plan(&[record(0, half), record(1, half), record(2, 0)]);
         assert_eq!(bodies, [Piece::Objects(vec![0, 1]), Piece::Objects(vec![2])]);

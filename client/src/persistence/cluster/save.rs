@@ -1,4 +1,4 @@
-//! Saves objects to a cluster: assigns ids, then sends one request, or an upload if that would be too large.
+//! Saves objects to a cluster. A save assigns ids and sends one request. Larger saves use an upload instead.
 
 use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
@@ -15,17 +15,17 @@ use crate::persistence::record::Record;
 
 /// Maximum number of objects in one request.
 pub(super) const OBJECTS_MAX: usize = 1024;
-/// Maximum bytes of bodies, classes and metadata in one request (1 MiB).
+/// Maximum total size of the bodies, class names and metadata in one request, in bytes (1 MiB).
 pub(super) const BYTES_MAX: usize = 1 << 20;
 /// Minimum number of ids leased at a time, so that only one save in 256 has to ask the cluster for ids.
 const BLOCK: usize = 256;
 /// Maximum number of ids in one lease.
 const LEASE_MAX: usize = 65_536;
-/// Maximum tries for an upload that expires while the cluster is unreachable.
+/// Maximum number of attempts for an upload that expires while the cluster is unreachable.
 const UPLOADS_MAX: u32 = 3;
 
 impl ClusterStore {
-    /// Saves an object and all objects it refers to. If an id is given, the root is saved under it.
+    /// Saves an object and all objects it refers to. If an id is given, the root is saved under that id.
     pub(super) async fn put(
         &self,
         root: Option<Id>,

@@ -28,15 +28,15 @@ use crate::ground::{Deadline, Error, Header};
 use crate::persistence::id::Id;
 use crate::persistence::record::Record;
 
-/// How long to wait for an answer before trying another node. Longer than an election, and longer than a slow disk
-/// needs for the pieces in flight.
+/// How long to wait for an answer before trying another node. This time exceeds an election, and also the time that a
+/// slow disk needs to write the pieces in flight.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Timeout for abandoning a failed upload, which would expire anyway.
+/// Timeout for the request that abandons a failed upload. If that request fails, the upload expires anyway.
 const ABANDON_WITHIN: Duration = Duration::from_secs(1);
 
 /// Why an upload ended early, without making any object visible.
 pub(super) enum Halt {
-    /// The upload expired in the cluster before it was committed. It can be restarted.
+    /// The upload expired in the cluster before it was committed. The upload can be restarted.
     Lapsed(Error),
     /// The upload failed, or its outcome is unknown.
     Failed(Error),
@@ -82,7 +82,7 @@ struct Upload<'a> {
     upload_id: u64,
     records: &'a [(Id, Record)],
     progress: &'a Progress,
-    /// Chunk hashes of large bodies, by record index. Each is computed when the chunk is first sent.
+    /// Chunk hashes of large bodies, by record index. Each hash is computed when its chunk is first sent.
     hashes: BTreeMap<(usize, usize), Vec<u8>>,
 }
 
@@ -118,7 +118,8 @@ impl Upload<'_> {
         let _lapses = client.write(request).await;
     }
 
-    /// Stages pieces until all are acknowledged. Their numbering continues after `before` earlier pieces.
+    /// Stages pieces until all are acknowledged. `before` is the number of earlier pieces, and the numbering continues
+    /// from there.
     async fn stage_all(&mut self, pieces: &[Piece], before: usize) -> Result<(), Error> {
         let pool = self.session.client.pool();
         let wait = self.session.client.call_timeout();
@@ -190,7 +191,7 @@ impl Upload<'_> {
             let namespace = self.namespace.clone();
             let (upload_id, staged) = (self.upload_id, Some(staged));
             let request = proto::UploadRequest { namespace, upload_id, number, staged };
-            // The channel fits a full window. If the stream has ended, the next read reports why.
+            // The channel has room for a full window. If the stream has ended, the next read reports why.
             let _ended = send.try_send(request);
         }
     }

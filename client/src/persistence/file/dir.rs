@@ -32,7 +32,7 @@ use crate::persistence::record::Record;
 const LOCK: &str = "lock";
 const ASIDE: &str = "aside";
 const COMMIT: &str = "commit";
-/// Above this number of files, sync the whole file system once instead of each file.
+/// If there are more files than this, the whole file system is synced once instead of each file separately.
 const SYNCED_ONE_BY_ONE: usize = 16;
 
 /// A directory of objects, which may not exist yet.
@@ -48,7 +48,7 @@ pub(super) struct Locked<'a> {
     _lock: File,
 }
 
-/// Objects that are staged and synced. Dropping this deletes them.
+/// Objects that are staged and synced. Dropping this value deletes the staged files.
 #[derive(Debug)]
 pub(super) struct Staged {
     path: PathBuf,
@@ -74,7 +74,8 @@ impl Dir {
         if !self.has_commit()? {
             return Ok(Some(locked));
         }
-        // The process that began this commit has died. Upgrading a lock is not atomic, so release it and lock again.
+        // The process that began this commit has died. A lock upgrade is not atomic, so release the read lock and then
+        // take the write lock.
         drop(locked);
         self.write().map(Some)
     }
@@ -149,7 +150,7 @@ impl Locked<'_> {
         })
     }
 
-    /// Reads an object's head without its body, or returns `None` if it does not exist.
+    /// Reads an object's head without the body. Returns `None` if the object does not exist.
     pub(super) fn head(&self, id: Id) -> Result<Option<Head>, Error> {
         self.open(id, |file| format::read_head(file, id))
     }
@@ -178,7 +179,7 @@ impl Locked<'_> {
         ids_in(&self.dir.path)
     }
 
-    /// Moves staged objects into place, atomically even if this process dies midway.
+    /// Moves staged objects into place. The move is atomic even if this process dies midway.
     pub(super) fn commit(&self, staged: Staged) -> Result<(), Error> {
         let root = &self.dir.path;
         if let Some(id) = staged.only {
@@ -204,7 +205,7 @@ impl Locked<'_> {
         self.sync().map(|()| true)
     }
 
-    /// Deletes abandoned staging directories. Any that cannot be deleted are left for the next sweep.
+    /// Deletes abandoned staging directories. A directory that cannot be deleted is left for the next sweep.
     pub(super) fn sweep(&self) -> Result<(), Error> {
         let aside = self.dir.path.join(ASIDE);
         let entries = match fs::read_dir(&aside) {

@@ -25,7 +25,7 @@ const MAGIC: &[u8; 8] = b"hfobject";
 const VERSION: u32 = 1;
 /// Number of bytes before the head.
 const FRAME: usize = 40;
-/// Maximum head size in bytes: a class and 64 metadata entries totalling 8 KiB, plus their lengths.
+/// Maximum head size in bytes. A head holds a class name, up to 64 metadata entries totalling 8 KiB, and their lengths.
 const HEAD_BYTES_MAX: usize = 10 << 10;
 
 /// An object's metadata, without its body.

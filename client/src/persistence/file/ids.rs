@@ -15,11 +15,11 @@ use crate::persistence::id::Id;
 
 const FILE: &str = "next-id";
 const MAGIC: &str = "holdfast-ids 1";
-/// How fast the lower bound for new ids rises. The rate is higher than a directory can issue ids, but low enough for
-/// ids to last until the year 2112.
+/// How fast the lower bound for new ids rises. The bound rises faster than a directory can issue ids, but slowly enough
+/// for ids to last until the year 2112.
 const IDS_PER_SECOND: u64 = 2_000_000;
 
-/// Takes `count` ids that were never issued before and never will be again.
+/// Reserves `count` ids that were never issued before and will never be issued again.
 pub(super) fn lease(dir: &Locked<'_>, count: u64) -> Result<Range<u64>, Error> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     lease_at(dir, count, now)

@@ -30,7 +30,7 @@ use crate::scale::HANG;
 pub(crate) const CLUSTER: &str = "0192f0c1-2c5e-7000-8000-000000000001";
 /// The id of every object.
 pub(crate) const OBJECT: i64 = 7;
-/// The timeout of a call that is meant to run into its deadline.
+/// The timeout for a call that is expected to time out.
 pub(crate) const SHORT: Duration = Duration::from_secs(1);
 
 /// What a script does with a request.
@@ -74,14 +74,14 @@ impl Gate {
 }
 
 pub(crate) struct Node {
-    /// Where clients reach it.
+    /// The address at which clients reach the node.
     pub(crate) address: String,
     shared: Arc<Shared>,
     server: JoinHandle<()>,
 }
 
 type Script = Box<dyn FnMut(&Seen) -> Action + Send>;
-/// The encoded responses to one request, and the error that may end them.
+/// The encoded responses to one request, optionally followed by an error.
 type Replies = Vec<Result<Vec<u8>, Status>>;
 
 struct Shared {
@@ -109,7 +109,8 @@ impl Node {
         *self.shared.script.lock().unwrap() = Box::new(script);
     }
 
-    /// Sets a script that takes these actions for the next calls with this name, and then repeats the last action.
+    /// Sets a script that takes these actions in turn for the next calls with this name. The last action is repeated
+    /// for all later calls.
     pub(crate) fn on(&self, call: &'static str, actions: impl IntoIterator<Item = Action>) {
         let mut actions = VecDeque::from_iter(actions);
         self.script(move |seen| match actions.len() {
@@ -146,7 +147,7 @@ impl Node {
         header.leader_endpoint.clone_from(&leader.address);
     }
 
-    /// Refuses with the header that this node has now.
+    /// Returns an action that refuses a request. The refusal carries the node's current header.
     pub(crate) fn refusal(&self, code: Code, reason: &str) -> Action {
         Action::Fail(status(&self.state().header, code, reason, &[("detail", "17")]))
     }
@@ -155,12 +156,12 @@ impl Node {
         self.refusal(Code::Unavailable, "NO_LEADER")
     }
 
-    /// The requests of this call so far.
+    /// Returns the requests received so far for this method.
     pub(crate) fn seen(&self, call: &str) -> Vec<Seen> {
         self.shared.seen.borrow().iter().filter(|seen| seen.call == call).cloned().collect()
     }
 
-    /// Waits until the node has got this many requests of this call, and returns them.
+    /// Waits until the node has received `count` requests for this method, and returns the requests.
     pub(crate) async fn await_seen(&self, call: &str, count: usize) -> Vec<Seen> {
         let is_enough = |all: &Vec<Seen>| all.iter().filter(|it| it.call == call).count() >= count;
         drop(in_time(self.shared.seen.subscribe().wait_for(is_enough)).await);
@@ -251,7 +252,7 @@ pub(crate) fn status(
     Status::with_error_details(code, format!("{reason} said node {}", header.node_id), details)
 }
 
-/// A client of these nodes that does not mistake a slow machine for an unresponsive node.
+/// Returns a client of these nodes. The client does not mistake a slow machine for an unresponsive node.
 pub(crate) fn client(nodes: &[&Node]) -> Client {
     client_of(nodes.iter().map(|node| node.address.clone()).collect())
 }

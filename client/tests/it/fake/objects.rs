@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::{Seen, status};
 
 const FIRST_ID: u64 = 1_000_000_000_000_000;
-/// Records or bytes per response of a listing or load. Small, so that there are many responses.
+/// Maximum number of records or pieces in one listing or load response. Kept small to force many responses.
 const PART: usize = 1000;
 const PART_BYTES: usize = 256 << 10;
 
@@ -37,7 +37,7 @@ pub(crate) struct Upload {
 }
 
 impl Objects {
-    /// The encoded parts of the answer. A write raises the revision in `node`, the node's header.
+    /// Executes a call and returns the encoded parts of the answer. A write raises the revision in the header `node`.
     pub(super) fn grant(
         &mut self,
         node: &mut v1::ResponseHeader,

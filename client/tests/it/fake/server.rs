@@ -1,4 +1,4 @@
-//! The gRPC side of the fake node. On the wire every call is two streams of messages, so one handler serves all.
+//! The gRPC side of the fake node. On the wire, every call is two streams of messages, so one handler serves all calls.
 
 use std::convert::Infallible;
 use std::os::fd::AsFd as _;
@@ -48,7 +48,7 @@ impl Seen {
         M::decode(self.message.clone()).unwrap()
     }
 
-    /// The value of a `set_state`.
+    /// The value in a `set_state` request.
     pub(crate) fn value(&self) -> String {
         String::from_utf8(self.request::<v1::SetStateRequest>().value).unwrap()
     }
@@ -97,7 +97,7 @@ async fn serve(
     let requests = messages.map(move |(nth, message)| Seen::new(&path, &metadata, nth, message));
     let replies = requests.then(move |seen| reply(node.clone(), seen));
     let mut replies = replies.flat_map(stream::iter).boxed();
-    // As from a real node, the headers come only with the first response.
+    // Like a real node, send the headers only with the first response.
     let first = replies.next().await.transpose()?;
     Ok(Response::new(stream::iter(first.map(Ok)).chain(replies).boxed()))
 }

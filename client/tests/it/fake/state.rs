@@ -18,7 +18,7 @@ pub(crate) struct State {
     pub(crate) has_pipeline: bool,
     pub(crate) objects: Objects,
     next_session: u64,
-    /// Bytes and revision, by name.
+    /// The bytes and revision of each value, by name.
     values: HashMap<String, (Vec<u8>, u64)>,
     variables: HashMap<Vec<u8>, v1::Variable>,
     /// The outcomes of commits, by session and seq.

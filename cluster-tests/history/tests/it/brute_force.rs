@@ -1,12 +1,12 @@
 //! Compares the search with brute force on small histories. Histories from a simulated key must pass. After one random
-//! mutation, both methods must agree.
+//! mutation of a history, the search and brute force must still agree.
 
 use holdfast_history::{Answer, Call, Held, Key, Op, Outcome, STEPS_MAX, Value, check_key};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 const SEEDS: u64 = 20_000;
-/// Maximum calls per history, few enough to try all their orders.
+/// Maximum number of calls per history. It is small enough that every order can be tried.
 const CALLS_MAX: usize = 7;
 const CLIENTS: usize = 3;
 
@@ -42,7 +42,7 @@ fn check(calls: &[Call]) -> Result<u64, holdfast_history::Error> {
     check_key(&calls, STEPS_MAX)
 }
 
-/// Whether any order of the calls is valid, with any subset of the unanswered ones.
+/// Whether some order of the calls is valid. Any of the unanswered calls may be left out.
 fn try_everything(calls: &[Call]) -> bool {
     fn go(calls: &[Call], is_taken: &mut Vec<bool>, key: &Key) -> bool {
         let left = || calls.iter().zip(is_taken.iter()).filter(|(_, taken)| !**taken);
@@ -82,7 +82,7 @@ fn raced(calls: &[Call], call: &Call) -> bool {
     })
 }
 
-/// An independent model of a key in the cluster. It tracks the last writer, and when another session wrote.
+/// An independent model of a key in the cluster. The model tracks the last writer, and when another session wrote.
 #[derive(Clone, Default)]
 struct Simulated {
     revision: u64,
@@ -144,7 +144,7 @@ fn random_op(random: &mut SmallRng, key: &Simulated) -> Op {
     }
 }
 
-/// Uses few values, so that they repeat.
+/// Picks from a small set of values, so that values repeat.
 fn random_value(random: &mut SmallRng) -> Value {
     Value::from([b'a' + random.random_range(0..4)])
 }

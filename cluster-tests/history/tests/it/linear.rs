@@ -33,7 +33,7 @@ fn read_sees_what_was_acknowledged_before_it() {
     bad(&[set, get((11, 20), found("b", 5, 5))]);
 }
 
-// G2: a follower that lags behind.
+// G2: a read at a follower that lags behind.
 #[test]
 fn stale_read_is_caught() {
     let writes = [set("a", (0, 10), written(5)), set("b", (20, 30), written(6))];
@@ -159,7 +159,7 @@ fn delete_says_whether_there_was_a_value() {
     let open = unknown(delete((20, 0), true));
     good(&[first.clone(), open.clone(), get((40, 50), Answer::Absent)]);
     good(&[first.clone(), open.clone(), delete((40, 50), false)]);
-    // An unanswered delete, then an unanswered create: both are needed.
+    // The history is valid only if the unanswered delete and then the unanswered create both take effect.
     let created = unknown(by(2, create("b", (20, 0), written(0))));
     good(&[first, open, created, get((40, 50), found("b", 9, 9))]);
 }

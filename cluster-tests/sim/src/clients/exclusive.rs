@@ -1,5 +1,5 @@
-//! Clients that create values exclusively (S5). They ask for the right to create, wait for that right and hold it for a
-//! while. Some clients never finish.
+//! Clients that create values exclusively (S5). Each client asks for the right to create, waits for that right and
+//! holds it for a while. Some clients never finish.
 
 use std::time::Duration;
 

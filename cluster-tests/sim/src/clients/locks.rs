@@ -1,5 +1,5 @@
-//! Clients that take locks (single-slot, multi-slot and weighted) and write under them. Most behave, but some stall and
-//! then write anyway (L1, L2, L4).
+//! Clients that take locks (single-slot, multi-slot and weighted) and write under them. Most clients behave correctly,
+//! but some stall and then write anyway (L1, L2, L4).
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{Client, NAMESPACE};
 
 const LOCKS: [(&str, u64); 2] = [("one", 1), ("two", 2)];
 
-/// The lock that is shared by weights, and its capacity.
+/// The name and capacity of the weighted lock.
 const SHARED: (&str, u64) = ("shared", 3);
 
 /// Takes locks with slots.
@@ -87,7 +87,7 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
     Some(())
 }
 
-/// Builds a lock request. Half of the slot requests use the older form, as sent by a node that has not seen the last
+/// Builds a lock request. Half of the slot requests use the older form, which a node sends if it has not seen the last
 /// upgrade.
 fn acquire(client: &mut Client, name: &str, want: Want, lease: u64) -> locks::Command {
     let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());

@@ -1,5 +1,5 @@
-//! Clients that hold leases and compete for the same change sources. Most behave, but some stall and resume late (M3,
-//! C6).
+//! Clients that hold leases and compete for the same change sources. Most clients behave correctly, but some stall and
+//! resume late (M3, C6).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,7 +45,7 @@ async fn open(client: &mut Client) -> Option<Holder> {
     }
 }
 
-/// Performs one action of a holder. Returns `None` once its lease has ended or an outcome is unknown.
+/// Performs one action of a holder. Returns `None` if the lease has ended or a call's outcome is unknown.
 async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
     let namespace = || NAMESPACE.to_owned();
     let (lease, ttl) = (holder.lease, holder.ttl);

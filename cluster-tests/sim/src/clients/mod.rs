@@ -28,7 +28,7 @@ pub(crate) const NAMESPACE: &str = "default";
 const CALL_MAX: Duration = Duration::from_secs(6);
 /// Pause before another node is tried.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Long enough that no session expires during a run.
+/// Idle timeout of a session, long enough that no session expires during a run.
 const IDLE_MS: u64 = 600_000;
 
 /// What all clients share.
@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     pub(crate) object: i64,
     /// The change sources that are claimed.
     pub(crate) sources: Vec<i64>,
-    /// The probability that a client gives up sooner than an election takes.
+    /// The probability that a client uses a write timeout shorter than an election.
     pub(crate) gives_up: f64,
     /// Set when the run is over.
     pub(crate) stop: Arc<AtomicBool>,
@@ -58,7 +58,6 @@ impl Shared {
         nodes[random.random_range(0..nodes.len())]
     }
 
-    /// Starts a client of some kind.
     fn start<F: Future<Output = ()> + Send + 'static>(
         &self,
         number: usize,
@@ -89,21 +88,20 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
     for number in 1..=2 {
         shared.start(40 + number, random, readers::read);
         shared.start(50 + number, random, exclusive::create);
-        // With this planted defect, two uploads could get the same id. That fault would end the run before the defect
-        // shows elsewhere.
+        // With this planted defect, two uploads could get the same id. The resulting fault would end the run before the
+        // defect shows elsewhere.
         if !plant::is(Plant::RevisionPerEntry) {
             shared.start(70 + number, random, stored::keep);
         }
     }
 }
 
-/// One client.
 pub(crate) struct Client {
     pub(crate) number: usize,
     pub(crate) shared: Shared,
     pub(crate) random: SmallRng,
     node: u64,
-    /// 0 until a session is open.
+    /// The session id, or 0 until a session is open.
     session: u64,
     seq: u64,
 }
@@ -130,7 +128,7 @@ impl Client {
         format!("{}.{}", self.number, self.seq + 1)
     }
 
-    /// Picks a random node, for one call or for all further ones.
+    /// Picks a random node, either for one call or for all further calls.
     fn any_node(&mut self) -> u64 {
         self.shared.any_node(&mut self.random)
     }
@@ -190,7 +188,7 @@ impl Client {
                     ));
                     return match response.outcome {
                         Ok(reply) => Answer::Reply { revision: response.revision, reply },
-                        // An expired session says nothing about earlier attempts.
+                        // This refusal does not reveal whether an earlier attempt was applied.
                         Err(Refusal::SessionExpired { .. } | Refusal::StaleSeq { .. })
                             if is_unknown =>
                         {

@@ -101,7 +101,7 @@ impl Client {
         }
         if self.random.random_bool(0.15) {
             let abandon = objects::Command::AbandonUpload { namespace: namespace(), upload };
-            // If this fails, the upload expires after its idle time.
+            // If this write fails, the upload expires after its idle timeout.
             let _ = self.write(Command::Objects(abandon)).await;
             return;
         }
@@ -110,7 +110,7 @@ impl Client {
         self.note_stored(pair, Some(stamp), committed.map(|committed| committed.ok()));
     }
 
-    /// Stages data without a session. Returns `None` if it is refused or its outcome is unknown.
+    /// Stages data without a session. Returns `None` if the command is refused or its outcome is unknown.
     async fn stage(&mut self, command: objects::Command) -> Option<()> {
         let request = Request { origin: None, command: Command::Objects(command) };
         match self.send(request, sim::now() + CALL_MAX).await {

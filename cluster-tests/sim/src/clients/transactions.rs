@@ -16,7 +16,7 @@ use crate::history::Together;
 pub(crate) const TOTAL: u64 = 1000;
 /// The accounts.
 pub(crate) const ACCOUNTS: [&str; 2] = ["account-0", "account-1"];
-/// Each of these variables is 1 if on call, else 0.
+/// The on-call flags. Each variable is 1 for on call, and 0 otherwise.
 pub(crate) const ON_CALL: [&str; 2] = ["on-call-0", "on-call-1"];
 const PAUSE: Duration = Duration::from_millis(70);
 
@@ -27,7 +27,7 @@ pub(crate) fn first() -> Command {
     commit(Vec::new(), accounts.into_iter().chain(on_call).collect())
 }
 
-/// The values of all variables in a state. Empty before they are created.
+/// The values of all variables in a state. The result is empty until the variables are created.
 pub(crate) fn values(state: &State) -> BTreeMap<String, u64> {
     let found = ACCOUNTS.into_iter().chain(ON_CALL).filter_map(|key| {
         let found = stm::get(state, NAMESPACE, key.as_bytes()).unwrap()?;
@@ -39,7 +39,7 @@ pub(crate) fn values(state: &State) -> BTreeMap<String, u64> {
 pub(super) async fn share(mut client: Client) {
     while client.goes_on() {
         let node = client.any_node();
-        // A stale read can only cause a conflict.
+        // A local read is safe here: at worst, stale data causes a conflict.
         let is_local = client.random.random_bool(0.3);
         let timeout = Duration::from_millis(client.random.random_range(200..3000));
         if let Ok(state) = client.shared.world.read(node, is_local, timeout).await {

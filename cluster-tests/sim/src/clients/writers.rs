@@ -9,7 +9,7 @@ use super::{Client, NAMESPACE};
 
 /// How many registers there are.
 pub(crate) const REGISTERS: usize = 4;
-/// What pollers write.
+/// The value that pollers write repeatedly.
 const SAME: &str = "same";
 const PAUSE: Duration = Duration::from_millis(60);
 

@@ -9,7 +9,7 @@ use crate::clients::NAMESPACE;
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut broken = Vec::new();
-    // For each name: the newest acknowledged revision, and the value if the write at that revision supplied one.
+    // For each name: the newest acknowledged revision, and the value written at that revision, if it is known.
     let mut newest: BTreeMap<&str, (u64, Option<&[u8]>)> = BTreeMap::new();
     for (call, reply, _) in history.replies() {
         let (Command::State(command), Reply::State(reply)) = (&call.command, reply) else {

@@ -1,5 +1,5 @@
-//! G1: nothing takes effect unless a majority of voters has it on disk. So acknowledged writes survive unless a
-//! majority loses its disks.
+//! G1: no entry takes effect unless a majority of voters has it on disk. So acknowledged writes survive unless a
+//! majority of voters lose their disks.
 
 use crate::History;
 

@@ -1,8 +1,8 @@
-//! C4, M5: a change source has one owner at a time. This also holds by the owners' own clocks.
+//! C4, M5: a change source has one owner at a time, even when each owner judges its lease by its own clock.
 //!
-//! An owner relies on its grant until its lease expires by its own clock. The owner counts from just before it sent the
-//! last renewal, and subtracts a margin of 1 % and 10 ms. That margin suffices only if clocks are accurate to within 1
-//! %. With worse clocks, only the cluster's view is checked.
+//! An owner relies on its grant until its lease expires by its own clock. The owner measures the TTL from just before
+//! it sent the last renewal, and subtracts a margin of 1% and 10 ms. That margin suffices only if clocks are accurate
+//! to within 1%. With worse clocks, only the cluster's view is checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -66,8 +66,8 @@ fn by_the_owners(history: &History) -> Vec<String> {
     broken.flatten().collect()
 }
 
-/// When a client began to release a grant or end its lease. Opening another lease counts too, because a client opens
-/// one only after it has stopped relying on its grants.
+/// The time at which a client began to release a grant or end its lease. Opening another lease counts as a release,
+/// because a client opens a new lease only after it has stopped relying on its grants.
 fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duration {
     let opened = history.replies().find(|(_, reply, _)| {
         matches!(reply, Reply::Masters(masters::Reply::Lease { lease: opened, .. })

@@ -7,7 +7,7 @@ use holdfast_machine::{Command, Event, Reply, changesources, values};
 use crate::History;
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // The owner of each source, from each revision on.
+    // For each source, the owner after each revision that changed the ownership.
     let mut owners: BTreeMap<i64, BTreeMap<u64, Option<u64>>> = BTreeMap::new();
     for (revision, events) in history.events() {
         for event in events {

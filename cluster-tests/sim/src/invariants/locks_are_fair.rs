@@ -1,8 +1,8 @@
 //! L1, L4: no waiter starves. A lease never gets a lock ahead of a waiter that was already queued when the lease was
 //! opened.
 //!
-//! This invariant does not check that the first waiter is served at all. The run itself does: the waiter's client keeps
-//! asking, and the run waits for that client.
+//! This invariant does not check that the first waiter ever gets the lock. If the first waiter never gets the lock, its
+//! client keeps asking and the run cannot finish.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! L1, L2: a slot of a lock has one holder at a time. This also holds by the holders' own clocks. A write under a lock
-//! takes effect only while its grant is held.
+//! L1, L2: a slot of a lock has one holder at a time, even when each holder judges its lease by its own clock. A write
+//! under a lock takes effect only while the write's grant is held.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

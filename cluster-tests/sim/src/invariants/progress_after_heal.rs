@@ -7,8 +7,8 @@ use crate::History;
 /// Time limit from the end of the last fault to the first acknowledged write. The limit allows for an election among
 /// just-started nodes whose clocks run up to a third too slow.
 const MAX: Duration = Duration::from_secs(5);
-/// Extra round trips allowed for distant nodes. They cover new connections, an election, and opening a session and
-/// writing through a follower.
+/// Number of extra round trips allowed for distant nodes. The round trips cover new connections, an election, opening a
+/// session, and a write through a follower.
 const ROUND_TRIPS: u32 = 16;
 
 pub(super) fn check(history: &History) -> Vec<String> {

@@ -1,4 +1,5 @@
-//! G2: a read sees every write that was acknowledged before the read began. A later read sees at least the same writes.
+//! G2: a read sees every write that was acknowledged before the read began. A later read sees every write that an
+//! earlier read saw.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -49,7 +49,7 @@ fn parts(seen: &Pairs) -> Vec<String> {
     parts.map(|(pair, members)| format!("of pair {pair} {members:?} is seen")).collect()
 }
 
-/// Finds acknowledged changes that are missing. Each pair belongs to one client, which changes it sequentially.
+/// Finds acknowledged changes that are missing. Each pair belongs to one client, which makes one change at a time.
 fn lost(history: &History, ended: &Pairs) -> Vec<String> {
     let mut calls: BTreeMap<u64, Vec<&StoredCall>> = BTreeMap::new();
     for call in &history.stored {

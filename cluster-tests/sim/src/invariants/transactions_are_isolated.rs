@@ -59,7 +59,8 @@ fn versions(history: &History) -> Vec<String> {
     broken
 }
 
-/// Checks that each final version counts all successful commits. It may also count commits with an unknown outcome.
+/// Checks that each variable's final version counts all successful commits. The version may also count commits with an
+/// unknown outcome.
 fn counts(history: &History) -> Vec<String> {
     let mut commits: BTreeMap<&[u8], (u64, u64)> = BTreeMap::new();
     for call in &history.calls {

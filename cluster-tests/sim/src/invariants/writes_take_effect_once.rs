@@ -9,9 +9,9 @@ use crate::{Answer, History};
 /// The writes of one value to one register.
 #[derive(Default)]
 struct Writes {
-    /// The revisions that callers were told.
+    /// The revisions that were reported to the callers.
     told: Vec<u64>,
-    /// How many more writes may have taken effect, each at most once.
+    /// Number of writes with an unknown outcome. Each may have taken effect at most once.
     unknown: usize,
 }
 

@@ -22,7 +22,7 @@ fn place(world: &World, far: &[u64], round_trip: Duration) {
     }
 }
 
-/// Retries a write at a node until it is acknowledged, then reads at that node. Returns how long the write took.
+/// Retries a write at a node until the write is acknowledged, then reads at that node. Returns the write's duration.
 async fn work(world: &Arc<World>, node: u64) -> Duration {
     let began = sim::now();
     let open = Command::Session(sessions::Command::Open { idle_ms: 10_000 });
@@ -123,13 +123,13 @@ fn a_far_node_learns_that_its_disk_is_outdated_before_it_takes_calls() {
     });
 }
 
-// Regression: the leader then refused all writes, while its heartbeats prevented an election.
+// Regression: after such a hand-over the leader refused all writes, while its heartbeats prevented an election.
 #[test]
 fn a_hand_over_to_a_node_that_dies_ends_in_an_election() {
     story(3, async |world| {
         let (leader, _) = settled_leader(world).await;
         let others = || (1..=3).filter(|id| *id != leader);
-        // Whichever node is the successor, the hand-over does not reach it.
+        // Cut the leader's links to all other nodes, so that the hand-over cannot reach any successor.
         others().for_each(|id| world.cut(leader, id));
         let moving = Arc::clone(world);
         sim::spawn(async move { moving.move_lead(leader).await });

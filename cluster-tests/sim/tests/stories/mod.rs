@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_node::sim::{self, Away, World};
 use holdfast_sim::{story, until};
 
-/// Whether a leader knows the addresses of all these nodes, and each of them follows it.
+/// Whether a leader knows the addresses of all these nodes, and each of the nodes follows that leader.
 fn are_together(world: &World, nodes: &[u64]) -> bool {
     let Some(leader) = world.leader() else { return false };
     let applied = |id: &u64| world.applied(*id).map(|state| state.header().applied);
@@ -134,7 +134,7 @@ fn an_unfinished_change_needs_the_voters_of_before() {
         until("n1 begins the change", || world.is_changing(1)).await;
         world.crash(2);
         until("n3 has heard of the change", || world.is_changing(3)).await;
-        // Two of the three new voters answer, but that is not a majority of the two previous voters.
+        // Two of the three new voters answer, but they do not include a majority of the two previous voters.
         assert_eq!(world.voters(1), [1, 2, 3]);
         sim::sleep(Duration::from_secs(5)).await;
         assert!([1, 3].iter().all(|id| !world.settled_voters(*id).contains(&3)));

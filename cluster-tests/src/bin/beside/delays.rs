@@ -16,8 +16,8 @@ const ASK_EVERY: Duration = Duration::from_millis(5);
 /// Pause between freezes, in addition to the recovery time.
 const REST: Duration = Duration::from_secs(2);
 
-/// Makes several consecutive writes at the leader. Measures the time from the start of the last write until its event
-/// arrives from a follower.
+/// Makes several consecutive writes at the leader. Measures the time from the start of the last write until a follower
+/// delivers that write's event.
 pub(crate) async fn watch(
     system: &System,
     writes: u64,
@@ -51,8 +51,8 @@ pub(crate) async fn watch(
     Ok(vec![Unit::Millis.figure("delay", median(delays))])
 }
 
-/// Measures the time from the start of a lock's release until the waiting call returns. Successive waiters first
-/// contact different nodes, in turn.
+/// Measures the time from the start of a lock's release until the waiter's call returns. Each new waiter starts at the
+/// next node, in rotation.
 pub(crate) async fn hand_over(system: &System, duration: Duration) -> anyhow::Result<Vec<Figure>> {
     let mut holder = system.caller(system.leader().await?);
     let mut waiters: Vec<_> = (0..NODES).map(|node| system.caller(node)).collect();

@@ -23,12 +23,12 @@ use messages::{
 };
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How long a put waits for one node before it tries the next. etcd's own client never resends a write, so this program
-/// must resend it. The value is the default `attempt_timeout` of Holdfast's client.
+/// How long a put waits for one node before trying the next node. etcd's own client never resends a write, so this
+/// program does the resending. The value is the default `attempt_timeout` of Holdfast's client.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// Pause after a refused attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-/// Long enough that the lease of a lock needs no renewal.
+/// TTL of a lock's lease, long enough that the lease needs no renewal.
 const LEASE_SECONDS: i64 = 3_600;
 const EQUAL: i32 = 0;
 const CREATE_REVISION: i32 = 1;
@@ -47,7 +47,7 @@ pub(crate) fn version() -> anyhow::Result<String> {
 pub(crate) struct Etcd {
     nodes: Vec<(Child, Port)>,
     endpoints: Vec<Endpoint>,
-    /// Asks the nodes for their status.
+    /// The client that asks the nodes for their status.
     asker: Client,
     _peers: Vec<Port>,
     _dir: TempDir,
@@ -132,7 +132,7 @@ impl Etcd {
     }
 }
 
-/// A client that uses one node, and connects with its first call. Clones share its connections.
+/// A client that uses one node, and connects on the first call. Clones of a client share connections.
 #[derive(Clone)]
 pub(crate) struct Client {
     channels: Vec<Grpc<Channel>>,
@@ -145,7 +145,6 @@ pub(crate) struct Watch {
     received: VecDeque<Event>,
 }
 
-/// A lock that is held.
 pub(crate) struct Held {
     client: Client,
     key: Vec<u8>,
@@ -293,7 +292,7 @@ impl Client {
 }
 
 impl Watch {
-    /// The next value that is written.
+    /// Waits for the next write to a watched key, and returns the value.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Vec<u8>> {
         loop {
             if let Some(event) = self.received.pop_front() {

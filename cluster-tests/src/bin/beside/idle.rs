@@ -1,4 +1,4 @@
-//! The cost of a cluster without calls.
+//! Measures the CPU time and memory that an idle cluster uses.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::system::System;
 
 /// Time for the nodes to finish starting.
 const SETTLE: Duration = Duration::from_secs(2);
-/// The idle measurement runs this many times longer than the others, because CPU time has a resolution of 10 ms.
+/// Factor by which the idle measurement outlasts the other measurements. CPU time has a resolution of only 10 ms.
 const LONGER: u32 = 3;
 
 /// Memory and processor time of all nodes together.

@@ -25,7 +25,7 @@ use system::System;
 /// What a row measures.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
-    /// The delay until a watcher sees the last of this many writes.
+    /// Makes this many writes, and measures the delay until a watcher sees the last write.
     Watch(u64),
     Lock,
     Idle,

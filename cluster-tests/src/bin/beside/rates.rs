@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 use crate::figure::{Figure, Unit};
 use crate::system::{Caller, NODES, System, value};
 
-/// How many keys each client has. The client uses them in turn.
+/// Number of keys per client. Each client cycles through its keys.
 const KEYS: u64 = 10;
-/// How long clients call before they are measured.
+/// How long clients make calls before the measurement starts.
 const WARM_UP: Duration = Duration::from_millis(500);
 const WATCHES: usize = 1_000;
 
@@ -36,7 +36,7 @@ struct Rate {
     cpu_us: f64,
 }
 
-/// The rate of a workload, and the processor time of the nodes for one operation.
+/// Measures the rate of a workload, and the nodes' processor time per operation.
 pub(crate) async fn rate(
     system: &System,
     workload: Workload,
@@ -51,7 +51,7 @@ pub(crate) async fn rate(
     ])
 }
 
-/// The rate of puts while other keys are being watched, and its ratio to the rate without watches.
+/// Measures the put rate while other keys are being watched, and the ratio of that rate to the rate without watches.
 pub(crate) async fn with_watches(
     system: &System,
     clients: u64,
@@ -101,7 +101,7 @@ async fn measure(
     let leader = system.leader().await?;
     let mut callers = Vec::new();
     for client in 0..clients {
-        // Connects, and writes the key for reads.
+        // Connect, and write the key that the reads will use.
         let mut caller = system.caller(leader);
         caller.put(&client.to_string(), value(client, 0)).await?;
         callers.push(caller);

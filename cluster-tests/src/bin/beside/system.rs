@@ -27,7 +27,6 @@ pub(crate) enum Watcher {
     Etcd(Box<etcd::Watch>),
 }
 
-/// A lock that is held.
 pub(crate) enum Held {
     Holdfast(Box<HeldLock>),
     Etcd(Box<etcd::Held>),
@@ -113,7 +112,7 @@ impl System {
         }
     }
 
-    /// Fails if a node has ended.
+    /// Fails if a node has exited.
     pub(crate) async fn finish(&self) -> anyhow::Result<()> {
         match self {
             System::Holdfast { cluster, .. } => cluster.finish().await,
@@ -139,7 +138,7 @@ impl Caller {
         }
     }
 
-    /// A put that tries another node if the first does not answer. Holdfast's client does so for every put.
+    /// Makes a put, and tries another node if the first node does not answer. Holdfast's client does so for every put.
     pub(crate) async fn put_at_any_node(
         &mut self,
         key: &str,
@@ -208,7 +207,7 @@ impl Caller {
 }
 
 impl Watcher {
-    /// The next value that is written.
+    /// Waits for the next write to a watched key, and returns the value.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Vec<u8>> {
         match self {
             Watcher::Holdfast(watch) => match watch.next().await?.event {

@@ -39,7 +39,7 @@ async fn init_needs_all_nodes_with_one_seed_and_one_list() -> anyhow::Result<()>
         site.trust = ours.clone();
         site.command(&at_first)?.refused(5, "init-refused", "another seed")?;
 
-        // The right CA, and a token that the seed does not name.
+        // Use the right CA, but a token that the seed does not name.
         let (admin, forged) = (ours.join("admin.credential"), site.path("forged"));
         let mut file = holdfast_proto::secrets::CredentialFile::read(&admin)?;
         file.token = holdfast_proto::secrets::Token::random();
@@ -57,7 +57,7 @@ async fn init_needs_all_nodes_with_one_seed_and_one_list() -> anyhow::Result<()>
     Site::new(3)?.run(test).await
 }
 
-/// All nodes are killed after a given number of the four steps that write.
+/// An init has four steps that write. All nodes are killed after a given number of those steps.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_init_is_finished_by_the_next_one() -> anyhow::Result<()> {
     let steps = [(1, Accept), (0, Accept), (2, Accept), (0, Found)];
@@ -67,7 +67,7 @@ async fn an_interrupted_init_is_finished_by_the_next_one() -> anyhow::Result<()>
             let (founder, mut founded) = (site.step(0, Check, 0).await?.incarnation, String::new());
             for (index, step) in &steps[..count] {
                 if *step == Found {
-                    // One node is wiped between accepting and joining.
+                    // One node is wiped after it has accepted the init and before it joins.
                     site.wipe(1)?;
                     site.nodes[2].kill();
                 }

@@ -18,7 +18,7 @@ use crate::wire::Wire;
 pub(super) struct Site {
     pub(super) nodes: Vec<NodeProcess>,
     pub(super) names: Vec<String>,
-    /// How many of the names the next start lists.
+    /// Number of node names that the next started node gets in its list.
     pub(super) listed: usize,
     /// The directory that holds the seed for the next start and the credential for the next command.
     pub(super) trust: PathBuf,
@@ -44,7 +44,7 @@ impl Site {
         self.dir.path().join(name.to_string())
     }
 
-    /// Starts a node, or starts it again.
+    /// Starts or restarts a node.
     pub(super) fn start(&mut self, index: usize) -> anyhow::Result<()> {
         let args = [
             "serve".to_owned(),
@@ -65,7 +65,7 @@ impl Site {
         Ok(std::fs::remove_dir_all(self.path(index))?)
     }
 
-    /// Runs a command with the admin's credential. Blocks.
+    /// Runs a command with the admin's credential, and blocks until the command ends.
     pub(super) fn command(&self, args: &[&str]) -> anyhow::Result<Ended> {
         let (admin, endpoints) = (self.trust.join("admin.credential"), self.names.join(","));
         let env =
@@ -122,7 +122,7 @@ impl Site {
         Credential::read(self.trust.join("admin.credential")).context("read the credential")
     }
 
-    /// Runs a test, and adds the logs to its error. Checks that no node has exited or logged a secret of the seed.
+    /// Runs a test, and adds the nodes' logs to any error. Checks that no node has exited or logged a seed's secret.
     pub(super) async fn run(
         mut self,
         test: impl AsyncFnOnce(&mut Site) -> anyhow::Result<()>,

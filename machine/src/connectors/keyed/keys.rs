@@ -25,11 +25,11 @@ use crate::ground::table::{Described, Table, Txn, Value, View};
 
 /// How long an outcome is kept, in milliseconds (1 h). This is longer than clients keep retrying.
 pub const KEY_KEPT_MS: u64 = 3_600_000;
-/// Maximum number of caller-provided keys per credential. That many keys take about 10 MiB.
+/// Maximum number of caller-provided keys per credential. At this limit, the keys take about 10 MiB.
 pub const KEYS_PER_CREDENTIAL_MAX: u64 = 100_000;
 /// Outcomes expire at multiples of this many milliseconds, so that expiring them takes few ticks.
 const EXPIRY_STEP_MS: u64 = 60_000;
-/// Maximum number of outcomes that one entry removes. This is more than an entry can add.
+/// Maximum number of outcomes that one entry removes. The limit exceeds the number that one entry can add.
 const EXPIRED_PER_ENTRY_MAX: usize = 2 * REQUESTS_PER_ENTRY_MAX;
 
 /// Outcomes by [`Place`].
@@ -75,7 +75,7 @@ pub enum Outcome {
 /// The revision of a write, and its outcome or refusal.
 pub(crate) type Stored = (u64, Result<Outcome, Refusal>);
 
-/// The last write that used a key. A record is only ever replaced by the next write of its sender.
+/// The record of the last write that used a key. Only the sender's next write ever replaces a record.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     key: Key,
@@ -148,7 +148,7 @@ fn count(view: View<'_>, credential: u64) -> Result<u64, Fault> {
     Ok(COUNTS.get(view, credential)?.unwrap_or(0))
 }
 
-/// When the first outcome expires.
+/// The earliest time at which an outcome expires.
 pub(crate) fn first_expiry_ms(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(EXPIRIES.scan_all(view).next().transpose()?.map(|((expires_ms, ..), ())| expires_ms))
 }

@@ -1,7 +1,7 @@
-//! Locks with an implicit lease that starts and ends with the lock, so that the holder only needs its fence.
+//! Locks that use an implicit lease. The lease starts and ends with the lock, so the holder only needs its fence.
 //!
 //! Invariants:
-//! - Only implicit leases are renewed or ended here. Any other lease may hold further locks, and is renewed by its own
+//! - This module renews or ends only implicit leases. Any other lease may hold further locks, and is renewed by its own
 //!   holder.
 //! - A renewal never shortens a holder's remaining time.
 
@@ -16,10 +16,11 @@ use crate::ground::owners::Owned;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Txn, View};
 
-/// The longest that a waiter's lease lives without a renewal, in milliseconds. Without this limit, a waiter whose node
-/// has died could hold the lock for a long ttl.
+/// Maximum time that a waiter's lease lives without a renewal, in milliseconds. Without this limit, a waiter whose node
+/// has died could be granted the lock and hold it for a long ttl.
 pub const WAITING_TTL_MS_MAX: u64 = 10_000;
-/// The instance that identifies implicit leases. Other lock leases have zeros, and masters' leases have a hash.
+/// The instance value that identifies implicit leases. The instance of other lock leases is all zeros, and the instance
+/// of a master's lease is a hash.
 const OWN: Instance = Instance([1; 32]);
 
 /// A write to a lock.
@@ -37,11 +38,11 @@ pub struct Lock {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are as in the commands of `locks`")]
 pub enum LockWrite {
-    /// Opens a lease, and requests the lock under it.
+    /// Opens a lease, and requests the lock under that lease.
     Take { want: Want, ttl_ms: u64, waits: bool, requester: Requester },
-    /// Renews the lease of a holder or a waiter. Without `ttl_ms`, a holder gets its original ttl.
+    /// Renews the lease of a holder or a waiter. If `ttl_ms` is `None`, a holder's original ttl is used.
     Renew { lease: u64, ttl_ms: Option<u64> },
-    /// Ends a waiter's lease, or renews it if the waiter has become a holder.
+    /// Ends a waiter's lease. If the waiter has already become a holder, renews the lease instead.
     GiveUp { lease: u64 },
     /// Releases the lock, if it is held under this token.
     Release { token: u64 },
@@ -55,7 +56,7 @@ pub enum LockOutcome {
     Held { lease: u64, token: u64, slot: u64, ttl_ms: u64 },
     /// The lease is waiting, and lives for another `ttl_ms`.
     Waiting { lease: u64, ttl_ms: u64 },
-    /// The lock is held by others, and no lease remains.
+    /// Others hold the lock, and the caller is left without a lease.
     Taken,
     /// The lock is released.
     Released,
@@ -87,7 +88,7 @@ impl Lock {
         Ok(lease + self.command(0).growth(view)?)
     }
 
-    /// The closest equivalent command for a client with a session. For a `Take`, `lease` is the new lease.
+    /// The closest equivalent command that a session client would send. For a `Take`, `lease` is the new lease.
     pub(super) fn command(&self, lease: u64) -> locks::Command {
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
         match self.write.clone() {
@@ -131,7 +132,7 @@ impl Lock {
         }
     }
 
-    /// Renews the lease of a holder, or of a waiter that may keep waiting. Ends the lease of any other waiter.
+    /// Renews the lease of a holder, or of a waiter that is allowed to keep waiting. Ends any other waiter's lease.
     fn renew(
         &self,
         txn: &mut Txn<'_>,

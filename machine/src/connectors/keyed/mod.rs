@@ -32,7 +32,7 @@ use crate::ground::operation::{Context, Operation};
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{self, Txn, View};
 
-/// An upper bound on the size of any write's key, owner and numbers, in bytes.
+/// An upper bound, in bytes, on the size of any write's key, owner and numbers.
 const FIXED_BYTES: usize = 64;
 
 /// A write with its key.
@@ -84,7 +84,6 @@ impl Command {
         })
     }
 
-    /// The lock that the command writes to.
     fn lock(&self) -> Option<&Lock> {
         if let Write::Lock(lock) = &self.write { Some(lock) } else { None }
     }

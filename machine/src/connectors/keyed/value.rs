@@ -31,7 +31,7 @@ pub struct Value {
     pub conditions: Conditions,
     /// The name and the token of a lock that the writer must hold.
     pub fence: Option<(String, u64)>,
-    /// Whether to delete the value, in which case `bytes` is empty.
+    /// Whether to delete the value. If true, `bytes` is empty.
     pub deletes: bool,
     /// The new value.
     #[serde(with = "raw")]
@@ -41,9 +41,9 @@ pub struct Value {
 /// Conditions on the revision that wrote a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conditions {
-    /// The value exists, and has one of these revisions.
+    /// Requires that the value exists and has one of these revisions.
     pub one_of: Option<Revisions>,
-    /// The value does not exist, or has none of these revisions.
+    /// Requires that the value either does not exist or has none of these revisions.
     pub none_of: Option<Revisions>,
 }
 
@@ -114,7 +114,7 @@ impl Value {
     }
 
     pub(super) fn text_bytes(&self) -> usize {
-        /// The longest encoding of a revision.
+        /// Maximum encoded size of a revision, in bytes.
         const REVISION_BYTES: usize = 9;
         let lock = self.fence.iter().map(|(lock, _)| lock);
         let names = [&self.namespace, &self.object, &self.class_name, &self.name];
@@ -124,7 +124,7 @@ impl Value {
 
     pub(super) fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
         let object = if self.deletes { 0 } else { self.create_object().growth(view)? };
-        // A missing object is given the id 0, which no object has, so the value counts as new.
+        // Use the id 0 for a missing object. No object has that id, so the value counts as new.
         Ok(object + self.command(self.object_id(view)?.unwrap_or(0)).growth(view)?)
     }
 
@@ -163,7 +163,7 @@ impl Value {
         values::Command::GetObjectId { namespace: self.namespace.clone(), name, class_name }
     }
 
-    /// The equivalent command for a client with a session.
+    /// The equivalent command that a session client would send.
     fn command(&self, object: i64) -> values::Command {
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
         if self.deletes {

@@ -44,9 +44,9 @@ use stored::Object;
 /// An object without its body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Its id.
+    /// The object's id.
     pub id: u64,
-    /// Its class.
+    /// The object's class.
     pub class_name: String,
     /// Searchable metadata.
     pub metadata: BTreeMap<String, String>,
@@ -55,9 +55,9 @@ pub struct Record {
 /// A small object to be saved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Small {
-    /// Its id, class and metadata.
+    /// The object's id, class and metadata.
     pub record: Record,
-    /// Its body.
+    /// The object's body.
     #[serde(with = "raw")]
     pub body: Bytes,
 }
@@ -65,18 +65,18 @@ pub struct Small {
 /// An object to be staged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staged {
-    /// Its id, class and metadata.
+    /// The object's id, class and metadata.
     pub record: Record,
-    /// Its body.
+    /// The object's body.
     pub body: Body,
 }
 
 /// The body of an object to be staged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// These bytes, as one chunk.
+    /// The body's bytes, stored as one chunk.
     Inline(#[serde(with = "raw")] Bytes),
-    /// These chunks of the upload, concatenated.
+    /// The hashes of chunks in the upload. The body is the concatenation of those chunks.
     Chunks(Vec<Hash>),
 }
 
@@ -90,7 +90,7 @@ pub enum Command {
     Save { namespace: String, objects: Vec<Small> },
     /// Removes objects, ignoring those that do not exist.
     Remove { namespace: String, ids: Vec<u64> },
-    /// Opens an upload, which expires `idle_ms` after something was last staged in it.
+    /// Opens an upload. The upload expires once nothing has been staged in it for `idle_ms`.
     OpenUpload { namespace: String, idle_ms: u64 },
     /// Stages a chunk.
     StageChunk {
@@ -99,9 +99,9 @@ pub enum Command {
         #[serde(with = "raw")]
         bytes: Bytes,
     },
-    /// Stages objects, replacing any that were staged with the same id.
+    /// Stages objects. Each replaces any staged object that has the same id.
     StageObjects { namespace: String, upload: u64, objects: Vec<Staged> },
-    /// Makes all objects of an upload visible, if their number equals `objects`.
+    /// Makes all objects of an upload visible, if the number of staged objects equals `objects`.
     CommitUpload { namespace: String, upload: u64, objects: u64 },
     /// Ends an upload, if it exists.
     AbandonUpload { namespace: String, upload: u64 },
@@ -112,19 +112,19 @@ pub enum Command {
 pub enum Reply {
     /// Ids were issued.
     Leased {
-        /// The first id. The others follow consecutively.
+        /// The first issued id. The other ids follow consecutively.
         first: u64,
     },
     /// The objects are saved, or the upload is committed.
     Saved {
-        /// The revision of all these objects.
+        /// The revision that all saved objects now have.
         mod_revision: u64,
     },
     /// How many objects were removed.
     Removed(u64),
     /// An upload was opened.
     Opened {
-        /// Its id.
+        /// The upload's id.
         upload: u64,
     },
     /// The chunk or the objects were staged.
@@ -143,7 +143,7 @@ impl Record {
         check_bounds(Field::MetadataBytes, bytes.sum::<usize>() as u64, 0..=METADATA_BYTES_MAX)
     }
 
-    /// How many bytes the object's class and metadata take.
+    /// Size of the object's class and metadata, in bytes.
     fn text_bytes(&self) -> usize {
         let metadata = self.metadata.iter().map(|(name, value)| name.len() + value.len());
         self.class_name.len() + metadata.sum::<usize>()
@@ -151,9 +151,9 @@ impl Record {
 
     /// The record's maximum size in a log entry, in bytes.
     fn encoded_bytes(&self) -> usize {
-        /// An upper bound on the size of an id, a tag, and the lengths of a class, metadata and a body.
+        /// An upper bound on the combined size of an id, a tag, and the length fields of the class, metadata and body.
         const NUMBERS_BYTES: usize = 48;
-        /// The bytes that encode the lengths of a metadata entry's name and value.
+        /// Number of bytes that encode the lengths of a metadata entry's name and value.
         const ENTRY_BYTES: usize = 18;
         NUMBERS_BYTES + self.text_bytes() + self.metadata.len() * ENTRY_BYTES
     }
@@ -243,7 +243,7 @@ impl Operation for Command {
     }
 
     fn text_bytes(&self) -> usize {
-        /// The longest varint.
+        /// Maximum size of a varint, in bytes.
         const ID_BYTES: usize = 9;
         let of_small = |small: &Small| small.record.encoded_bytes() + small.body.len();
         let of_staged = |staged: &Staged| staged.record.encoded_bytes() + staged.body.bytes();
@@ -262,7 +262,8 @@ impl Operation for Command {
 
     fn growth(&self, _: View<'_>) -> Result<u64, Fault> {
         let namespace = self.namespace().len();
-        // An object takes one row with its names and values. Each chunk adds a hash, a row and the chunk's bytes.
+        // An object takes one row, which holds its names and values. Each chunk adds a hash, a row and the chunk's
+        // bytes.
         let of_object = |record: &Record, chunks: usize, bytes: usize| {
             let text = namespace + record.encoded_bytes();
             table::of_rows(1 + chunks, text + 2 * chunks * size_of::<Hash>() + bytes)
@@ -379,8 +380,9 @@ fn save(txn: &mut Txn<'_>, namespace: &str, objects: &[Small]) -> Result<Reply, 
     Ok(Reply::Saved { mod_revision: txn.revision })
 }
 
-/// The committed but unsettled objects that a command would touch: an upload and object ids for each commit revision.
-/// These objects are settled before the command runs, one step per upload, so that watchers see them in order.
+/// Finds the committed but unsettled objects that a command would touch. Maps each commit revision to its upload and
+/// object ids. These objects are settled before the command runs, one step per upload, so that watchers see the changes
+/// in order.
 pub(crate) fn unsettled_in_the_way(
     view: View<'_>,
     command: &Command,
@@ -404,13 +406,13 @@ pub(crate) fn unsettled_in_the_way(
 /// An object as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its id, class and metadata.
+    /// The object's id, class and metadata.
     pub record: Record,
     /// The revision that made the object visible.
     pub mod_revision: u64,
-    /// The length of its body in bytes.
+    /// The length of the object's body in bytes.
     pub body_bytes: u64,
-    /// The chunks of its body, in order.
+    /// The chunks of the object's body, in order.
     pub chunks: Vec<Hash>,
 }
 
@@ -461,7 +463,7 @@ pub fn list(state: &State, namespace: &str, after: u64, filter: &Filter) -> Resu
     Ok(Page { objects, more_behind: run.more_behind })
 }
 
-/// All chunks that a state refers to in any namespace, sorted by hash, with their sizes in bytes.
+/// Returns the hash and size in bytes of every chunk that a state refers to, in any namespace. Sorted by hash.
 pub fn chunks(state: &State) -> impl Iterator<Item = Result<(Hash, u64), Fault>> {
     chunks::all(state.view())
 }
@@ -485,7 +487,8 @@ pub enum Event {
         namespace: String,
         id: u64,
         class_name: String,
-        /// The revision that made the object visible: the event's own revision, or that of the upload's commit.
+        /// The revision that made the object visible. This is either the event's own revision or the revision that
+        /// committed the upload.
         mod_revision: u64,
     },
     /// An object was removed.
@@ -505,7 +508,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     stored::is_event(key)
 }
 
-/// The event for a changed row; `None` if it is not one of this connector's events.
+/// The event for a changed row; `None` if the change is not an event of this connector.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     let changed = stored::event(key, value)?;
     Some(changed.map(|stored::Changed { namespace, id, object }| match object {

@@ -1,12 +1,12 @@
-//! The rows of stored objects, and which of an id's rows is visible.
+//! The rows of stored objects, and the rule that decides which row of an object is visible.
 //!
 //! # Model
 //!
 //! An id can have several rows: one *settled* row under upload 0, and one *staged* row under each upload that has
 //! staged the id. A staged row takes effect at the revision that commits its upload, and is visible unless the same id
-//! has a newer row. So committing an upload touches none of its rows, however many there are. Afterwards, each entry
-//! turns a few of the staged rows into settled rows. Readers do not notice the move, because a row's content stays the
-//! same.
+//! has a newer row. So committing an upload touches none of its rows, however many there are. After the commit, each
+//! log entry turns a few of the staged rows into settled rows. Readers do not notice the move, because a row's content
+//! stays the same.
 //!
 //! # Invariants
 //!
@@ -39,9 +39,9 @@ pub(crate) struct Object {
     pub(crate) mod_revision: u64,
     pub(crate) class_name: String,
     pub(crate) metadata: BTreeMap<String, String>,
-    /// The total size of its chunks.
+    /// The total size of the object's chunks.
     pub(crate) body_bytes: u64,
-    /// The chunks of its body, in order.
+    /// The chunks of the object's body, in order.
     pub(crate) chunks: Vec<Hash>,
 }
 
@@ -85,8 +85,8 @@ pub(crate) fn remove(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<bool
     take(txn, (namespace, id, SETTLED))
 }
 
-/// Removes a staged row. The row becomes the settled row if its upload was committed and no newer row is settled.
-/// Returns an upper bound on the number of rows touched.
+/// Removes a staged row. If the row's upload was committed and no newer row is settled, the row's content moves to the
+/// settled row. Returns an upper bound on the number of rows touched.
 pub(crate) fn settle(
     txn: &mut Txn<'_>,
     (namespace, id, upload): (&str, u64, u64),
@@ -190,7 +190,7 @@ fn newer(one: Option<Object>, other: Option<Object>) -> Option<Object> {
     }
 }
 
-/// The committed but unsettled rows of these ids: an upload and object ids for each commit revision.
+/// Finds the committed but unsettled rows of these ids. Maps each commit revision to its upload and object ids.
 pub(crate) fn unsettled(
     view: View<'_>,
     namespace: &str,
@@ -240,13 +240,13 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
 pub(crate) struct Named {
     /// The number of references to each chunk.
     pub(crate) chunks: BTreeMap<Hash, u64>,
-    /// The ids of each upload's rows, with their namespaces.
+    /// The upload, object id and namespace of each staged row.
     pub(crate) staged: BTreeSet<(u64, u64, String)>,
     /// The highest id.
     pub(crate) last: u64,
 }
 
-/// Appends any violations of this file's invariants, and returns what its rows refer to.
+/// Appends any violations of this file's invariants, and returns everything that the rows refer to.
 pub(crate) fn audit(
     view: View<'_>,
     revision: u64,

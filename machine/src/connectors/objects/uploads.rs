@@ -42,15 +42,15 @@ const DEADLINES: Table<(u64, u64), ()> = Table::new(0x65, "upload deadline");
 /// Committed uploads that have not settled, by the revision that committed them.
 const SETTLING: Table<u64, u64> = Table::new(0x66, "committed upload");
 
-/// An upload. Staging updates the deadline and the number of objects, and committing sets the last field.
+/// An upload. Staging updates the deadline and the number of objects, and committing sets `committed`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Upload {
     namespace: String,
-    /// How long the upload lives after something was last staged.
+    /// How long the upload stays open after the last chunk or object was staged.
     idle_ms: u64,
     /// The cluster time at which the upload ends; 0 once it is abandoned. Meaningless after a commit.
     deadline_ms: u64,
-    /// How many objects are staged. A commit must give the same number.
+    /// Number of staged objects. A commit request must state the same number.
     objects: u64,
     /// The revision that committed the upload and so made its objects visible.
     committed: Option<u64>,
@@ -77,7 +77,6 @@ pub(crate) fn open(txn: &mut Txn<'_>, namespace: &str, idle_ms: u64) -> Result<u
     Ok(id)
 }
 
-/// Stages a chunk.
 pub(crate) fn stage_chunk(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -92,7 +91,7 @@ pub(crate) fn stage_chunk(
     Ok(go_on(txn, id, upload, 0)?)
 }
 
-/// Stages objects, replacing any that were staged with the same id.
+/// Stages objects. Each replaces any staged object that has the same id.
 pub(crate) fn stage_objects(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -124,8 +123,8 @@ pub(crate) fn stage_objects(
     Ok(go_on(txn, id, upload, more)?)
 }
 
-/// The length of a body made of these chunks. Refused if a chunk is not staged in the upload, or if the body is too
-/// long.
+/// Returns the length of a body made of these chunks. Refuses if a chunk is not staged in the upload, or if the body is
+/// too long.
 fn size(view: View<'_>, upload: u64, id: u64, hashes: &[Hash]) -> Result<u64, Stop> {
     let mut bytes = 0;
     for hash in hashes {
@@ -207,7 +206,7 @@ pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(DEADLINES.scan_all(view).next().transpose()?.map(|((deadline_ms, _), ())| deadline_ms))
 }
 
-/// An ended upload that still has rows. Committed uploads come first, in commit order.
+/// Finds an ended upload that still has rows. Committed uploads come first, in commit order.
 pub(crate) fn first_over(view: View<'_>) -> Result<Option<u64>, Fault> {
     if let Some(row) = SETTLING.scan_all(view).next() {
         return Ok(Some(row?.1));
@@ -216,7 +215,8 @@ pub(crate) fn first_over(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(first.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms).map(|(_, id)| id))
 }
 
-/// Settles or removes an ended upload's rows, within the budget of `rows`, and finally removes the upload itself.
+/// Settles or removes an ended upload's rows, using `rows` as the work limit. Once no rows are left, removes the upload
+/// itself.
 pub(crate) fn clear(txn: &mut Txn<'_>, id: u64, rows: &mut u64) -> Result<(), Fault> {
     let missing = Fault::Contradiction { what: "a deadline names missing upload", id };
     let upload = UPLOADS.get(txn.view(), id)?.ok_or(missing)?;
@@ -252,7 +252,7 @@ fn clear_member(txn: &mut Txn<'_>, id: u64, upload: &Upload, object: u64) -> Res
     Ok(rows + 1)
 }
 
-/// Settles some objects of a committed upload ahead of the others.
+/// Settles the given objects of a committed upload before the upload's other objects.
 pub(crate) fn settle(txn: &mut Txn<'_>, id: u64, objects: &BTreeSet<u64>) -> Result<(), Fault> {
     let missing = Fault::Contradiction { what: "a committed object names missing upload", id };
     let upload = UPLOADS.get(txn.view(), id)?.ok_or(missing)?;

@@ -3,11 +3,11 @@
 //! # Model
 //!
 //! A change source has a name, an id and an optional claim. A claim consists of the owning master and the token of the
-//! grant. There are two ways to claim a change source. [`Command::SetMaster`] follows Buildbot: it returns *already
-//! claimed* if there is any owner, and any caller may unset the owner. [`Command::Claim`] and [`Command::Release`] are
-//! for lease holders: a repeated claim returns the same token, and a release needs the right token. [`Command::Await`]
-//! is a claim that waits for its turn; see `queues.rs`. If a change source is in a group, these commands apply to the
-//! group as a whole; see `groups.rs`.
+//! grant. There are two ways to claim a change source. [`Command::SetMaster`] behaves as Buildbot does: it returns
+//! *already claimed* if there is any owner, and any caller may unset the owner. [`Command::Claim`] and
+//! [`Command::Release`] are for lease holders: a repeated claim returns the same token, and a release needs the right
+//! token. [`Command::Await`] is a claim that waits for its turn; see `queues.rs`. If a change source is in a group,
+//! these commands apply to the group as a whole; see `groups.rs`.
 //!
 //! # Invariants
 //!
@@ -78,9 +78,9 @@ pub enum Reply {
     Unset,
     /// The change source already has an owner. Nothing changed.
     AlreadyClaimed(Claimant),
-    /// Whether the change source was owned under that token.
+    /// Whether the change source was owned under the given token.
     Released(bool),
-    /// The change source has an owner, and the lease is waiting for it.
+    /// The change source has an owner, and the lease is waiting in the queue.
     Waiting {
         /// How many leases are ahead in the queue.
         ahead: u64,
@@ -264,7 +264,8 @@ fn subject(command: &Command) -> Option<(&str, i64)> {
     }
 }
 
-/// The group heads that a command would touch: the head of its change source, and of the group to join.
+/// The group heads that a command would touch: the head of the change source's current group, and the head of the group
+/// that the source is to join.
 fn heads<'a>(view: View<'_>, command: &'a Command) -> Result<Vec<(&'a str, i64)>, Fault> {
     let Some((namespace, changesource)) = subject(command) else { return Ok(vec![]) };
     let Some(record) = SOURCES.get(view, (namespace, changesource))? else { return Ok(vec![]) };
@@ -429,20 +430,20 @@ fn release(
 /// A change source as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeSource {
-    /// Its id.
+    /// The master's id.
     pub id: i64,
-    /// Its name.
+    /// The master's name.
     pub name: String,
     /// The owner. Never a master whose lease has lapsed.
     pub claimant: Option<Claimant>,
-    /// Its group. All members of a group have the same owner and token.
+    /// The change source's group. All members of a group have the same owner and token.
     pub group: Option<String>,
 }
 
 /// Counts of change sources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// The number of all change sources.
+    /// The total number of change sources.
     pub total: u64,
     /// The number of change sources that have an owner.
     pub owned: u64,
@@ -450,7 +451,7 @@ pub struct Counts {
     pub places: u64,
 }
 
-/// One change source.
+/// Returns one change source.
 pub fn get(
     state: &State,
     namespace: &str,
@@ -496,7 +497,7 @@ pub fn list(
     Ok(sources)
 }
 
-/// The leases that wait for a change source or for its group, in the order in which they will get it.
+/// The leases that wait for a change source or for its group, in queue order.
 pub fn waiting(state: &State, namespace: &str, changesource: i64) -> Result<Vec<u64>, Fault> {
     let view = state.view();
     let Some(record) = SOURCES.get(view, (namespace, changesource))? else { return Ok(vec![]) };
@@ -522,18 +523,18 @@ pub fn counts(state: &State) -> Result<Counts, Fault> {
     Ok(counts)
 }
 
-/// The watch event for a change source: its owner from this revision on.
+/// The watch event for a change source. It reports who owns the source from this revision on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its namespace.
+    /// The variable's namespace.
     pub namespace: String,
-    /// Its id.
+    /// The master's id.
     pub id: i64,
-    /// Its name.
+    /// The master's name.
     pub name: String,
-    /// The owner's id and the token of the grant; `None` if it is unowned.
+    /// The owner's id and the token of the grant; `None` if the change source has no owner.
     pub owner: Option<(i64, u64)>,
-    /// The group it is in.
+    /// The change source's group.
     pub group: Option<String>,
 }
 
@@ -548,7 +549,7 @@ pub fn is_event(key: &[u8]) -> bool {
     SOURCES.has(key)
 }
 
-/// The event for a changed row; `None` if it is not one of this connector's events.
+/// The event for a changed row; `None` if the change is not an event of this connector.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     SOURCES.row(key, value).map(|row| {
         let ((namespace, id), record) = row?;

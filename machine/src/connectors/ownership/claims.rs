@@ -1,4 +1,4 @@
-//! The rows of change sources and claims, and the functions that grant and free them.
+//! The rows of change sources and claims, and the functions that grant and free change sources.
 //!
 //! # Model
 //!
@@ -8,7 +8,8 @@
 //!
 //! # Invariants
 //!
-//! - A claim has one row here and one in the index by owner, and is counted once in its master's row.
+//! - A claim is stored in the change source's row, has one row in the index by owner, and is counted once in its
+//!   master's row.
 //! - Either all members of a group have the same claim, or no member has a claim.
 //! - The token of a claim is the revision of the step that granted it.
 
@@ -27,7 +28,6 @@ pub(crate) const SOURCES: Table<(String, i64), Record> = Table::new(0x40, "chang
 /// Claims by namespace, master and change source, to find what a master owns.
 const OWNED: Table<(String, i64, i64), ()> = Table::new(0x42, "owned");
 
-/// A change source.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// Never changes.
@@ -108,7 +108,7 @@ pub(crate) fn store_group(
     SOURCES.put(txn, (namespace, changesource), &record)
 }
 
-/// The size of this change source's group, or 1 without a group. That many sources are granted together.
+/// The number of change sources that are granted together: the size of this source's group, or 1 if it has none.
 pub(crate) fn group_size(
     view: View<'_>,
     namespace: &str,
@@ -196,7 +196,7 @@ fn take_away(
     }
 }
 
-/// Frees all change sources of a master, and returns how many it had. The caller updates the master's count.
+/// Frees all change sources of a master, and returns the number freed. The caller updates the master's count.
 pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<u32, Fault> {
     let owned: Vec<i64> = OWNED
         .scan(txn.view(), (namespace, master))
@@ -224,7 +224,7 @@ pub(crate) fn claimant(
         return Err(missing(master));
     };
     if owner.claims == 0 {
-        // The claim has lapsed with its lease, although the rows still exist.
+        // The claim ended when its lease lapsed, although the rows still exist.
         return Ok(None);
     }
     let masters::Master { name: master_name, lease, remaining_ms, .. } = owner;

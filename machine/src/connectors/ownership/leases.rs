@@ -1,19 +1,20 @@
-//! The rows of leases, and the order in which they lapse.
+//! The rows of leases, and the order in which the leases lapse.
 //!
 //! # Model
 //!
 //! A lease either belongs to one master ([`masters`](crate::masters)) or is only for locks. A lease lives until the
 //! cluster clock reaches its deadline. Each renewal is numbered and sets a new deadline. A lease with a *grace* period
-//! can be *shrunk*, which cuts its remaining time to the grace period. A request to shrink must name the lease's last
-//! renewal. An index orders leases by deadline.
+//! can be *shrunk*: its remaining time is then cut to the grace period. A request to shrink a lease must give the
+//! number of the lease's last renewal. An index orders leases by deadline.
 //!
 //! # Invariants
 //!
-//! - Each lease has exactly one row in the index, at its deadline.
+//! - Each lease has exactly one row in the index, keyed by the lease's deadline.
 //! - A lease has lapsed once the clock reaches its deadline, even if its rows still exist.
 //! - Lease ids are revisions, so they increase and are never reused. A late renewal therefore cannot revive a lease.
-//! - Only a renewal extends a deadline. A request to shrink does nothing if the lease was renewed again after the named
-//!   renewal. A renewal shortens the deadline only if the holder asks to renew for just the grace period.
+//! - Only a renewal extends a deadline. A request to shrink a lease does nothing if the lease has a later renewal than
+//!   the one that the request names. A renewal shortens the deadline only if the holder asks to renew for just the
+//!   grace period.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +37,7 @@ pub(crate) const NO_MASTER: i64 = 0;
 /// A lease. Renewing changes the last three fields, and shrinking changes the deadline. The other fields never change.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Lease {
-    /// The namespace of its master.
+    /// The namespace of the lease's master.
     pub(crate) namespace: String,
     /// The master that the lease makes active, or [`NO_MASTER`].
     pub(crate) master: i64,
@@ -44,7 +45,7 @@ pub(crate) struct Lease {
     pub(crate) instance: Instance,
     /// How long the lease lives without a renewal.
     pub(crate) ttl_ms: u64,
-    /// The most time that the lease has left once its holder's connection breaks; 0 for no such limit.
+    /// Upper limit on the lease's remaining time after its holder's connection breaks; 0 for no limit.
     pub(crate) grace_ms: u64,
     /// The number of the last renewal, initially 0. A request to shrink the lease must name this number.
     pub(crate) renewal: u64,
@@ -59,7 +60,7 @@ impl Value for Lease {
     type At<'a> = Lease;
 }
 
-/// The hash of the secret of one running installation.
+/// The hash of the secret that identifies one running installation.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Instance(pub(crate) [u8; 32]);
 
@@ -185,7 +186,7 @@ pub(crate) fn master(view: View<'_>, namespace: &str, id: u64) -> Result<i64, St
     }
 }
 
-/// The earliest deadline of all leases that still have rows, and that lease's id.
+/// The earliest deadline among the leases that still have rows, and the id of the lease with that deadline.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, ())| key))

@@ -1,4 +1,4 @@
-//! Masters and their leases, which decide who may own change sources and until when.
+//! Masters and their leases. The leases determine which masters may own change sources, and until when.
 //!
 //! # Model
 //!
@@ -7,17 +7,17 @@
 //! lease. Such a master stays active until a command makes it inactive.
 //!
 //! A lease may have a *grace* period. A node that sees the holder's connection break can then shrink the lease's
-//! remaining time to the grace period. The node names the last renewal that the holder reported to that node. A later
-//! renewal shows that the holder has moved to another node, and the lease is then not shrunk. Until the holder is
-//! attached to the other node, no node would notice the holder's death. So in the meantime the holder renews only for
-//! the grace period.
+//! remaining time to the grace period. The node's command includes the number of the last renewal that the holder
+//! reported to that node. If the lease has a later renewal, the holder has moved to another node, so the lease is not
+//! shrunk. Until the holder is attached to the other node, no node would notice the holder's death. So while the holder
+//! is not attached, it renews the lease only for the grace period.
 //!
 //! # Invariants
 //!
 //! - A master has at most one lease, and each lease (`leases.rs`) has one master that refers to it.
-//! - When a lease ends (closed, lapsed, replaced, or its master set inactive), its master becomes inactive and loses
-//!   all claims in the same step. A lease starts with no claims, so all claims of a master with a lease belong to that
-//!   lease.
+//! - A lease ends when it is closed, lapses or is replaced, or when its master is set inactive. In the same step, the
+//!   master becomes inactive and loses all claims. A lease starts with no claims, so if a master has a lease, all the
+//!   master's claims belong to that lease.
 //! - A lease has lapsed once the clock reaches its deadline. No command renews a lapsed lease, and no read shows one. A
 //!   lapsed lease is ended before any command touches it. Expiry only removes the lease's rows.
 //! - While a lease lives, only the instance that opened the lease can replace it.
@@ -42,18 +42,18 @@ const MASTERS: Table<(String, i64), Record> = Table::new(0x30, "master");
 /// Ids of masters by namespace and name.
 const MASTER_IDS: Table<(String, String), i64> = Table::new(0x31, "master id");
 
-/// A master.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// Never changes.
     pub(crate) name: String,
-    /// Changed by the client, and when a lease opens or ends. Claims do not depend on this flag.
+    /// Changes at the client's request, and when a lease opens or ends. Claims do not depend on this flag.
     active: bool,
     /// The lease that makes the master active. The master's claims end with this lease.
     lease: Option<u64>,
     /// When the master was last active, not counting its current lease. Wall-clock time, for display only.
     last_active_ms: u64,
-    /// How many change sources the master owns. Updated by claims and releases, and checked against the claim limit.
+    /// Number of change sources that the master owns. Claims and releases update this number, and it is checked against
+    /// the claim limit.
     pub(crate) claims: u32,
 }
 
@@ -68,17 +68,17 @@ impl Value for Record {
 pub enum Command {
     /// Finds a master, or creates it as inactive.
     FindId { namespace: String, name: String },
-    /// Marks a master as active or inactive. Making it inactive ends its lease and all its claims.
+    /// Sets a master active or inactive. Setting a master inactive ends its lease and all its claims.
     SetState { namespace: String, master: i64, active: bool },
     /// Makes a master active for a limited time. Creates the master if it does not exist.
     OpenLease {
         namespace: String,
         name: String,
-        /// The hash of a secret of one running installation.
+        /// The hash of the secret that identifies one running installation.
         instance: [u8; 32],
         /// How long the lease lives without a renewal.
         ttl_ms: u64,
-        /// The most time that the lease has left once its holder's connection breaks; 0 for no such limit.
+        /// Upper limit on the lease's remaining time after its holder's connection breaks; 0 for no limit.
         grace_ms: u64,
     },
     /// Renews a lease.
@@ -102,14 +102,14 @@ pub enum Reply {
     Changed(bool),
     /// The lease is open.
     Lease {
-        /// Its id: the revision that opened it.
+        /// The lease's id, which is the revision that opened the lease.
         lease: u64,
         /// The master that the lease makes active.
         master: i64,
         /// How long the lease lives without a renewal.
         ttl_ms: u64,
     },
-    /// Another instance holds a live lease for the master of that name. Nothing changed.
+    /// Another instance holds a live lease for the named master. Nothing changed.
     HeldBy {
         /// The master.
         master: i64,
@@ -124,7 +124,7 @@ pub enum Reply {
     Renewed {
         /// The lease's new remaining time: the full ttl, or the grace period.
         ttl_ms: u64,
-        /// The renewal's number, which starts at 1 for each lease and increases by 1.
+        /// The renewal's number. The renewals of each lease are numbered consecutively from 1.
         renewal: u64,
     },
     /// The lease is closed.
@@ -378,7 +378,7 @@ fn live_with_grace(view: View<'_>, namespace: &str, id: u64) -> Result<Lease, St
     }
 }
 
-/// Ends a lease, and returns how many change sources it had.
+/// Ends a lease, and returns the number of change sources that the lease held.
 fn end_lease(txn: &mut Txn<'_>, id: u64, lease: &Lease) -> Result<u32, Fault> {
     let namespace = &lease.namespace;
     if lease.master != leases::NO_MASTER {
@@ -389,7 +389,7 @@ fn end_lease(txn: &mut Txn<'_>, id: u64, lease: &Lease) -> Result<u32, Fault> {
     Ok(0)
 }
 
-/// Ends a master's lease, makes the master inactive and frees its change sources. Returns how many were freed.
+/// Ends a master's lease, makes the master inactive and frees its change sources. Returns the number freed.
 fn end(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<u32, Fault> {
     let (record, freed) = end_all(txn, namespace, master)?;
     MASTERS.put(txn, (namespace, master), &record)?;
@@ -440,7 +440,6 @@ pub(crate) fn lapsed_lease(
     Ok(lease.filter(|(_, lease)| lease.has_lapsed(view.clock_ms)).map(|(id, _)| id))
 }
 
-/// A master's stored row.
 pub(crate) fn record(
     view: View<'_>,
     namespace: &str,
@@ -471,13 +470,13 @@ fn lease_of(view: View<'_>, namespace: &str, master: i64) -> Result<Option<(u64,
 /// A master as returned by a read. A master with a lapsed lease is shown as if the lease were already removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Master {
-    /// Its id.
+    /// The master's id.
     pub id: i64,
-    /// Its name.
+    /// The master's name.
     pub name: String,
-    /// Whether it is active.
+    /// Whether the master is active.
     pub active: bool,
-    /// Its lease, if it has a live one.
+    /// The master's live lease, if any.
     pub lease: Option<u64>,
     /// The lease's remaining time by the cluster clock; 0 without a lease.
     pub remaining_ms: u64,
@@ -487,7 +486,7 @@ pub struct Master {
     pub claims: u32,
 }
 
-/// One master.
+/// Returns one master.
 pub fn get(state: &State, namespace: &str, master: i64) -> Result<Option<Master>, Fault> {
     read(state.view(), namespace, master)
 }
@@ -543,18 +542,18 @@ fn present(view: View<'_>, id: i64, record: Record) -> Result<Master, Fault> {
     })
 }
 
-/// The watch event for a master: its state from this revision on.
+/// The watch event for a master. It reports the master's state from this revision on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its namespace.
+    /// The variable's namespace.
     pub namespace: String,
-    /// Its id.
+    /// The master's id.
     pub id: i64,
-    /// Its name.
+    /// The master's name.
     pub name: String,
-    /// Whether it is active.
+    /// Whether the master is active.
     pub active: bool,
-    /// Its lease, if it has one.
+    /// The master's lease, if any.
     pub lease: Option<u64>,
     /// How many change sources the master owns.
     pub claims: u32,
@@ -571,7 +570,7 @@ pub fn is_event(key: &[u8]) -> bool {
     MASTERS.has(key)
 }
 
-/// The event for a changed row; `None` if it is not one of this connector's events.
+/// The event for a changed row; `None` if the change is not an event of this connector.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     MASTERS.row(key, value).map(|row| {
         let ((namespace, id), record) = row?;

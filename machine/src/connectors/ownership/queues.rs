@@ -2,11 +2,11 @@
 //!
 //! # Model
 //!
-//! A *place* in a queue stands for one lease that waits for a resource. Places are ordered by *ticket*, the revision at
+//! A *place* in a queue represents one lease that waits for a resource. Places are ordered by *ticket*, the revision at
 //! which the lease joined the queue. If the lease's holder already waited under an earlier lease, the ticket is the
-//! revision at which that wait began. When a resource with waiters becomes free, it is recorded as *freed*. A separate
-//! step then grants the resource to the first live lease, so that the grant has its own revision and fence. Each kind
-//! of resource has its own queues, and all kinds share this code.
+//! revision at which that earlier wait began. When a resource with waiters becomes free, the resource is recorded as
+//! *freed*. A separate step then grants the resource to the first live lease, so that the grant has its own revision
+//! and fence. Each kind of resource has its own queues, and all kinds share this code.
 //!
 //! # Invariants
 //!
@@ -16,7 +16,8 @@
 //!
 //! # What it leaves out
 //!
-//! This module does not notify the waiter. The waiter sees the same watch event as for any other grant.
+//! This module does not notify a waiter of its grant. The waiter sees the ordinary watch event that every grant
+//! produces.
 
 use std::fmt::Debug;
 
@@ -90,7 +91,7 @@ where
         Ok(self.ahead(txn.view(), (namespace, thing), ticket, WAITERS_PER_SOURCE_MAX)?)
     }
 
-    /// Adds a lease that is not yet waiting to a queue of this length, and returns its ticket.
+    /// Adds a lease to a queue of the given length, and returns the lease's ticket. The lease must not be waiting yet.
     pub(crate) fn insert(
         &self,
         txn: &mut Txn<'_>,
@@ -150,7 +151,6 @@ where
         Ok(place.is_some_and(|place| place.lease == lease))
     }
 
-    /// Removes a place.
     pub(crate) fn remove(
         &self,
         txn: &mut Txn<'_>,
@@ -174,7 +174,7 @@ where
             return Ok(false);
         };
         if !self.places.contains(txn.view(), (namespace, thing, ticket)) {
-            // The lease waits for a different resource, in another namespace. An import can give both the same id.
+            // The lease waits for a resource in another namespace. An import can give the two resources the same id.
             return Ok(false);
         }
         self.remove(txn, (namespace, thing), ticket, lease);
@@ -226,7 +226,7 @@ where
         Ok(first.map(|(key, ())| key))
     }
 
-    /// Removes and returns the first live lease in a freed resource's queue, and drops the lapsed leases before it.
+    /// Removes and returns the first live lease in a freed resource's queue. Also drops any lapsed leases ahead of it.
     pub(crate) fn take_first(
         &self,
         txn: &mut Txn<'_>,
@@ -258,7 +258,7 @@ where
         Ok(first.map(|((_, _, ticket), place)| (ticket, place.lease)))
     }
 
-    /// The live leases that wait for a resource, in the order in which they will get it.
+    /// The live leases that wait for a resource, in queue order.
     pub(crate) fn waiting(
         &self,
         view: View<'_>,
@@ -288,8 +288,8 @@ where
             .or_else(|| self.freed.describe(key, value))
     }
 
-    /// Appends any violations of this file's invariants. `is_free` returns whether a resource is free, or `None` if it
-    /// must not have a queue.
+    /// Appends any violations of this file's invariants. `is_free` returns whether a resource is free, or `None` if the
+    /// resource must not have a queue.
     pub(crate) fn audit(
         &self,
         view: View<'_>,

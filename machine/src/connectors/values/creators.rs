@@ -6,8 +6,8 @@
 //! caller's token is the revision at which the caller asked. The first caller has the right, and is called the creator.
 //! The creator does the work, and then creates the value under its token ([`values::Command::Create`]). A creator
 //! leaves the queue if it gives up the right or does not renew the right within the ttl. The next caller then gets the
-//! right. A waiter leaves the queue when its wait time is up. Any write of the value ends the queue, and all callers
-//! get that value.
+//! right. A waiter leaves the queue when its wait times out. Any write of the value ends the queue, and all callers get
+//! that value.
 //!
 //! # Invariants
 //!
@@ -19,8 +19,8 @@
 //!
 //! # What it leaves out
 //!
-//! This module does not notify waiters. They watch the events for the value and for the current creator. Only the ttl
-//! checks that a creator is still working.
+//! This module does not notify waiters. Waiters watch the events for the value and for the current creator. The ttl is
+//! the only check that a creator is still working.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,9 +39,9 @@ use crate::ground::table::{self, Described, Table, Txn, Value, View};
 
 /// Places by namespace, object, name and token.
 const QUEUES: Table<(String, i64, String, u64), Place> = Table::new(0x23, "creation place");
-/// The item that each place waits for, by the place's deadline and token.
+/// The item that each place waits for, keyed by the place's deadline and token.
 const DEADLINES: Table<(u64, u64), Subject> = Table::new(0x24, "creation deadline");
-/// The token that has the right, by namespace, object and name.
+/// The current creator's token, keyed by namespace, object and name.
 const CREATORS: Table<(String, i64, String), u64> = Table::new(0x25, "creator");
 
 /// A place in a queue.
@@ -49,7 +49,8 @@ const CREATORS: Table<(String, i64, String), u64> = Table::new(0x25, "creator");
 struct Place {
     /// How long the right lasts without a renewal. Never changes.
     ttl_ms: u64,
-    /// The cluster time at which the place expires. It is reset when the caller gets the right, and at each renewal.
+    /// The cluster time at which the place expires. This time is reset when the caller gets the right to create, and at
+    /// each renewal.
     deadline_ms: u64,
 }
 
@@ -88,9 +89,9 @@ pub enum Command {
         /// How long to wait for the right.
         wait_ms: u64,
     },
-    /// Renews the right. If the caller is still waiting, returns the caller's position in the queue.
+    /// Renews the right to create. If the caller is still waiting, returns the caller's position in the queue.
     Keep { namespace: String, object: i64, name: String, token: u64 },
-    /// Gives up the right, or leaves the queue.
+    /// Gives up the right to create, or leaves the queue if the caller is still waiting.
     Abandon { namespace: String, object: i64, name: String, token: u64 },
 }
 
@@ -105,21 +106,21 @@ pub enum Reply {
         /// which case the caller must read it separately.
         value: Option<Bytes>,
     },
-    /// The caller has the right.
+    /// The caller has the right to create the value.
     Creating {
-        /// The token of the right.
+        /// The token that proves the right to create.
         token: u64,
         /// How long the right lasts from now.
         ttl_ms: u64,
     },
-    /// Another caller has the right, so this caller waits.
+    /// Another caller has the right to create the value, so this caller waits.
     Waiting {
         /// The token under which the caller will get the right.
         token: u64,
         /// How many callers are ahead in the queue, including the caller that has the right.
         ahead: u64,
     },
-    /// Whether the caller had the right or was waiting.
+    /// True if the caller either had the right to create or was waiting for it.
     Abandoned(bool),
 }
 
@@ -201,7 +202,7 @@ impl Command {
     }
 }
 
-/// Refuses a writer that does not have the right.
+/// Refuses a writer that does not have the right to create the value.
 pub(crate) fn check(view: View<'_>, item: Item<'_>, token: u64) -> Result<(), Stop> {
     let (namespace, object, name) = item;
     let place = QUEUES.get(view, (namespace, object, name, token))?;
@@ -223,7 +224,7 @@ pub(crate) fn dismiss(txn: &mut Txn<'_>, item: Item<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The deadline and token of the next place to expire, among those that still have rows.
+/// Among the places that still have rows, returns the deadline and token of the one that expires first.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, _)| key))
@@ -347,7 +348,7 @@ fn first(view: View<'_>, item: Item<'_>) -> Result<Option<(u64, Place)>, Fault> 
     Ok(first.map(|((_, _, _, token), place)| (token, place)))
 }
 
-/// The live callers, in order. The first has the right to create the item's value.
+/// The live callers in queue order. The first caller has the right to create the item's value.
 pub fn callers(state: &State, namespace: &str, object: i64, name: &str) -> Result<Vec<u64>, Fault> {
     let view = state.view();
     let mut callers = Vec::new();
@@ -365,7 +366,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     CREATORS.has(key)
 }
 
-/// The event for a changed row; `None` if it is not one of this file's events.
+/// The event for a changed row; `None` if the change is not an event of this module.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<values::Event, Fault>> {
     CREATORS.row(key, value).map(|row| {
         let ((namespace, object, name), token) = row?;

@@ -42,7 +42,7 @@ impl Edit {
         }
     }
 
-    /// How many bytes longer the current value becomes.
+    /// Number of bytes by which the edit lengthens the current value.
     pub(crate) fn growth(&self, present: &[u8]) -> u64 {
         match self {
             Edit::Add(_) => self
@@ -52,7 +52,7 @@ impl Edit {
         }
     }
 
-    /// The most bytes that the edit can add.
+    /// Maximum number of bytes that the edit can add.
     pub(crate) fn bytes_max(&self) -> usize {
         match self {
             Edit::Add(_) => NUMBER_BYTES_MAX,

@@ -3,17 +3,17 @@
 //! # Model
 //!
 //! An object is a (name, class) pair with an id. Each object has items, and an item consists of a name and an opaque
-//! byte value. If a `Set` races with another session's write, the write that is applied first wins. The leader notes
+//! byte value. If a `Set` races with another session's write, the write that is applied first wins. The leader records
 //! the revision at which it admitted the `Set`. The `Set` is skipped if another session has written the item since that
-//! revision. To detect such writes, an item records its last writer and revision, and the last revision written by any
-//! other session.
+//! revision. To detect such writes, an item records its last writer, the revision of that write, and the revision of
+//! the last write by any other session.
 //!
 //! # Invariants
 //!
 //! - The same (name, class) pair always has the same id. Ids are positive and never reused for another object.
 //! - Until an item is deleted, exactly one `Create` is told that it created the item.
-//! - A `Set` never loses a race to a `Set` that was acknowledged before the later one began. A session never races with
-//!   itself.
+//! - If one `Set` was acknowledged before a second `Set` began, the second is never skipped because of the first. A
+//!   session never races with itself.
 //! - A fenced write changes nothing once its claim is lost. A `Create` with a token creates nothing unless that token
 //!   has the right to create.
 //! - Writing a value equal to the current one changes no row and no revision.
@@ -298,7 +298,7 @@ impl Command {
         }
     }
 
-    /// Notes the revision at which the leader first admits a `Set`.
+    /// Records the revision at which the leader first admits a `Set`.
     pub(crate) fn note(&mut self, revision: u64) {
         if let Command::Set { if_revision: None, noted_revision, .. } = self {
             noted_revision.get_or_insert(revision);
@@ -440,8 +440,8 @@ pub(crate) fn item_key(item: (&str, i64, &str)) -> Vec<u8> {
     ITEMS.key(item)
 }
 
-/// The revision of an item's value, and the value itself if it fits in a reply; `None` if there is no value. Refused if
-/// the object does not exist.
+/// Returns the revision of an item's value, and the value itself if it fits in a reply. Returns `None` if there is no
+/// value. Refuses if the object does not exist.
 pub(crate) fn current(
     view: View<'_>,
     item: (&str, i64, &str),
@@ -470,13 +470,13 @@ fn item_to_write<'a>(
 pub enum Event {
     /// An object was created.
     ObjectCreated {
-        /// Its namespace.
+        /// The object's namespace.
         namespace: String,
-        /// Its id.
+        /// The object's id.
         object: i64,
-        /// Its name.
+        /// The object's name.
         name: String,
-        /// Its class.
+        /// The object's class.
         class_name: String,
     },
     /// A value was written.
@@ -528,7 +528,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     OBJECTS.has(key) || ITEMS.has(key) || creators::is_event(key)
 }
 
-/// The event for a changed row; `None` if it is not one of this connector's events.
+/// The event for a changed row; `None` if the change is not an event of this connector.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     let object = OBJECTS.row(key, value).map(|row| {
         let ((namespace, object), named) = row?;

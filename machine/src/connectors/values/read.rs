@@ -17,7 +17,7 @@ pub struct Found<'a> {
 /// A value and its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed<'a> {
-    /// Its name within the object.
+    /// The value's name within the object.
     pub name: String,
     /// The value, byte for byte as it was written.
     pub value: &'a [u8],
@@ -28,11 +28,11 @@ pub struct Listed<'a> {
 /// An object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// Its id.
+    /// The master's id.
     pub id: i64,
-    /// Its name.
+    /// The master's name.
     pub name: String,
-    /// Its class.
+    /// The object's class.
     pub class_name: String,
 }
 

@@ -42,8 +42,8 @@ impl Caller {
         if let Who::Client(credential) = &self.who { Some(credential) } else { None }
     }
 
-    /// Whether the caller's token is still valid. If the token is retired, also closes the connection, so that the
-    /// client reconnects and rereads its credential file.
+    /// Whether the caller's token is still valid. If the token is retired, this function also closes the connection, so
+    /// that the client reconnects and rereads its credential file.
     pub(super) fn is_present(&self, state: &holdfast_machine::State) -> bool {
         let Some((credential, token)) = self.credential().zip(self.token) else { return false };
         let is_valid = tokens::is_valid(state, token, trust::id_of(&credential.hash));
@@ -99,7 +99,8 @@ fn reason(status: &Status) -> &'static str {
     reasons.iter().find(|(code, _)| *code == status.code()).map_or("UNAUTHENTICATED", |it| it.1)
 }
 
-/// Probes from container runtimes and load balancers have no credential, and often no TLS.
+/// Whether a path is a health probe. Container runtimes and load balancers probe without a credential, and often
+/// without TLS.
 fn is_probe(path: &str) -> bool {
     matches!(path, "/livez" | "/readyz") || path.starts_with("/grpc.health.v1.Health/")
 }
@@ -184,6 +185,6 @@ fn refusal(headers: &HeaderMap, status: Status) -> Response {
         StatusCode::UNAUTHORIZED
     };
     let text = format!("{}\n", status.message());
-    // Attach the status, as a gRPC refusal does, so that `/v1` can build its own response from it.
+    // Attach the gRPC status to the refusal, so that `/v1` can build its own response from the status.
     (code, [(header::WWW_AUTHENTICATE, "Bearer")], axum::Extension(status), text).into_response()
 }

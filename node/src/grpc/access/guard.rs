@@ -1,4 +1,4 @@
-//! Checks each call against its rule on the receiving node, before the service sees it.
+//! Checks each call against its access rule on the receiving node, before the service sees the call.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::request::node::Node;
 use crate::runtime::Instant;
 use crate::security::audit;
 
-/// The check of one call, or of one message of a stream.
+/// The access check for one call, or for one message of a stream.
 pub(crate) struct Check {
     node: Arc<Node>,
     name: &'static str,
@@ -24,7 +24,7 @@ pub(crate) struct Check {
     deadline: Instant,
 }
 
-/// Runs `serve` if the call passes the rule of its request.
+/// Runs `serve` if the access rule for the request allows the call.
 pub(crate) async fn guarded<Q: Ruled, A>(
     name: &'static str,
     call: Call,
@@ -44,7 +44,7 @@ pub(crate) async fn guarded<Q: Ruled, A>(
     answer
 }
 
-/// Whether a caller has the role and the namespace for a read. A denial is neither logged nor counted.
+/// Whether a caller has the role and namespace access that a read needs. Denials are not logged or counted.
 pub(crate) fn may_read(node: &Node, caller: Option<&Caller>, request: &impl Ruled) -> bool {
     let Some(caller) = caller else { return !node.peers.security().is_secured() };
     let Rule { needs, namespace, .. } = request.rule();
@@ -52,7 +52,7 @@ pub(crate) fn may_read(node: &Node, caller: Option<&Caller>, request: &impl Rule
     has_role(needs, caller).0 && caller.credential().is_some_and(is_within)
 }
 
-/// The part of the check that does not need the request.
+/// Checks the caller's role. This part of the access check does not need the request.
 pub(crate) fn admit_role(
     node: &Node,
     name: &str,
@@ -94,7 +94,7 @@ fn has_access(credential: &trust::Credential, namespace: &String) -> bool {
 }
 
 impl Check {
-    /// The check that a message has to pass; `None` if this node is not secured.
+    /// Creates the access check for a message. Returns `None` if this node is not secured.
     pub(crate) fn new(
         node: &Arc<Node>,
         name: &'static str,
@@ -112,7 +112,7 @@ impl Check {
         node.peers.security().is_secured().then(check)
     }
 
-    /// Like `new`, with the caller and the deadline of `call`.
+    /// Like `new`, but takes the caller and the deadline from `call`.
     pub(crate) fn of_call(call: &Call, name: &'static str, message: &impl Ruled) -> Option<Check> {
         Check::new(&call.node, name, call.caller.clone(), message, || call.deadline())
     }
@@ -144,7 +144,7 @@ impl Check {
         let Some(credential) = caller.credential() else { return Ok(()) };
         let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
         if rule.needs == Needs::Admin && !rule.is_local {
-            // These calls have no session that the leader could check, and this node may be lagging.
+            // Use the newest state, because this node may lag and these calls have no session for the leader to check.
             state = self.newest().await?;
         }
         self.check_present(&state)?;
@@ -207,12 +207,13 @@ impl Check {
                 Err(node
                     .refused(&Refusal::SessionExpired { session: number }, state.header().revision))
             }
-            // If the resource has ended, the state machine reports the error.
+            // If the session or lease has ended, the state machine reports the error.
             (None, false) => self.check_issued(state, number),
         }
     }
 
-    /// Refuses a number that has not been issued yet. Another caller could get that number before this call is applied.
+    /// Refuses a session or lease number that has not been issued yet. Otherwise another caller could be given that
+    /// number before this call is applied.
     fn check_issued(&self, state: &State, number: u64) -> Result<(), Status> {
         let is_issued = number <= state.header().revision;
         is_issued

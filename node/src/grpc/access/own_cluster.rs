@@ -1,8 +1,8 @@
 //! Refuses calls that name another cluster.
 //!
 //! Different clusters issue the same numbers for sessions, leases and ids. A program that outlives its cluster could
-//! reach a new one at the same address and use its old numbers there. To prevent this, a call may name its cluster in
-//! its metadata. Calls without that metadata are accepted, because older clients do not send it.
+//! reach a new cluster at the same address and use the old numbers there. To prevent this mix-up, a call may name the
+//! intended cluster in its metadata. Calls without that metadata are accepted, because older clients do not send it.
 //!
 //! The check runs before any service sees a call. Calls inside a `Pipeline` are covered by the check of their stream.
 
@@ -13,7 +13,7 @@ use crate::request::node::Node;
 
 /// Metadata that names the cluster, in the format of `ResponseHeader.cluster_id`.
 pub(crate) const CLUSTER: &str = "holdfast-cluster";
-/// Maximum characters of a foreign cluster id to repeat in the refusal. A valid id has 36.
+/// Maximum number of characters of a foreign cluster id that a refusal quotes. A valid id has 36.
 const NAMED_CHARS_MAX: usize = 64;
 
 /// Refuses a call whose metadata names another cluster.
@@ -22,7 +22,7 @@ pub(crate) fn check(node: &Node, headers: &HeaderMap) -> Result<(), Status> {
     named.map_or(Ok(()), |named| Err(node.other_cluster(&named)))
 }
 
-/// The cluster that a call names, if it is not `own`.
+/// Returns the cluster that a call names, unless that cluster is `own`.
 fn other(headers: &HeaderMap, own: &str) -> Option<String> {
     let named = headers.get_all(CLUSTER).iter().find(|named| named.as_bytes() != own.as_bytes())?;
     Some(String::from_utf8_lossy(named.as_bytes()).chars().take(NAMED_CHARS_MAX).collect())

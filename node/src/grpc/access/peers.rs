@@ -33,8 +33,8 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
     let holder = link.key().and_then(|key| gate.peers()?.roster().holder(key));
     let is_hello = request.uri().path() == HELLO;
     if holder.is_some() && holder == claimed {
-        // A member uses TLS only after the cluster has committed the switch to TLS. This node may need that member's
-        // vote before this node can learn of the commit.
+        // A member uses TLS only after the cluster has committed the switch to TLS. Switch now, because this node may
+        // need that member's vote before the commit can reach this node.
         gate.security().trust(|trust| trust.network = Network::Secured);
         link.passed(Pass::Member);
     } else if !gate.security().is_secured() {

@@ -23,12 +23,12 @@ use Needs::{Admin, AnyCredential, Node, Reader, Writer};
 /// What one request requires of its caller.
 pub(crate) struct Rule {
     pub(super) needs: Needs,
-    /// The minimum role for any request of this call.
+    /// The minimum role that the call requires, regardless of the request's content.
     least: Needs,
     /// Whether an admin's call has to work without a quorum.
     pub(super) is_local: bool,
     pub(super) namespace: Option<String>,
-    /// 0 if the request has no session.
+    /// The request's session; 0 if the request has none.
     pub(super) session: u64,
     pub(super) owned: Option<(Owned, u64)>,
     /// The name and token of a lock. One of the caller's leases must hold this lock.

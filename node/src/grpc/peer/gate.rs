@@ -1,6 +1,6 @@
 //! The gate of the peer port. The gate answers calls from the moment the port opens.
 //!
-//! A node can be called before it belongs to a cluster. Such a node answers only with its identity, so that a cluster
+//! A node can be called before it belongs to a cluster. Such a node only tells callers its identity, so that a cluster
 //! can verify that it has dialled the node that asked to join. All other calls are refused and recorded, because their
 //! caller has mistaken this node for a member.
 
@@ -39,7 +39,7 @@ struct Inner {
     /// The last caller that mistook this node for a member of the caller's cluster, and the time of the call.
     mistaken: Mutex<Option<(Caller, Instant)>>,
     somebody_is: Notify,
-    /// Whether a connection has arrived.
+    /// Whether the peer port has received any connection.
     was_knocked: AtomicBool,
 }
 
@@ -57,13 +57,13 @@ impl Gate {
         *locked(&self.0.newcomer) = (incarnation, nonce);
     }
 
-    /// From now on, the node reports its cluster and the peers that it knows.
+    /// Makes the node report its cluster and its known peers from now on.
     pub(crate) fn belongs(&self, peers: Peers) {
-        // This is set only once, because a process runs only one node.
+        // The peers are set only once, because a process runs only one node.
         let _ = self.0.peers.set(peers);
     }
 
-    /// From now on, the node accepts calls.
+    /// Makes the node accept calls from now on.
     pub(crate) fn open(&self, node: &Arc<Node>) {
         let _ = self.0.node.set(Arc::clone(node));
     }
@@ -97,7 +97,7 @@ impl Gate {
         self.0.peers.get()
     }
 
-    /// The node, once it takes calls.
+    /// Returns the node, or an error if the node does not accept calls yet.
     pub(crate) fn node(&self) -> Result<&Arc<Node>, Status> {
         self.0.node.get().ok_or_else(|| Status::unavailable("this node is starting"))
     }

@@ -54,7 +54,7 @@ impl Node {
         let Some(hash) = hash.filter(|hash| is_named(self, &state, *hash)) else {
             return peer::BodyResponse { body: None };
         };
-        // The store reports its own damage and faults.
+        // Ignore a read error here, because the store itself reports damage and faults.
         peer::BodyResponse { body: read(self, hash).await.ok().map(Bytes::from_owner) }
     }
 }
@@ -110,7 +110,7 @@ fn is_named(node: &Node, state: &State, hash: Hash) -> bool {
 async fn mend_all(node: &Node) -> bool {
     let mut is_mended = true;
     for hash in damaged(node) {
-        // Do not restore a body that was removed in the meantime, because nothing would remove it again.
+        // Do not restore a body that was removed in the meantime, because the restored copy would never be deleted.
         let (state, _pin) = node.applied.pinned();
         if !is_named(node, &state, hash) || read(node, hash).await.is_ok() {
             continue;

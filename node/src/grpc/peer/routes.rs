@@ -1,4 +1,4 @@
-//! The peer service on a real port, behind the check of the caller's key.
+//! Serves the peer service on a real port, and checks each caller's key first.
 
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Response;
@@ -8,7 +8,7 @@ use super::gate::Gate;
 use super::service;
 use crate::grpc::access;
 
-/// All calls that other nodes may make. Each answer names this node.
+/// The routes of all calls that other nodes may make. Each answer includes this node's identity.
 pub(crate) fn peer_routes(gate: &Gate) -> Routes {
     let router = Routes::new(service::new(gate)).into_axum_router();
     let members_only = from_fn_with_state(gate.clone(), access::peers::check);

@@ -37,7 +37,7 @@ use crate::tasks::rejoin;
 
 /// Timeout for the process at a nearby member's address to identify itself.
 const HELLO_MAX: Duration = Duration::from_millis(300);
-/// Maximum number of answers to forwarded writes queued for the connection.
+/// Maximum number of answers that may wait to be sent on a stream of forwarded writes.
 const ANSWERS_AHEAD: usize = 1024;
 
 /// The service for the node behind a gate.
@@ -52,7 +52,7 @@ pub(crate) fn new(gate: &Gate) -> PeerServer<PeerCalls> {
 #[derive(Clone)]
 pub(crate) struct PeerCalls {
     gate: Gate,
-    /// The latest verified start of each member.
+    /// For each member, the most recent process start that this node has verified.
     known: Arc<Mutex<BTreeMap<u64, Start>>>,
     failover: Failover,
 }
@@ -102,7 +102,7 @@ impl PeerCalls {
         let Some(member) = peers.roster().member(id) else { return Ok(()) };
         let deadline = peers.roster().distances.deadline(id, HELLO_MAX, DIAL_TRIPS);
         for endpoint in peers.roster().endpoints(id) {
-            // No answer at that address. The caller may be the same node, moving to a new address.
+            // Nobody answers at the member's registered address. The member may be moving to a new address.
             let Ok(hello) = peers.ask_who(&endpoint, deadline).await else { continue };
             let is_it = hello.node_id == id && hello.incarnation == member.incarnation;
             if is_it && rejoin::are_rivals(caller.start, &hello) {
@@ -120,7 +120,8 @@ impl PeerCalls {
         Ok(())
     }
 
-    /// Handles a greeting, in which a peer reports its identity, its address, and what it has heard from this node.
+    /// Handles a peer's greeting. The greeting gives the peer's identity and address, and says what the peer has heard
+    /// from this node.
     fn met(&self, metadata: &MetadataMap, greeting: peer::HelloRequest) -> Result<(), Status> {
         let Some(from) = greeting.from else { return Ok(()) };
         let caller = gate::caller(metadata)?;
@@ -138,7 +139,7 @@ impl PeerCalls {
                 Err(_starting) => peers.roster().forget(&lost),
             }
         }
-        // Verifying the caller may require calling it back, and that callback would wait for this answer.
+        // Verify the caller in the background: verification may call it back, and that call would wait for this answer.
         let (calls, peers) = (self.clone(), peers.clone());
         runtime::spawn(async move {
             if calls.make_sure(&peers, &caller).await.is_ok() {

@@ -179,7 +179,8 @@ impl<'r> Tally<'_, 'r> {
         allowed: u64,
     ) -> Result<(), DecodeError> {
         if matches!(items, Items::Delimited | Items::MapEntries) {
-            // prost reads a map entry regardless of its wire type, and would then see different fields than we do.
+            // Check the wire type, because prost ignores it for a map entry and could then see different fields than we
+            // do.
             check_wire_type(WireType::LengthDelimited, wire_type)?;
         }
         self.items += match items {
@@ -201,7 +202,7 @@ impl fmt::Display for Excess<'_> {
     }
 }
 
-/// Consumes the first field of a message, and returns its number, wire type, and value without the length prefix.
+/// Consumes the first field of a message. Returns the field's number, wire type and value (without the length prefix).
 #[inline]
 fn next_field<'r>(message: &mut &'r [u8]) -> Result<(u32, WireType, &'r [u8]), DecodeError> {
     let (number, wire_type) = decode_key(message)?;

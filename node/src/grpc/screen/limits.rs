@@ -21,8 +21,8 @@ const IDS_PER_LOAD_MAX: u64 = 65_536;
 const FILTERS_MAX: u64 = 64;
 /// A list that is not in [`LIMITS`] may always have this many items.
 const OTHER_ITEMS: u64 = 4096;
-/// In a larger request, a list without a specific limit may have one item per this many request bytes. Every call in a
-/// pipeline is longer than this.
+/// For a list without a specific limit, a large request may have one item for every `OTHER_ITEM_BYTES` bytes of its
+/// size. Every call in a pipeline is longer than this many bytes.
 const OTHER_ITEM_BYTES: u64 = 24;
 
 /// The lists in `holdfast.v1` that have a specific limit.

@@ -13,7 +13,7 @@ use super::Screen;
 use super::count::Excess;
 
 const PREFIX_BYTES: usize = 5;
-/// Largest buffer that a stream reuses for its next message, in bytes. An upload message fits.
+/// Maximum size of a buffer that a stream reuses, in bytes. Large enough for an upload message.
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
 /// Wraps a body so that it fails at the first refused message.
@@ -41,7 +41,7 @@ pub(super) fn counted(
 struct Messages {
     frames: BodyDataStream,
     bytes_max: usize,
-    /// The rest of the last frame.
+    /// The unprocessed bytes of the most recent frame.
     arrived: Bytes,
     /// The first part of a message that spans frames.
     begun: BytesMut,
@@ -104,12 +104,12 @@ mod tests {
     use super::super::SCREENS;
     use super::*;
 
-    /// A `GetStateManyRequest` that holds empty names; `names` says how many.
+    /// A `GetStateManyRequest` with `names` empty names.
     fn message(names: u32) -> Vec<u8> {
         [&[0][..], &(2 * names).to_be_bytes(), &[4 << 3 | 2, 0].repeat(names as usize)].concat()
     }
 
-    /// The messages that pass when a body arrives in frames of this size.
+    /// Splits a body into frames of `frame_bytes`, and returns the messages that pass the check.
     fn passed(body: &[u8], frame_bytes: usize) -> Vec<Result<Vec<u8>, Code>> {
         let frames: Vec<Result<_, Status>> =
             body.chunks(frame_bytes).map(|frame| Ok(frame.to_vec())).collect();

@@ -40,11 +40,11 @@ use count::{Excess, Shape};
 pub(super) const STM_BYTES_MAX: usize = DECODE_BYTES_MAX;
 /// Maximum request size of the other client services, in bytes. This is gRPC's default.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Largest request that is counted on a runtime thread, in bytes. Counting such a request takes a few milliseconds at
-/// most. Counting the largest possible request there could delay heartbeats.
+/// Maximum size of a request whose lists are counted on a runtime thread, in bytes. Counting such a request takes a few
+/// milliseconds at most. Counting the largest possible request on a runtime thread could delay heartbeats.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
-/// The calls of both ports, by path.
+/// The checks for each call on either port, keyed by the call's path.
 static SCREENS: LazyLock<HashMap<String, Screen>> = LazyLock::new(screens);
 
 /// The checks that run before a call's requests are decoded.
@@ -60,14 +60,14 @@ pub(super) fn prepare() {
     LazyLock::force(&SCREENS);
 }
 
-/// Checks the caller's role on the client port, and arranges for each message to be counted.
+/// Checks the caller's role on the client port, and sets up the list-length check for each message.
 pub(super) fn client_call(node: Arc<Node>, request: Request) -> Result<Request, Status> {
     let Some(screen) = SCREENS.get(request.uri().path()) else { return Ok(request) };
     screen.check_role(&node, request.extensions().get())?;
     Ok(screen.counted(request, move |excess| limits::refusal(&node, excess)))
 }
 
-/// Arranges for each message of a call on the peer port to be counted.
+/// Sets up the list-length check for each message of a call on the peer port.
 pub(super) fn peer_call(request: Request) -> Request {
     let Some(screen) = SCREENS.get(request.uri().path()) else { return request };
     screen.counted(request, |excess| Status::invalid_argument(excess.to_string()))

@@ -35,11 +35,11 @@ use crate::request::node::Node;
 use crate::request::propose::{NotProposed, WriteFailed};
 use crate::runtime::{self, watch};
 
-/// How long to keep trying to shrink a lease. After that, the lease is more likely to expire on its own.
+/// How long to keep trying to shrink a lease. After this time, the lease will probably expire on its own first.
 const SHRINK_MAX: Duration = Duration::from_secs(10);
 /// The shortest silence that can count as a broken stream, in milliseconds.
 const SILENCE_MS_MIN: u32 = 100;
-/// How long an answer may wait for the holder to read the earlier ones.
+/// How long an answer may wait for the holder to read the earlier answers.
 const SEND_MAX: Duration = Duration::from_secs(1);
 /// Timeout for the first message of a stream.
 const FIRST_MESSAGE_MAX: Duration = Duration::from_secs(10);
@@ -180,7 +180,7 @@ impl Stream {
         self.send(Err(status)).await;
     }
 
-    /// Sends an answer, unless the holder is not reading or is gone. The next read detects both cases.
+    /// Sends an answer, unless the holder is not reading or is gone. The next read of the stream detects either case.
     async fn send(&mut self, answer: Result<v1::AttachLeaseResponse, Status>) {
         let _ = runtime::until(runtime::now() + SEND_MAX, self.answers.send(answer)).await;
     }

@@ -26,7 +26,7 @@ pub(super) async fn take_backup(
     call.read(request.read).await?;
     let permit =
         AT_ONCE.try_acquire().map_err(|_| call.node.read_failed(ReadFailed::Overloaded))?;
-    // This state is at least as new as the one that was just confirmed.
+    // The pinned state is at least as new as the state that the preceding read confirmed.
     let (state, pin) = call.node.applied.pinned();
     Ok(feed::stream(call.node, "backup", |feed| async move {
         let _held = (permit, pin);

@@ -33,7 +33,7 @@ pub(super) async fn load_objects(
     request: v1::LoadObjectsRequest,
 ) -> Result<LoadObjectsStream> {
     call.read(request.read).await?;
-    // This state is at least as new as the one that was just confirmed.
+    // The pinned state is at least as new as the state that the preceding read confirmed.
     let (state, pin) = call.node.applied.pinned();
     Ok(feed::stream(call.node, "load", |feed| async move {
         let _pin = pin;

@@ -1,9 +1,9 @@
-//! Streams that a task feeds: an export, a listing, a load, a backup, a watch.
+//! Response streams that a task produces: exports, listings, loads, backups and watches.
 //!
 //! The task hands the connection one response at a time. If the reader leaves a response unread for too long, the task
 //! gives up, so that no reader can keep an old state in memory. The reader gets the final status after the responses in
-//! flight. The HTTP/2 windows and the buffers of both ends hold at most a few MiB of responses. A stream that fits into
-//! them is never cut off for a slow reader.
+//! flight. The HTTP/2 windows and the buffers of both ends hold at most a few MiB of responses. If a whole stream fits
+//! into these buffers, a slow reader is never cut off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::grpc::call::{Header, Result};
 use crate::request::node::Node;
 use crate::runtime;
 
-/// How long a reader may leave a response unread before it is cut off.
+/// How long a reader may leave a response unread before the node ends the stream.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// Target size of a response in bytes, large enough to use frames efficiently.
 const RESPONSE_BYTES: usize = 256 << 10;
@@ -56,7 +56,7 @@ pub(super) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 
     let fed = run(Feed { node, what, responses: responses.clone() });
     runtime::spawn(async move {
         if let Err(status) = fed.await {
-            // This fails only if the reader has gone.
+            // The send fails only if the reader has gone.
             let _ = responses.try_send(Err(status));
         }
     });
@@ -84,7 +84,7 @@ impl<T> Feed<T> {
         reader_gone()
     }
 
-    /// Starts the responses for items that are read from `state`.
+    /// Starts batching items that are read from `state` into responses.
     pub(super) fn batches<I>(&self, state: &State, pack: Pack<T, I>) -> Batches<'_, T, I> {
         let header = Some(self.node.header_of(state));
         Batches { feed: self, header, pack, items: Vec::new(), bytes: 0 }

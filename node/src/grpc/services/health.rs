@@ -1,4 +1,4 @@
-//! The standard gRPC health service. It reports the same as `/readyz`, for the node and for each service.
+//! The standard gRPC health service. Reports the same readiness as `/readyz`, for the node and for each service.
 //!
 //! `Check` evaluates readiness on each call; `Watch` notices a change within [`LOOK_EVERY`]. All services have the same
 //! dependencies, so their status is always the node's status.
@@ -21,8 +21,7 @@ use crate::grpc::access::rules::quoted;
 use crate::request::node::Node;
 use crate::runtime::{self, watch};
 
-/// How often readiness is polled for watchers. Polling is needed because a silent leader changes readiness without any
-/// event.
+/// How often readiness is polled for watchers. Polling is needed because no event fires when the leader falls silent.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// The health service for this node and all its client services.
@@ -93,7 +92,7 @@ impl health_server::Health for Health {
         Ok(Response::new(response(status(&self.node))))
     }
 
-    /// The protocol says that watching an unknown service is not an error, because it might be served later.
+    /// The protocol says that watching an unknown service is not an error, because the service might appear later.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,

@@ -19,13 +19,13 @@ use crate::security::{audit, is_loopback};
 use crate::store::Network;
 use crate::tasks::members::Joiner;
 
-/// In a forwarded call: the key of the joining node. Accepted only from a member.
+/// Metadata of a forwarded call that holds the joining node's key. Accepted only from a member.
 const KEY: &str = "holdfast-key";
-/// In a call: the joining node listens beyond loopback, and will not start in a loopback cluster.
+/// Request metadata: the joining node listens on a non-loopback address, so it will not start in a loopback cluster.
 pub(crate) const EXPOSED: &str = "holdfast-exposed";
-/// In the answer: the leader's [`Network`]. Older releases do not send it.
+/// Response metadata that holds the leader's [`Network`]. Older releases do not send it.
 const NETWORK: &str = "holdfast-network";
-/// In the answer, once for each member: `id=key`.
+/// Response metadata with one `id=key` value for each member.
 const MEMBER: &str = "holdfast-member";
 
 pub(super) async fn join(
@@ -83,7 +83,7 @@ pub(super) async fn join(
     Ok(response)
 }
 
-/// Refuses a node that has the seed and claims a listed name, but does not answer at that name.
+/// Refuses a node that has the seed and claims a listed host name, but cannot be reached under that name.
 async fn check_name(call: &Call, secret: Option<trust::SecretHash>, joiner: &Member) -> Result<()> {
     let seed = call.node.checked(trust::seed(&call.node.applied.state()))?;
     let name = &joiner.client_endpoint;

@@ -96,7 +96,7 @@ fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Comma
     let state = node.applied.state();
     match want {
         Want::Slots(slots) if state.header().level < level::WEIGHTS => {
-            // Drop the requester, but still validate it, so that it is checked the same way before and after the
+            // Drop the requester, but validate it first, so that a request gets the same checks before and after the
             // upgrade.
             let checked = requester.as_ref().map_or(Ok(()), Requester::validate);
             checked.map_err(|refusal| node.refused(&refusal, state.header().revision))?;
@@ -198,7 +198,7 @@ mod tests {
         }
     }
 
-    /// The state machine ends a page after the lock that makes the page reach `PAGE_BYTES_MAX`.
+    /// The state machine ends a page after the lock that brings the page's size to `PAGE_BYTES_MAX` or more.
     // L5
     #[test]
     fn a_page_that_ends_with_the_largest_lock_fits_into_a_message() {

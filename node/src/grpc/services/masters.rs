@@ -15,7 +15,7 @@ pub(super) async fn find_master_id(
     request: v1::FindMasterIdRequest,
 ) -> Result<v1::FindMasterIdResponse> {
     let (namespace, name) = (namespace(request.namespace), request.name);
-    // The id of a master never changes, so any node that knows it may answer.
+    // The id of a master never changes, so any node that knows the id may answer.
     let here = call.node.applied.state();
     if let Some(master_id) = call.node.checked(masters::find(&here, &namespace, &name))? {
         return Ok(v1::FindMasterIdResponse { header: call.header(&here), master_id });

@@ -1,4 +1,4 @@
-//! The services of the client port: from protobuf to commands and back, and nothing else.
+//! The services of the client port. The services only convert between protobuf messages and commands.
 //!
 //! Each service has one file, with one function for each of its methods:
 //!
@@ -6,11 +6,11 @@
 //! async fn set_group(call: Call, request: v1::SetGroupRequest) -> Result<v1::SetGroupResponse>
 //! ```
 //!
-//! A method that sets metadata returns a `tonic::Response`. A method that streams its responses also has a type
-//! alias, such as `WatchStream`.
+//! A method that sets metadata returns a `tonic::Response`. A method that streams its responses also has a type alias,
+//! such as `WatchStream`.
 //!
-//! Invariant: these functions are called only through [`guarded`], here and in `pipeline`. A method of the
-//! definitions that has no function or no access rule does not compile.
+//! Invariant: the service functions are called only through [`guarded`], in this file and in `pipeline`. The crate does
+//! not compile if a method in the proto files lacks a function or an access rule.
 
 mod attach;
 mod backups;
@@ -39,7 +39,7 @@ use std::sync::Arc;
 use holdfast_proto::v1;
 use tonic::{Request, Response};
 
-// The file of each service, under the name of its generated module.
+// Import each service's module under the name of the corresponding generated module.
 use self::{
     backups as backups_server, changesources as change_sources_server, cluster as cluster_server,
     locks as locks_server, masters as masters_server, objects as objects_server,

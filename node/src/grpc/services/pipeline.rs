@@ -27,9 +27,9 @@ use crate::grpc::access::rules::{Ruled, quoted};
 use crate::grpc::call::{Call, Result, check_piped_response};
 use crate::grpc::screen;
 
-/// Maximum concurrent calls per stream. Equal to the limit per connection.
+/// Maximum number of concurrent calls per stream. Equal to the limit per connection.
 const CALLS_MAX: usize = 256;
-/// Size in bytes at which a message takes no more answers. The last answer may take the message over this size.
+/// A message takes no more answers once it reaches this size, in bytes. The last answer may exceed the size.
 const ANSWERS_BYTES: usize = 64 << 10;
 
 pub(super) type ExchangeStream = BoxStream<'static, Result<v1::ExchangeResponse>>;
@@ -54,9 +54,9 @@ pub(super) async fn exchange(
     Ok(stream::unfold(exchange, Exchange::next).boxed())
 }
 
-/// One stream.
+/// The state of one pipeline stream.
 struct Exchange {
-    /// The call that opened the stream. All calls on the stream run as this call's caller.
+    /// The call that opened the stream. Every call on the stream runs with the opener's identity.
     opener: Call,
     requests: Streaming<v1::ExchangeRequest>,
     /// Calls that were read but not started.
@@ -71,7 +71,7 @@ struct Exchange {
 }
 
 impl Exchange {
-    /// The next message of answers.
+    /// Returns the next batch of answers as one message.
     async fn next(mut self) -> Option<(Result<v1::ExchangeResponse>, Exchange)> {
         while self.is_open || !self.running.is_empty() {
             let has_room = self.is_open && self.running.len() < CALLS_MAX;

@@ -22,7 +22,7 @@ pub(super) async fn get_object_id(
     let (node, namespace) = (&call.node, namespace(request.namespace));
     let find =
         |state: &State| node.checked(values::object_id(state, &namespace, &name, &class_name));
-    // The id of an object never changes, so any node that knows it may answer.
+    // The id of an object never changes, so any node that knows the id may answer.
     let here = node.applied.state();
     if let Some(object_id) = find(&here)? {
         return Ok(v1::GetObjectIdResponse { header: call.header(&here), object_id });
@@ -227,7 +227,7 @@ fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
         .map(|fence| Fence { changesource: fence.changesource_id, token: fence.token })
 }
 
-/// Returns the competing value that was written instead of the caller's, and whether a value still exists.
+/// Returns the competing value that was written instead of the caller's value, and whether the key still has a value.
 ///
 /// If the competing value did not fit in the reply, the key is read again. That read may return an even newer value,
 /// written after the caller's attempt.

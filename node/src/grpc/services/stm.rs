@@ -7,7 +7,7 @@ use holdfast_proto::v1;
 use super::feed::{self, Feed};
 use crate::grpc::call::{Call, Result, namespace};
 
-/// Maximum bytes of values in a conflict (1 MiB): the largest value, or many small ones.
+/// Maximum total size of the values in a conflict response (1 MiB). The largest value fits, or many small values.
 const CONFLICT_BYTES_MAX: usize = limits::VALUE_BYTES_MAX;
 
 pub(super) type ListVariablesStream = feed::Responses<v1::ListVariablesResponse>;
@@ -109,7 +109,7 @@ async fn at_least(call: &Call, revision: u64) -> Result<State> {
     call.read(None).await
 }
 
-/// The variables whose comparisons failed, read from this state.
+/// Reads the variables whose comparisons failed from the given state.
 fn conflicting<'a>(
     call: &Call,
     state: &State,

@@ -160,7 +160,8 @@ pub(super) async fn renew_trust(
     Ok(v1::RenewTrustResponse { header: call.change_trust(command).await? })
 }
 
-/// Refuses a call that passed the guard only because this node was not secured. The cluster may be secured by now.
+/// Refuses a call that passed the access check only because this node was not secured at the time. The cluster may be
+/// secured by now.
 pub(super) fn check_secured(call: &Call) -> Result<()> {
     if call.caller.is_some() { Ok(()) } else { Err(call.node.denied(&Denial::NotSecured)) }
 }

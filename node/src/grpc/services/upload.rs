@@ -21,8 +21,8 @@ use crate::grpc::call::{Call, Result, namespace, submit};
 use crate::grpc::connector::{ConnectorCommand as _, ConnectorReply as _, unexpected};
 use crate::runtime;
 
-/// Maximum bytes in flight to the log per stream. A single message may exceed the limit. Four chunks fit, matching the
-/// number of entries that the proposer keeps in flight.
+/// Maximum number of bytes that one stream may have in flight to the log. A single message may exceed the limit. The
+/// limit allows four chunks, because the proposer keeps four entries in flight.
 const WINDOW_BYTES: usize = 2 << 20;
 /// Maximum number of answers queued for the connection. If the client reads no answers, the node stops reading the
 /// client's messages.
@@ -30,7 +30,7 @@ const ANSWERS_AHEAD: usize = 64;
 
 pub(super) type UploadStream = ReceiverStream<Result<v1::UploadResponse>>;
 
-/// A message that can be proposed.
+/// An upload message that is ready to be proposed.
 struct Message {
     number: u64,
     bytes: usize,
@@ -44,7 +44,7 @@ pub(super) async fn upload(
     let (answers, taken) = mpsc::channel(ANSWERS_AHEAD);
     runtime::spawn(async move {
         if let Err(status) = stage_all(&call, messages, &answers).await {
-            // This fails only if the client has gone.
+            // The send fails only if the client has gone.
             let _ = answers.send(Err(status)).await;
         }
     });
@@ -58,7 +58,7 @@ async fn stage_all(
 ) -> Result<()> {
     let mut in_flight = FuturesOrdered::new();
     let (mut bytes, mut has_ended) = (0, false);
-    // A message with objects, which waits for all messages before it.
+    // Holds a message with objects until all earlier messages have finished.
     let mut held: Option<Message> = None;
     loop {
         if in_flight.is_empty() {

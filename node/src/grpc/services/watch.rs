@@ -62,7 +62,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
 struct Watcher {
     feed: Feed<v1::WatchResponse>,
     progress: Duration,
-    /// The time since which every progress report has found the node lagging behind its leader.
+    /// Since when the node has been lagging behind its leader at every progress report.
     lags_since: Option<runtime::Instant>,
 }
 
@@ -114,8 +114,8 @@ impl Watcher {
         Err(self.feed.node.watch_ended(ended))
     }
 
-    /// Whether other nodes may have changes that this node will not get soon. A node with a hung disk still hears from
-    /// its leader, but a client that waits on that node would never learn of its grant.
+    /// Whether other nodes may have changes that this node will not get soon. Contact with the leader is not enough. A
+    /// node with a hung disk still hears from the leader, but would never tell a waiting client about a grant.
     fn is_out_of_touch(&mut self) -> bool {
         let lags = matches!(
             self.feed.node.readiness(),

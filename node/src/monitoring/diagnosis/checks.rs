@@ -13,14 +13,14 @@ use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
 const NEAR_MAX: Duration = Duration::from_millis(50);
 /// The longest supported round trip (300 ms), plus a tenth for processing on the nodes.
 const FAR_MAX: Duration = Duration::from_millis(330);
-/// The minimum lease, in round trips. To survive a leader failure, a lease needs the longer time that the next two
-/// constants define.
+/// The minimum lease duration, in round trips. To survive a leader failure, a lease must be longer; the next two
+/// constants define how long.
 const LEASE_TRIPS: u32 = 10;
 const FAIL_OVER_TRIPS: u32 = 30;
 const FAIL_OVER_FIXED: Duration = Duration::from_millis(1500);
-/// If the mean sync time is above this, some syncs take as long as the default election timeout.
+/// If the mean sync time exceeds this limit, some syncs take as long as the default election timeout.
 const SYNC_MAX: Duration = Duration::from_millis(50);
-/// Allows for a daily backup that takes two hours.
+/// Maximum age of the last backup. Allows for a daily backup that takes two hours.
 const BACKUP_AGE_MAX: Duration = Duration::from_secs(26 * 3600);
 
 /// The findings that accompany the verdict, worst first.
@@ -102,7 +102,7 @@ fn distance(cluster: &Cluster) -> Option<Finding> {
     (longest > NEAR_MAX).then(|| finding(Note, "distance", what, help))
 }
 
-/// Reports a leader that is much farther from a majority than another voter would be as leader.
+/// Reports a leader whose round trip to a majority is much longer than another voter's would be.
 fn far_leader(cluster: &Cluster) -> Option<Finding> {
     let can_vote = |id| cluster.node(id).is_some_and(|n| n.voter && n.state == State::Sound);
     let to_majority = |id: u64| {

@@ -24,20 +24,20 @@ pub struct Cluster {
     pub judge: Option<u64>,
     /// The leader, if writes work.
     pub leader: Option<u64>,
-    /// How many voters may fail now.
+    /// Number of voters that can fail now without stopping writes.
     pub can_lose: usize,
     /// The members, sorted by id.
     pub nodes: Vec<Member>,
     /// The alarms, each with the id of its node.
     pub alarms: Vec<(u64, String)>,
-    /// How many links fail although the leader reaches both ends.
+    /// Number of failing links between nodes that the leader can still reach.
     pub broken_links: usize,
 }
 
 /// A member of the cluster.
 #[derive(Debug, Clone)]
 pub struct Member {
-    /// `None` for an endpoint that does not answer.
+    /// The member's id; `None` for an endpoint that does not answer.
     pub id: Option<u64>,
     /// The member's name, such as "n2". Falls back to the member's endpoint.
     pub name: String,
@@ -66,8 +66,8 @@ pub enum State {
     Sound,
     /// The member answers, but cannot serve linearizable calls.
     NotReady,
-    /// The member does not answer the leader. Without a leader, the node that computes the verdict takes the leader's
-    /// place. If there is no such node either, the caller does.
+    /// The member does not answer the leader. If there is no leader, the member does not answer the node that computes
+    /// the verdict. If no node computes a verdict, the member does not answer the caller.
     Silent,
 }
 

@@ -74,7 +74,7 @@ impl Cluster {
         self.moved().or_else(|| (self.voters().count() > 0).then(|| self.no_quorum(doubt)))
     }
 
-    /// The outage, if nodes on moved directories report that they are waiting.
+    /// Describes the outage if nodes report that they are waiting because their directories were moved.
     fn moved(&self) -> Option<Outage> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         let waits: BTreeSet<&str> =

@@ -9,11 +9,11 @@ use holdfast_proto::peer::Event;
 use holdfast_proto::peer::event::What;
 use prost::Message as _;
 
-/// How many events of each [`Kind`] are kept. People read fewer than this. With the longest names, the events take
-/// about 330 KB.
+/// Number of events that are kept for each [`Kind`]. People rarely read that many. With the longest names, the kept
+/// events take about 330 KB.
 pub(super) const KEPT_MAX: usize = 20;
 
-/// Events of one kind never evict those of another.
+/// The category of an event. Events of one kind never evict events of another kind.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Election,
@@ -35,7 +35,7 @@ pub(super) fn merged(known: &[Event], offered: Vec<Event>) -> Vec<Event> {
         }
     }
     all.sort_by_cached_key(|event| (event.at_unix_ms, event.encode_to_vec()));
-    // Several nodes notice the same node fall silent and return, at different times. The earliest record wins.
+    // Several nodes may each record, at different times, that a node fell silent or returned. Keep the earliest record.
     let mut last = BTreeMap::new();
     all.retain(|event| {
         presence(event).is_none_or(|(id, is_silent)| last.insert(id, is_silent) != Some(is_silent))

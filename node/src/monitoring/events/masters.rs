@@ -1,7 +1,7 @@
 //! Detects failovers of masters in the changes of an entry.
 //!
-//! The step that frees change sources also writes the old master's row, and the step that grants one writes the new
-//! master's row. All times come from the entries, so every node and every replay finds the same events.
+//! The step that frees change sources also writes the old master's row. The step that grants a change source also
+//! writes the new master's row. All times come from the entries, so every node and every replay finds the same events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,22 +13,22 @@ use holdfast_proto::peer::{Event, FailOver, TakeOver};
 use super::list::{self, KEPT_MAX};
 use crate::monitoring::plugin::{MASTER_CLASS, MasterReport, STATUS_KEY};
 
-/// Grants of one master's sources form one event if they are at most this far apart.
+/// Grants of one master's sources count as one event if at most this many milliseconds lie between them.
 pub(super) const PAUSE_MS_MAX: u64 = 5000;
 /// Maximum number of new owners named in an event.
 pub(super) const HEIRS_MAX: usize = 5;
 /// Maximum number of freed change sources to remember (about 8 MB). Enough for several of the largest masters.
 const FREED_MAX: usize = 65_536;
-/// The plug-in stores a takeover within a second or two. A write that contains an older takeover only repeats it along
-/// with other updates.
+/// The plug-in stores a takeover within a second or two. If a write contains a takeover older than this limit, the
+/// write only repeats that takeover while updating other fields.
 const RECORDED_MS_MAX: u64 = 10_000;
 
 /// The change sources that wait for a new owner, and the latest events of masters.
 #[derive(Default)]
 pub(super) struct Moves {
-    /// By namespace and id.
+    /// The freed change sources, by namespace and id.
     freed: BTreeMap<(String, i64), Arc<Loss>>,
-    /// Least recently changed first; at most [`KEPT_MAX`] of each kind.
+    /// The latest events, least recently changed first. Holds at most [`KEPT_MAX`] events of each kind.
     latest: Vec<Event>,
     has_news: bool,
 }
@@ -113,8 +113,8 @@ impl Moves {
 
     fn free(&mut self, source: (String, i64), loss: Arc<Loss>) {
         if self.freed.len() == FREED_MAX {
-            // Most of these sources were released for good. Keep only those freed by a failure, unless they alone fill
-            // half the capacity.
+            // Most of the remembered sources were released permanently. Keep only the sources that a failure freed. If
+            // those still fill half the capacity, drop them too.
             self.freed.retain(|_, loss| !loss.is_planned);
             if self.freed.len() > FREED_MAX / 2 {
                 self.freed.clear();

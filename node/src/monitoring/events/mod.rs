@@ -23,13 +23,13 @@ use crate::runtime::locked;
 #[derive(Default)]
 pub(crate) struct Events {
     known: Mutex<Known>,
-    /// Applying an entry waits for this lock, so a merge does not hold the lock.
+    /// A merge does not hold this lock, because applying an entry waits for the lock.
     moves: Mutex<masters::Moves>,
 }
 
 #[derive(Default)]
 struct Known {
-    /// Newest first.
+    /// The events, newest first.
     list: Vec<Event>,
     version: u64,
 }
@@ -41,7 +41,7 @@ impl Events {
         (known.list.clone(), known.version)
     }
 
-    /// Increases whenever the events change.
+    /// A counter that increases whenever the events change.
     pub(crate) fn version(&self) -> u64 {
         self.current().version
     }
@@ -61,7 +61,7 @@ impl Events {
         if was_silent == is_silent {
             return;
         }
-        // The last event may come from a clock that is ahead.
+        // The last event's timestamp may come from a clock that is ahead of this node's clock.
         let at_unix_ms = at_unix_ms.max(last_ms.saturating_add(1));
         let what = if is_silent {
             What::Silent(presence)

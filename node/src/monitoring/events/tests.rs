@@ -135,7 +135,7 @@ impl Log {
         self.events.all().0.into_iter().rev().map(tell).collect()
     }
 
-    /// The events that a node finds when it replays the log. Its stored state has the first `stored` entries.
+    /// The events that a node finds when it replays the log on a state that has the first `stored` entries.
     fn replayed(&self, stored: usize) -> Vec<Event> {
         let (mut state, before, after) = (State::new(), Events::default(), Events::default());
         for (index, entry) in self.entries.iter().enumerate() {

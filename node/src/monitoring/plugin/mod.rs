@@ -1,8 +1,8 @@
-//! The Buildbot plug-in's reports for operators: why a master is idle, its layout, schedulers and last takeover, and
-//! the polls of each change source.
+//! The Buildbot plug-in's reports for operators. A master reports why it is idle, its layout, its schedulers and its
+//! last takeover. Each change source reports its polls.
 //!
-//! The plug-in stores the reports as object state. `records` parses the stored records, this file decides which are
-//! still current, and `text` formats them. The command line and the status page each fetch the records and show the
+//! The plug-in stores the reports as object state. `records` parses the stored records, this file decides which records
+//! are still current, and `text` formats them. The command line and the status page each fetch the records and show the
 //! result.
 //!
 //! Invariants:
@@ -34,7 +34,7 @@ pub struct MasterReport {
     status: Option<Status>,
 }
 
-/// A change source of either layout.
+/// The report on one change source, in either the shared or the separate layout.
 #[derive(Debug)]
 pub struct SourceReport {
     /// The source's name in Buildbot.
@@ -53,7 +53,7 @@ pub type Polls = BTreeMap<String, Poll>;
 pub type Recorded<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
 impl MasterReport {
-    /// A master that has stored nothing.
+    /// Creates the report of a master whose plug-in has stored nothing.
     pub const fn new(name: String, lease: Option<u64>, claims: u32) -> Self {
         Self { name, lease, claims, idle: None, status: None }
     }
@@ -89,7 +89,7 @@ impl MasterReport {
         self.lease.and(self.last_change_sources())
     }
 
-    /// The change sources that the master listed last, even if its lease has ended since.
+    /// The change sources that the master listed last, even if the master's lease has since ended.
     fn last_change_sources(&self) -> Option<&[String]> {
         self.status.as_ref()?.change_sources.as_deref()
     }
@@ -139,7 +139,7 @@ pub fn sources(
         let writer = poll.as_ref().and_then(|poll| by_name.get(poll.master.as_deref()?).copied());
         let record = recorded.get(name.as_str());
         let claimant = record.copied().flatten();
-        // While a source moves, two masters briefly list it. Prefer the one that polled last.
+        // While a source moves, two masters briefly list it. Prefer the master that polled last.
         let lister = writer
             .filter(|writer| may_run(writer, &name))
             .map(|writer| writer.name.as_str())
@@ -166,9 +166,9 @@ fn still_polls(writer: &MasterReport, poll: &Poll, owner: Option<&str>) -> bool 
     let Some(lease) = writer.lease else { return false };
     match owner {
         Some(owner) => owner == writer.name,
-        // A master may release a source whose poll hangs, without another master taking the source. But a record older
-        // than the lease comes from an earlier process, and its source may no longer be configured. The lease's id is a
-        // revision, so the two can be compared.
+        // A master may release a source while its poll hangs, and the source may then have no owner. However, a record
+        // older than the lease comes from an earlier process, and the source may no longer be configured. The lease's
+        // id is a revision, so it can be compared with the record's revision.
         None => poll.revision > lease,
     }
 }

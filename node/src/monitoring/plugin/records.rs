@@ -27,9 +27,9 @@ pub const NAMES_MAX: usize = 1000;
 /// Where a master keeps its claims.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layout {
-    /// In a database that the master shares with other masters.
+    /// The claims are in a database that the master shares with other masters.
     Shared,
-    /// In the cluster. The master has its own database.
+    /// The claims are in the cluster. The master has its own database.
     Separate,
     /// The record is malformed, or names a layout of a later release.
     Unknown,
@@ -112,7 +112,7 @@ impl Takeover {
 }
 
 impl Poll {
-    /// `None` if the value is not a JSON object.
+    /// Parses a stored poll record. Returns `None` if the value is not a JSON object.
     pub fn parse(stored: &[u8], revision: u64) -> Option<Self> {
         let record = serde_json::from_slice(stored).ok().filter(Value::is_object)?;
         Some(Self {
@@ -125,7 +125,7 @@ impl Poll {
     }
 }
 
-/// Why a master is idle. The plug-in stores a JSON string; anything else is shown as it is.
+/// Parses why a master is idle. The plug-in stores a JSON string; any other value is returned unchanged.
 pub(super) fn reason(stored: &[u8]) -> String {
     match serde_json::from_slice(stored) {
         Ok(Value::String(text)) => text,

@@ -48,7 +48,7 @@ pub fn overdue<'a>(
     described.collect()
 }
 
-/// "12 s ago" or "never"; `None` if the plug-in has stored no poll.
+/// The time of the last poll, such as "12 s ago" or "never". `None` if the plug-in has stored no poll.
 pub fn last_poll(source: &SourceReport, now: Duration) -> Option<String> {
     let finished = source.poll.as_ref()?.finished_unix_ms;
     Some(finished.map_or_else(|| "never".to_owned(), |ms| ago(ms, now)))

@@ -20,10 +20,10 @@ use holdfast_machine::{Change, Event, Fault};
 
 use watchers::{Filter, Marked, Watcher, Watchers};
 
-/// Maximum size of the history in bytes: a few minutes of names and values at a few thousand writes per second. A
+/// Maximum size of the history in bytes. Holds a few minutes of names and values at a few thousand writes per second. A
 /// watcher that was away for longer must reread the state.
 const BYTES_MAX: usize = 64 << 20;
-/// The overhead of a change beyond its key and value, in bytes: pointers and counts.
+/// Memory that a change needs for pointers and counts, in bytes, in addition to its key and value.
 const CHANGE_BYTES: usize = 160;
 
 /// The changes of one revision.
@@ -32,7 +32,7 @@ pub(crate) struct Revision {
     pub(crate) number: u64,
     changes: Vec<Change>,
     bytes: usize,
-    /// Derived from the changes on first use.
+    /// The events, derived from the changes on first use.
     events: OnceLock<Result<Vec<Event>, Fault>>,
 }
 
@@ -123,7 +123,6 @@ impl History {
         self.watchers.remove(watcher);
     }
 
-    /// The number of watchers.
     pub(crate) fn watches(&self) -> usize {
         self.watchers.count()
     }
@@ -199,8 +198,8 @@ impl History {
         self.revisions.partition_point(|revision| revision.number <= after)
     }
 
-    /// The revisions after `after`: as many as fit in `bytes_max`, but at least one. If any revision after `after` was
-    /// evicted, the error holds the oldest available revision.
+    /// Returns as many revisions after `after` as fit in `bytes_max`, but at least one. If any revision after `after`
+    /// was evicted, the error holds the oldest available revision.
     pub(crate) fn behind(&self, after: u64, bytes_max: usize) -> Result<Run, u64> {
         if after + 1 < self.oldest {
             return Err(self.oldest);
@@ -333,7 +332,7 @@ mod tests {
         assert_eq!(fixture.read(&concerned, 5), Ok((vec![6], 6)), "it reads on to the end");
         assert_eq!(concerned.unread(), None);
         assert_eq!(fixture.read(&idle, 1), Ok((vec![], 6)));
-        // A snapshot may hide any event.
+        // A snapshot may skip events that the watcher would have matched.
         fixture.history.restart(20).wake();
         assert_eq!(fixture.read(&idle, 6), Err(21));
         assert_eq!(fixture.read(&idle, 20), Ok((vec![], 20)));

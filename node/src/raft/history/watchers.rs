@@ -30,23 +30,23 @@ pub(crate) enum Kind {
     Lock,
 }
 
-/// Selects events. The field order makes filters that differ only in their names sort together.
+/// Selects events. The fields are ordered so that filters that differ only in `name` sort together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Filter {
     pub(crate) namespace: Arc<str>,
     pub(crate) kind: Kind,
-    /// 0 matches all ids.
+    /// The id to match; 0 matches all ids.
     pub(crate) id: u64,
-    /// A prefix of the name, or the whole name for a lock. Empty matches all names.
+    /// The name prefix to match, or the whole name for a lock. An empty value matches all names.
     pub(crate) name: Vec<u8>,
 }
 
-/// One watch.
+/// The filters and read position of one watch.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     number: u64,
     filters: Vec<Filter>,
-    /// No unread revision before this one has a matching event. The history's lock orders all accesses.
+    /// The first unread revision that may have a matching event. The history's lock orders all accesses.
     unread: AtomicU64,
     wake: Notify,
 }
@@ -155,8 +155,8 @@ impl Watchers {
         for id in std::iter::once(0).chain((id != 0).then_some(id)) {
             key.id = id;
             name.clone_into(&mut key.name);
-            // Prefixes sort before the name, so search backwards. Each filter found limits the length of the next
-            // candidate.
+            // A prefix sorts before the full name, so search backwards from the name. Each filter that is found
+            // shortens the search key for the next step.
             while let Some((filter, watchers)) = self.by_filter.range(..=&key).next_back()
                 && (filter.kind, filter.id, &filter.namespace) == (kind, id, &key.namespace)
             {
@@ -232,7 +232,7 @@ mod tests {
         watchers.add(vec![filter], NOTHING_UNREAD)
     }
 
-    /// The numbers of the watchers that an event wakes. Marks the event as read for them.
+    /// Returns the numbers of the watchers that an event wakes, and marks the event as read for those watchers.
     fn woken(watchers: &Watchers, event: &Event) -> Vec<u64> {
         let mut marked = Marked::default();
         watchers.mark(event, 7, &mut marked);

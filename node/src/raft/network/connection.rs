@@ -45,7 +45,7 @@ pub(crate) struct Link {
     pub(super) to: u64,
     pub(super) roster: Arc<Roster>,
     dialer: Dialer,
-    /// Locked while dialling, so that there is only one connection.
+    /// The lock is held while dialling, so that only one connection is opened.
     connection: Arc<tokio::sync::Mutex<Option<Connection>>>,
     /// When and why the member was last unreachable.
     unreached: Arc<Mutex<Option<(Instant, String)>>>,
@@ -88,8 +88,8 @@ impl Link {
         }
     }
 
-    /// Whether a connection leads to the member's newest process. Always true for releases that do not name the sender
-    /// in their answers, because their restarts are not known.
+    /// Whether a connection leads to the member's newest process. Always true if the member's release does not name the
+    /// sender in its answers, because restarts of such a member cannot be detected.
     fn leads_there(&self, connection: &Connection) -> bool {
         let newest = self.roster.nonce(self.to);
         !connection.names_itself || newest.is_none_or(|newest| newest == connection.nonce)
@@ -148,7 +148,7 @@ impl Link {
         self.call_on(&self.connection().await?, message, send).await
     }
 
-    /// Like [`Link::call`], on a connection that is already open.
+    /// Like [`Link::call`], but uses a connection that is already open.
     pub(super) async fn call_on<M, T, F>(
         &self,
         connection: &Connection,
@@ -187,7 +187,7 @@ impl Link {
         }
     }
 
-    /// Why the node was unreachable, if it was unreachable within the last `pause`. Redialling so soon is pointless.
+    /// Returns why the node was unreachable, if that happened within the last `pause`. Redialling so soon is pointless.
     pub(super) fn unreached_within(&self, pause: Duration) -> Option<String> {
         let unreached = locked(&self.unreached);
         let (at, cause) = unreached.as_ref()?;
@@ -219,7 +219,7 @@ impl Connection {
     }
 }
 
-/// A human-readable cause of a failed call. tonic's own messages only name the layer.
+/// A human-readable cause of a failed call. tonic's own messages only name the transport layer that failed.
 pub(super) fn cause(status: &Status) -> String {
     match std::error::Error::source(status) {
         Some(source) => format!("the connection broke: {}", deepest_cause(source)),

@@ -17,7 +17,7 @@ use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use crate::runtime;
 
 impl Link {
-    /// Sends the appends of a channel on one stream.
+    /// Sends the appends from `requests` to the member on one stream.
     pub(crate) fn appends(&self, requests: mpsc::Receiver<Append>) -> Answers {
         let link = self.clone();
         let opened = async move {
@@ -51,7 +51,7 @@ impl Link {
     ) -> Option<Result<Answer, String>> {
         let answer = runtime::select! {
             answer = answers.message() => answer.transpose()?,
-            // A machine that was powered off never closed its connection.
+            // Watch for a restart, because a machine that loses power does not close its connection.
             () = self.replaced(connection) => Err(Status::unavailable("it has restarted")),
         };
         match &answer {
@@ -92,7 +92,7 @@ impl Link {
         called.await.map(drop).map_err(|status| cause(&status))
     }
 
-    /// Sends a snapshot, without giving up as long as the member keeps reading. Returns the member's vote.
+    /// Sends a snapshot, and keeps going as long as the member keeps reading. Returns the member's vote.
     pub(crate) async fn install_snapshot(
         &self,
         vote: Vote,

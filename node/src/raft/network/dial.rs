@@ -36,13 +36,13 @@ pub(crate) struct Dialer {
 pub(crate) enum Expected<'a> {
     /// A member, identified by its key.
     Member(&'a Roster),
-    /// A node with a certificate from the CA with this hash; `None` only if this node is unsecured.
+    /// A node with a certificate from the CA that has this hash. The hash is `None` only if this node is unsecured.
     Certified(Option<[u8; 32]>),
 }
 
 impl Dialer {
-    /// Connects to a peer port. With TLS, also returns the other end's proven key. The caller must check that key.
-    /// `step` is the timeout for each step.
+    /// Connects to a peer port. With TLS, also returns the key that the other end proved to own. The caller must check
+    /// that key. `step` is the timeout for each step.
     pub(super) async fn peer(
         &self,
         endpoint: &str,
@@ -78,7 +78,7 @@ impl Dialer {
         channel(stream, settings(), STEP_MAX).await
     }
 
-    /// The key that the node at a client port proves to own; `None` if this node is unsecured.
+    /// Returns the key that the node at a client port proves it owns; `None` if the local node is unsecured.
     pub(crate) async fn key_at(&self, endpoint: &str) -> io::Result<Option<String>> {
         Ok(self.secure(reach(endpoint, None, STEP_MAX).await?, None, STEP_MAX).await?.1)
     }
@@ -100,7 +100,7 @@ impl Dialer {
 }
 
 fn settings() -> Endpoint {
-    // The connection already exists, so the name only appears in requests.
+    // The connection already exists, so this host name is never dialled and only appears in requests.
     Endpoint::from_static("http://holdfast")
 }
 

@@ -20,9 +20,9 @@ pub(crate) use dial::Expected;
 pub(crate) use peers::{ForwardStream, Peers};
 pub(crate) use snapshot::Received;
 
-/// Maximum size of a peer message. Fits a 9 MiB entry or one log read, plus its envelope.
+/// Maximum size of a peer message, in bytes. A 9 MiB entry or one log read fits, together with its envelope.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Timeout for each step of connecting if the distance is unknown. A step is one round trip.
+/// Timeout for each step of connecting when the round-trip time is unknown. A step is one round trip.
 const STEP_MAX: Duration = Duration::from_secs(1);
 
 /// The innermost error. The outer errors only name transport layers.

@@ -115,7 +115,7 @@ impl Peers {
         self.call(node, deadline, peer::DigestRequest { index }, send).await
     }
 
-    /// Another node's copy of a body, if it has an intact one.
+    /// Fetches another node's copy of a body, if that node has an intact copy.
     pub(crate) async fn body(
         &self,
         node: u64,

@@ -1,11 +1,12 @@
-//! Transfers a snapshot to another node. The stream has a header frame, the rows as a byte stream in frames of at most
-//! 1 MiB, one frame per body chunk that the rows refer to, and an end frame with counts and a checksum.
+//! Transfers a snapshot to another node. The stream begins with a header frame. The rows follow as a byte stream, in
+//! frames of at most 1 MiB. Then comes one frame for each body chunk that the rows refer to. An end frame holds counts
+//! and a checksum.
 //!
 //! The sender reads an O(1) clone of the applied state, so writes continue. The sender builds each frame when the
 //! receiver is ready for it. The receiver builds a separate state and stores each body there on arrival, so only a few
 //! bodies are ever in memory. The receiver computes the hashes of the bodies itself. Before passing the snapshot to
-//! openraft, the receiver verifies the state's digest, and checks that it has exactly the bodies that the state refers
-//! to.
+//! openraft, the receiver verifies the state's digest. The receiver also checks that the received bodies are exactly
+//! those that the state refers to.
 
 use std::io;
 use std::sync::Arc;
@@ -25,16 +26,17 @@ use crate::raft::{codec, convert};
 use crate::runtime::{self, watch};
 use crate::store::{Building, StateStore};
 
-/// Maximum row bytes per frame.
+/// Maximum size of the row data in one frame, in bytes.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Maximum frames queued for the connection. The simulation has one thread, so there the sender must never block.
+/// Maximum number of frames queued for the connection. In the simulation the sender must never block, because there is
+/// only one thread.
 const FRAMES_AHEAD: usize = if cfg!(feature = "sim") { 1 << 20 } else { 4 };
 /// Timeout for the receiver to take the next frame. The receiver has at most one 1 MiB frame to write to disk.
 pub(super) const FRAME_MAX: Duration = Duration::from_secs(30);
 /// The time limit for building the state and making it durable after the last frame. The sender keeps its log for no
 /// longer than this ([`Transfers`](crate::raft::replication::transfers::Transfers)).
 pub(super) const INSTALL_MAX: Duration = Duration::from_secs(600);
-/// Maximum announced length of a key or value, so that a corrupt length cannot allocate more.
+/// Maximum announced length of a key or value, so that a corrupt length cannot cause a huge allocation.
 const PART_BYTES_MAX: usize = 16 << 20;
 
 /// The frames of a snapshot, built on demand.
@@ -75,8 +77,8 @@ pub(super) fn watched(
 pub(super) struct Taken(watch::Receiver<Option<u64>>);
 
 impl Taken {
-    /// Waits until the receiver has taken no frame for `frame_max`, or has not answered within `install_max` of the
-    /// last frame. Returns a message that says how long it waited.
+    /// Waits until the transfer stalls, and returns a message that says for how long. A transfer stalls if the receiver
+    /// takes no frame for `frame_max`, or does not answer within `install_max` after the last frame.
     pub(super) async fn stalls(mut self, frame_max: Duration, install_max: Duration) -> String {
         loop {
             let patience = match *self.0.borrow_and_update() {
@@ -164,7 +166,7 @@ pub(crate) struct Received {
     store: StateStore,
     /// The disk space that the snapshot must leave free.
     spare_bytes: u64,
-    /// `None` before the first body.
+    /// The state that is being built; `None` until the first body arrives.
     building: Option<Building>,
     bodies: u64,
 }
@@ -252,7 +254,7 @@ impl Received {
         if self.bodies != end.bodies {
             return Err(damaged(format_args!("{} of {} bodies arrived", self.bodies, end.bodies)));
         }
-        // Check for disk space now. Installing writes the rows, and a failure then would stop the node.
+        // Check for disk space now, because a failure to write the rows during installation would stop the node.
         let bytes = self.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         self.store.check_room(fresh_bytes(bytes, self.rows.len()), self.spare_bytes)?;
         let state = State::from_rows(self.rows).map_err(damaged)?;
@@ -269,7 +271,7 @@ mod tests {
     use crate::store::DataDir;
     use futures::FutureExt as _;
 
-    /// A short timeout for what the test expects to expire, and a long one for what must not expire.
+    /// Timeouts that the test expects to expire are short. Timeouts that must not expire are long.
     const SHORT: Duration = Duration::from_millis(50);
     const LONG: Duration = Duration::from_secs(600);
 

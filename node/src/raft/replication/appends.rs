@@ -1,9 +1,9 @@
 //! A leader's stream of appends to one node, independent of the transport.
 //!
 //! Invariants:
-//! - The transport reads from a bounded channel, never from openraft's own stream. hyper polls a request body even
-//!   after the response was dropped, and openraft shares the state of its stream with its next stream.
-//! - Answers arrive in the order of the appends. Each answer gets the time at which its append was sent.
+//! - The transport reads from a bounded channel, never from openraft's own stream. The reason is that hyper polls a
+//!   request body even after the response was dropped, and openraft shares state between one stream and the next.
+//! - Answers arrive in the order of the appends. Each answer is paired with the time at which its append was sent.
 //! - An inconsistent append is neither sent nor accepted.
 
 use std::collections::VecDeque;
@@ -28,8 +28,8 @@ pub(crate) type Answer = StreamAppendResult<TypeConfig>;
 /// The answers that a transport returns for a channel of appends. The stream connects when it is first polled.
 pub(crate) type Answers = BoxStream<'static, Result<Answer, String>>;
 
-/// How long a sender waits before redialling an unreachable node. This is below the minimum election timeout, so that a
-/// returning node hears from its leader before it stands for election.
+/// How long a sender waits before redialling an unreachable node. The wait is shorter than the minimum election
+/// timeout, so that a returning node hears from the leader before standing for election.
 pub(crate) const REDIAL_AFTER: Duration = Duration::from_millis(100);
 /// How long a nearby node may stay silent before the stream is abandoned. Sending and syncing a 9 MiB entry takes a
 /// fraction of this time.
@@ -47,8 +47,8 @@ pub(crate) enum Inconsistent {
     LaterCommit { term: u64, commit: u64 },
 }
 
-/// Makes a check that openraft 0.10.0-alpha.37 lacks. The stream of an old term can pick up the commit index of the
-/// next term, and a follower would then apply entries that the next term has replaced.
+/// Checks an append for consistency, which openraft 0.10.0-alpha.37 does not do. The stream of an old term can pick up
+/// the commit index of the next term. A follower would then apply entries that the next term has replaced.
 pub(crate) fn check(append: &Append) -> Result<(), Inconsistent> {
     let term = append.vote.leader_id.term;
     if let Some(commit) = append.leader_commit.filter(|commit| commit.leader_id.term > term) {
@@ -75,7 +75,7 @@ pub(crate) struct Appends {
     target: Target,
     requests: mpsc::Sender<Append>,
     answers: Answers,
-    /// Oldest first.
+    /// The appends that have no answer yet, oldest first.
     unanswered: VecDeque<Sent>,
     /// The time of the last answer, or of the first append sent after that answer.
     silent_since: Instant,

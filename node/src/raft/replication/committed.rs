@@ -1,17 +1,19 @@
 //! Protects committed entries from a leader that lacks them.
 //!
-//! Raft elects no such leader as long as every voter keeps what it has stored, but a rolled-back disk breaks that
+//! Raft never elects such a leader as long as every voter keeps what it has stored. A rolled-back disk breaks that
 //! guarantee. openraft 0.10.0-alpha.37 assumes that a node's log matches the leader's up to the node's commit index. So
-//! a follower would extend one history with the entries of another, or replace its history with a snapshot.
+//! a follower would extend its own history with entries from a different history, or replace its history with a
+//! snapshot.
 //!
-//! One comparison detects such a leader. Terms never decrease within a log, so every entry from the leader must be
-//! ordered consistently with the last committed entry. And the leader cannot replicate beyond that entry without naming
-//! the entry's index. A snapshot skips entries, so the leader first sends the positions at which the term changed
-//! (`terms`).
+//! One comparison detects such a leader: each entry from the leader is compared with the last committed entry. Terms
+//! never decrease within a log, so the entry with the higher term must also have the higher index. The leader cannot
+//! replicate beyond the last committed entry without naming that entry's index. A snapshot skips entries, so the leader
+//! first sends the positions at which the term changed (`terms`).
 //!
 //! Invariants:
-//! - A contradicting append never reaches openraft. The node stops, and accepts no further appends.
-//! - Nothing is recorded, so the node can restart once the contradicting leader is gone.
+//! - An append that contradicts a committed entry never reaches openraft. The node stops, and accepts no further
+//!   appends.
+//! - The contradiction is not recorded on disk, so the node can restart once the contradicting leader is gone.
 
 use std::cmp::Ordering;
 use std::io;
@@ -96,7 +98,8 @@ impl Committed {
                 theirs.index, theirs.leader_id.term, own.index, own.leader_id.term
             )));
         }
-        // A node that has forgotten a term can lead it again, and reuse log ids for different entries.
+        // A node that has forgotten a term can become the leader of that term again, and reuse log ids for different
+        // entries.
         let Some(first) = append.entries.first().map(|entry| entry.log_id.index) else {
             return Ok(None);
         };

@@ -36,7 +36,7 @@ impl Replication {
         Replication { target, kept: Mutex::default() }
     }
 
-    /// The answers to `first` and `rest`, up to the first error or refusal.
+    /// Sends `first` and `rest`, and returns their answers up to the first error or refusal.
     pub(crate) async fn send(
         &mut self,
         first: Append,
@@ -53,7 +53,7 @@ impl Replication {
     }
 
     async fn send_first(&mut self, first: Append) -> Result<(Appends, Answer), String> {
-        // If the kept stream broke while idle, the failure costs one backoff.
+        // If the stream that was kept open broke while idle, the failure only costs one backoff.
         let mut appends = self.kept().take().unwrap_or_else(|| Appends::open(&self.target, AHEAD));
         appends.send(first)?;
         let (_, answer) = appends.answer().await?;

@@ -1,11 +1,11 @@
-//! Heartbeats to one node, on one stream that stays open.
+//! Sends heartbeats to one node, on one stream that stays open.
 //!
-//! openraft waits one heartbeat interval for an answer, and gives the answer the time at which the heartbeat was sent.
-//! A longer round trip would look like silence. So heartbeats are sent without waiting for earlier ones, and openraft
-//! gets an answer whenever any new answer has arrived.
+//! openraft waits one heartbeat interval for an answer, and dates the answer to the time at which the heartbeat was
+//! sent. A round trip longer than that interval would look like silence. So heartbeats are sent without waiting for
+//! earlier answers, and openraft is given an answer whenever any new answer has arrived.
 //!
 //! Invariant: reads do not rely on these answers. Reads wait for [`Followed`](crate::raft::roster::followed::Followed),
-//! where an answer counts only for the time at which its own heartbeat was sent.
+//! which dates each answer to the send time of the heartbeat that it really answers.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use super::appends::{Answer, Append, Appends, REDIAL_AFTER, Sent, Target};
 use crate::runtime::{self, Instant, watch};
 
-/// How many heartbeats may queue while connecting. The stream is abandoned before this many can be due.
+/// Maximum number of heartbeats queued while connecting. The stream is abandoned before the queue can fill.
 const AHEAD: usize = 256;
 
-/// openraft's handle. Dropping it ends the sending task.
+/// The handle through which openraft sends heartbeats. Dropping the handle ends the sending task.
 pub(crate) struct Heartbeats {
     requests: mpsc::Sender<Append>,
     latest: watch::Receiver<Option<Latest>>,
@@ -50,7 +50,8 @@ impl Heartbeats {
         let mut own = self.latest.clone();
         own.mark_unchanged();
         self.requests.send(request).await.map_err(|_| ENDED)?;
-        // Wait briefly, so that a nearby node answers before the next heartbeat, however often reads request one.
+        // Wait briefly for the answer. A nearby node then answers each heartbeat before the next one is sent, even if
+        // reads request heartbeats very often.
         let answered = async {
             while own.changed().await.is_ok() && !own.borrow().as_ref().is_some_and(|it| it.is_last)
             {

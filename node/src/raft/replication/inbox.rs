@@ -130,7 +130,7 @@ mod tests {
     use crate::security::{Security, certificates};
     use crate::store::{DataDir, LogStore, Network, StateStore, TrustFile};
 
-    /// A node that is in no membership, and so sends nothing.
+    /// Creates a node that is not in any membership, and therefore sends nothing.
     async fn follower(path: &std::path::Path) -> (Inbox, StateStore) {
         let dir = DataDir::open(path, Arc::new(|fault| panic!("{fault}"))).unwrap();
         let ((store, rows), (log, start)) =

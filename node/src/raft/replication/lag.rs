@@ -1,14 +1,14 @@
 //! Decides whether a follower has caught up with its leader.
 //!
 //! As in the Raft dissertation, section 4.2.1, a node catches up in rounds. A round ends when the node has applied
-//! everything that was committed at its start. The node has caught up once a round is short.
+//! everything that was committed when the round began. The node has caught up once a round is short.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// The longest round for a node that keeps up: several round trips at the maximum distance.
+/// A node has caught up if a round takes at most this long. Allows several round trips at the maximum distance.
 const ROUND_MAX: Duration = Duration::from_secs(2);
 /// If the leader is silent for this long, earlier rounds no longer count.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -35,14 +35,14 @@ impl Lag {
         self.heard_at(runtime::now(), committed, applied);
     }
 
-    /// Notes that a snapshot up to an index is arriving.
+    /// Records that this node is receiving a snapshot that covers the log up to `index`.
     pub(crate) fn awaits_snapshot(&self, index: u64) {
         let mut rounds = locked(&self.0);
         let committed = rounds.map_or(index, |rounds| rounds.committed.max(index));
         *rounds = Some(Rounds::first(runtime::now(), committed));
     }
 
-    /// The leader's commit index; `None` if this node has caught up.
+    /// Returns the leader's commit index if this node is behind, and `None` if this node has caught up.
     pub(crate) fn behind(&self, applied: u64) -> Option<u64> {
         self.behind_at(runtime::now(), applied)
     }

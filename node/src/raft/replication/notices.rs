@@ -1,8 +1,8 @@
 //! Decides when followers are told about commits.
 //!
 //! Whenever openraft has nothing else to send, it announces a commit with an empty append, called a notice. Notices
-//! account for 4 of the 9 messages of a lone write. The next entry carries the same information, so a notice is held
-//! back until the next entry. The exception is a follower that needs the notice for a read or for its watches
+//! account for 4 of the 9 messages of an isolated write. The next entry carries the same information, so a notice is
+//! held back until the next entry. A notice is not held back from a follower that needs it for a read or for watches
 //! ([`Interest`]).
 
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use crate::runtime::{self, Instant, watch};
 
 /// Maximum delay of a notice. This is longer than a nearby client needs to send its next write.
 const WAIT_MAX: Duration = Duration::from_millis(1);
-/// A longer gap between entries ends a burst.
+/// A burst of entries ends when the gap between two entries exceeds this time.
 const BURST_GAP_MAX: Duration = Duration::from_millis(10);
 /// Once this many entries of a burst have matched no watch, the next entry is unlikely to match one.
 const UNWATCHED_MAX: u32 = 32;
@@ -26,7 +26,7 @@ pub(crate) struct Notices(watch::Sender<Awaited>);
 
 #[derive(Default)]
 struct Awaited {
-    /// A follower is waiting to learn that this index is committed.
+    /// An index whose commit a follower is waiting to hear about.
     index: u64,
     /// The followers that wait for every commit.
     watched: BTreeSet<u64>,
@@ -87,7 +87,8 @@ impl Notices {
     }
 }
 
-/// Whether a follower's watches need a notice of each commit. They need none during a long burst of unwatched writes.
+/// Tracks whether a follower's watches need a notice of each commit. No notices are needed during a long burst of
+/// writes that match no watch.
 #[derive(Default)]
 pub(crate) struct Interest {
     applied_at: Option<Instant>,

@@ -88,8 +88,8 @@ impl Outbox {
         self.node.peers.shared_link(self.target)
     }
 
-    /// Sends the term changes that a snapshot hides. A node with a different history then stops before the snapshot
-    /// overwrites that history.
+    /// Sends the term changes in the entries that a snapshot replaces. A node with a different history then stops
+    /// before the snapshot overwrites that history.
     async fn name_terms(&mut self, vote: Vote, leader_commit: Option<LogId>) -> Result<(), String> {
         let ids = self.node.log.purged_terms();
         let roster = Arc::clone(self.node.peers.roster());

@@ -1,8 +1,8 @@
 //! Tracks outgoing snapshot transfers, and the part of the log that they still need.
 //!
 //! A node that installs a snapshot continues with the next entry. Meanwhile the other nodes keep writing, taking
-//! snapshots and purging. Without a hold on the log, the node would find that entry purged and need another snapshot,
-//! forever if writes are fast enough (N3).
+//! snapshots and purging. A hold keeps the leader from purging that entry. Without the hold, the node would need
+//! another snapshot. If writes are fast enough, the node would never catch up (N3).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// How long the log is held for one node, from the start of its transfer. The time is enough for the largest state. The
-/// limit keeps the log held for a slower node from filling the disk.
+/// Maximum time that the log is held for one node, counted from the start of the transfer. The time is enough to
+/// transfer the largest state. Without a limit, the log held for a slower node could fill the disk.
 const HOLD_MAX: Duration = Duration::from_secs(600);
-/// How long the log is held for a node that no longer answers. Enough for a node to restart.
+/// How long the log is held for a node that no longer answers. The time is enough for a node to restart.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// The transfers of one node.
@@ -40,7 +40,7 @@ struct Transfer {
     under_way: bool,
 }
 
-/// One transfer. Dropping it ends the transfer, successful or not, but its hold on the log remains.
+/// A transfer in progress. Dropping this value ends the transfer, successful or not. The hold on the log remains.
 pub(crate) struct UnderWay {
     transfers: Transfers,
     node: u64,
@@ -54,7 +54,8 @@ impl Transfers {
         UnderWay { transfers: self.clone(), node }
     }
 
-    /// Whether this attempt got further than the earlier ones. A node that is down is retried ten times a second.
+    /// Records the stage of a transfer attempt, and returns whether the attempt got further than all earlier ones.
+    /// Attempts are frequent: a node that is down is retried ten times a second.
     pub(crate) fn advance(&self, node: u64, term: u64, stage: Stage) -> bool {
         let mut attempts = locked(&self.attempts);
         let is_further = attempts.get(&node).is_none_or(|before| *before < (term, stage));

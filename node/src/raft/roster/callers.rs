@@ -62,8 +62,8 @@ pub(crate) enum Unwelcome {
 }
 
 impl Roster {
-    /// Checks that a call is for this node and from a member. `leads` means that this node is the leader, and so knows
-    /// all members.
+    /// Checks that a call is addressed to this node and comes from a member. `leads` means that this node is the
+    /// leader, and therefore knows all members.
     pub(crate) fn admit(&self, caller: &Caller, asks: Asks, leads: bool) -> Result<(), Unwelcome> {
         let own = self.own.node_id;
         let is_allowed = match asks {

@@ -1,9 +1,9 @@
 //! Delays elections to suit the measured round-trip times.
 //!
-//! openraft's election timeouts are fixed, and between distant nodes they expire before an answer can arrive. But every
-//! election begins with a pre-vote, and a pre-vote changes nothing. So a pre-vote that is too early for the measured
-//! links is not sent, and openraft tries again later. Between nearby nodes, the election timeouts are always longer
-//! than this delay.
+//! openraft's election timeouts are fixed. Between distant nodes, the timeouts expire before an answer can arrive.
+//! However, every election begins with a pre-vote, and a pre-vote changes nothing. So this module drops a pre-vote that
+//! is too early for the measured round-trip times, and openraft tries again later. Between nearby nodes, the election
+//! timeouts are always longer than the delay that this module requires.
 //!
 //! Only liveness depends on this module.
 
@@ -34,9 +34,9 @@ struct Inner {
     asked: BTreeMap<u64, Instant>,
     /// When this node last granted a pre-vote to a node with a lower id.
     yielded: Option<Instant>,
-    /// For each candidate, the last term in which this node yielded to it, and how many times.
+    /// For each candidate: the last term in which this node yielded to it, and the number of yields in that term.
     yields: BTreeMap<u64, (u64, u32)>,
-    /// The last term in which this node stood for election, and in how many terms it has stood.
+    /// The last term in which this node stood for election, and the number of terms in which it has stood.
     campaigns: (u64, u64),
 }
 
@@ -63,7 +63,7 @@ impl Candidacy {
         may_ask
     }
 
-    /// Notes that a voter is asked for its vote in a term.
+    /// Records that this node has asked `voter` for its vote in `term`.
     pub(crate) fn stands(&self, voter: u64, term: u64) {
         let mut inner = locked(&self.0);
         inner.asked.insert(voter, runtime::now());
@@ -72,7 +72,7 @@ impl Candidacy {
         }
     }
 
-    /// Notes that this node has granted a pre-vote for a term to a node with a lower id.
+    /// Records that this node has granted a pre-vote for `term` to a candidate with a lower id.
     pub(crate) fn yields(&self, candidate: u64, term: u64) {
         let mut inner = locked(&self.0);
         let before = inner.yields.get(&candidate).filter(|(asked, _)| *asked == term);
@@ -83,8 +83,8 @@ impl Candidacy {
         }
     }
 
-    /// Whether a pre-vote sent at `sent` has crossed one from a node with a lower id. If both nodes stood for election,
-    /// they would split the vote.
+    /// Whether this node has granted a pre-vote to a node with a lower id since sending its own pre-vote at `sent`. If
+    /// both nodes stood for election, they would split the vote.
     pub(crate) fn has_yielded_since(&self, sent: Instant) -> bool {
         locked(&self.0).yielded.is_some_and(|yielded| yielded > sent)
     }

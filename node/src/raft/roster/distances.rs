@@ -1,7 +1,8 @@
-//! Tracks the round-trip time to each other member, and whether calls reach it.
+//! Tracks the round-trip time to each other member, and whether calls reach that member.
 //!
-//! `health::survey` measures the round trips. Every timeout for another node is derived from them here, so distance
-//! needs no configuration, and one distant node does not lengthen the timeouts between nearby ones.
+//! `health::survey` measures the round trips. This module derives every timeout for another node from those
+//! measurements. Distance therefore needs no configuration, and one distant node does not lengthen the timeouts between
+//! nearby nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -11,13 +12,13 @@ use crate::runtime::{self, Instant, locked};
 
 /// The round-trip time assumed for a link without a recent measurement: the longest that Holdfast supports.
 const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
-/// A slower answer indicates a stalled process, not a distant one.
+/// Maximum plausible round-trip time. A slower answer indicates a stalled process, not a distant one.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The median of three samples ignores one late answer, and adapts to a new delay within two samples.
 const SAMPLES: usize = 3;
 /// How long a measurement stays valid. A node that was away for longer may have moved.
 const MEASURED_FOR: Duration = Duration::from_secs(10);
-/// The round trips of a first call: TCP, TLS and `Hello`.
+/// Number of round trips that a first call needs, for TCP, TLS and `Hello`.
 pub(crate) const DIAL_TRIPS: u32 = 3;
 
 /// The links from this node to the others.
@@ -27,12 +28,12 @@ pub(crate) struct Distances(Mutex<BTreeMap<u64, Link>>);
 /// The calls from this node to one other node.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
-    /// Newest last.
+    /// The measured round-trip times, newest last.
     samples: VecDeque<Duration>,
     measured_at: Instant,
-    /// When the current run of successful calls, or of failed calls, began.
+    /// When the current streak of successful calls or of failed calls began.
     pub(crate) since: Instant,
-    /// When the last call began; `None` if that call succeeded.
+    /// When the last call began, if that call failed; `None` if it succeeded.
     pub(crate) failed_at: Option<Instant>,
     /// The last error, kept even after the link recovers. Empty if no call has failed.
     pub(crate) last_error: String,
@@ -80,7 +81,7 @@ impl Distances {
         self.round_trip(node).unwrap_or_default() * trips
     }
 
-    /// The timeout for a call to a node. The call needs the time `work`, plus `trips` round trips.
+    /// The timeout for a call to a node. `work` is the processing time, and `trips` is the number of round trips.
     pub(crate) fn patience(&self, node: u64, work: Duration, trips: u32) -> Duration {
         work + with_jitter(self.round_trip(node).unwrap_or(ROUND_TRIP_ASSUMED)) * trips
     }
@@ -90,7 +91,7 @@ impl Distances {
         runtime::now() + self.patience(node, work, trips)
     }
 
-    /// Like [`Distances::patience`], for work that may involve any responsive node.
+    /// Like [`Distances::patience`], but for work that may involve any responsive node.
     pub(crate) fn patience_for_any(&self, work: Duration, trips: u32) -> Duration {
         let farthest = locked(&self.0).values().filter_map(Link::round_trip).max();
         work + with_jitter(farthest.unwrap_or_default()) * trips

@@ -1,9 +1,10 @@
-//! Records which nodes follow this leader, and as of when.
+//! Records which nodes follow this leader, and when each was last known to do so.
 //!
 //! A read is answered once a quorum has followed the leader after the read began. openraft's own record is too inexact
 //! for reads. openraft attributes an answer to the last append that ends with the same entry (0.10.0-alpha.37,
 //! `InflightAppendQueue::drain_acked`). Also, [`heartbeats`](crate::raft::replication::heartbeats) passes late answers
-//! to openraft as if they were new. Here an answer counts only for the time and the term of its own append.
+//! to openraft as if they were new. This module credits an answer only with the send time and the term of the append
+//! that it answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -19,7 +20,7 @@ pub(crate) struct Followed {
     changed: Notify,
 }
 
-/// The appends of one term to one node.
+/// What this leader knows about its appends to one node in one term.
 #[derive(Clone, Debug)]
 pub(crate) struct Contact {
     term: u64,
@@ -29,12 +30,13 @@ pub(crate) struct Contact {
     pub(crate) heard: Instant,
     /// Why heartbeats have failed since `heard`.
     pub(crate) error: Option<String>,
-    /// Since when and why sending entries has failed, although heartbeats succeed. Entries use a separate connection.
+    /// When sending entries began to fail, and why. Heartbeats may still succeed, because entries use a separate
+    /// connection.
     pub(crate) entries_error: Option<(Instant, String)>,
 }
 
 impl Followed {
-    /// Notes that the leader of a term sends appends to a node.
+    /// Records that this node, as the leader of `term`, is sending appends to `node`.
     pub(crate) fn addressed(&self, node: u64, term: u64) {
         self.update(node, term, |_| {});
     }
@@ -68,7 +70,7 @@ impl Followed {
         locked(&self.contacts).get(&node).filter(|contact| contact.term == term).cloned()
     }
 
-    /// Waits until a majority of each voter set has accepted this node as the leader of a term, after a given instant.
+    /// Waits until a majority of each voter set has accepted an append of `term` that this node sent after `moment`.
     pub(crate) async fn after(
         &self,
         moment: Instant,

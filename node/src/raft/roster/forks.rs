@@ -1,4 +1,4 @@
-//! What greetings have reported about copied directories and forks, kept for `rejoin::fork`.
+//! Information from greetings about copied directories and forks, kept for `rejoin::fork`.
 
 use std::sync::Mutex;
 
@@ -20,7 +20,7 @@ impl Forks {
         locked(&self.0).has_met_copy = true;
     }
 
-    /// Whether a member in doubt has answered since the last call.
+    /// Whether a member in doubt has answered since this function was last called.
     pub(crate) fn take_met_copy(&self) -> bool {
         std::mem::take(&mut locked(&self.0).has_met_copy)
     }
@@ -29,12 +29,12 @@ impl Forks {
         locked(&self.0).invitation = Some(fork);
     }
 
-    /// A fork of this cluster that was announced since the last call.
+    /// Returns a fork of this cluster that was announced since this function was last called.
     pub(crate) fn take_invitation(&self) -> Option<Fork> {
         locked(&self.0).invitation.take()
     }
 
-    /// A description for the operator of what the moved nodes are waiting for.
+    /// Describes to the operator what the moved nodes are waiting for.
     pub(crate) fn waits(&self) -> Option<String> {
         locked(&self.0).waits.clone()
     }

@@ -121,8 +121,8 @@ impl Roster {
                 Stranger::Starting { node }
             });
         }
-        // Check before making any call. A leader with a rolled-back disk must not get this member's vote or truncate
-        // the member's log.
+        // Check for own data loss before making any call. If this node's disk was rolled back, this node must not get
+        // the member's vote or truncate the member's log.
         if let Some(lost) = self.loss_in_answer(answer) {
             self.forget(&lost);
             return Err(Stranger::Witness { node: meant });

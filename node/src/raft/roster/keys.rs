@@ -37,11 +37,13 @@ impl Roster {
         locked(&self.vouched).keys.extend(keys.into_iter().filter(|(_, key)| !key.is_empty()));
     }
 
-    /// Whether to trust an answer whose sender has proved `answer.key`. Learns the members from a trusted answer.
+    /// Whether to trust an answer whose sender has proved that it owns `answer.key`. If the answer is trusted, also
+    /// records the members that it lists.
     pub(crate) fn believe(&self, answer: &peer::HelloResponse) -> bool {
         let holder = self.holder(&answer.key);
         if answer.cluster_id != self.own.cluster_id {
-            // A newcomer claims no identity, and a recovered cluster has the key of the surviving node.
+            // Trust a newcomer, which claims no identity. Also trust a known key, because a recovered cluster keeps the
+            // key of the surviving node.
             return (answer.cluster_id.is_empty() && answer.node_id == 0) || holder.is_some();
         }
         if holder != Some(answer.node_id) {

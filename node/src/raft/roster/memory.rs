@@ -1,6 +1,6 @@
 //! What nodes remember about each other, and how these memories reveal a rolled-back directory.
 //!
-//! For each other node, a node remembers the latest start and the end of the log. The leader learns the log ends from
+//! A node remembers each other node's latest start and the end of that node's log. The leader learns the log ends from
 //! its followers' acknowledgements. Followers learn the leader's log end from the synced position that the leader
 //! reports. A start is made durable immediately. A log end is written only periodically, so after a crash a node may
 //! remember an earlier log end.
@@ -24,7 +24,7 @@ pub(crate) struct Start {
 }
 
 impl Roster {
-    /// This start, as sent in calls. A node in doubt sends a boot count of 0, which no peer records.
+    /// This node's current start, as sent in calls. A node in doubt sends a boot count of 0, which no peer records.
     pub(crate) fn start(&self) -> Start {
         let starts = if self.trust() == Trust::None { 0 } else { self.own.starts };
         Start { starts, nonce: self.own.nonce }
@@ -41,7 +41,7 @@ impl Roster {
             // Right after startup, Raft's synced position is just the stored vote, without an entry.
             (leads && last.is_some()).then_some(peer::Progress { term: leader.term, last })
         };
-        // This is set only once, because a process runs only one node.
+        // `synced` is set only once, because a process runs only one node.
         let _ = self.synced.set(Box::new(synced));
     }
 
@@ -50,12 +50,12 @@ impl Roster {
         self.synced.get()?().filter(|synced| synced.term == term)?.last
     }
 
-    /// Records what a member has acknowledged to this node as the leader of a term.
+    /// Records the log position that a member has acknowledged to this node while this node was the leader.
     pub(crate) fn note_acknowledged(&self, id: u64, acknowledged: peer::Progress) {
         self.note_had(id, self.nonce(id).unwrap_or(0), acknowledged);
     }
 
-    /// Records what a member has on disk, as reported by its process with this nonce.
+    /// Records how much log a member has on disk. `nonce` identifies the member's process that reported it.
     pub(crate) fn note_had(&self, id: u64, nonce: u64, progress: peer::Progress) {
         let (term, Some(last)) = goes_to(progress) else { return };
         let mut known = self.write();
@@ -65,20 +65,20 @@ impl Roster {
         }
     }
 
-    /// Persists the members' known log ends. Blocks on the disk if any has changed.
+    /// Persists the members' known log ends. Blocks on the disk if a log end has changed.
     pub(crate) fn save_logs(&self) -> io::Result<()> {
         let heard = self.members().into_keys().filter_map(|id| Some((id, self.memory(id)?)));
         self.dir.hear_all(&heard.collect::<Vec<_>>())
     }
 
-    /// The data that this node has lost, according to another node's greeting. A node in doubt ignores what greetings
-    /// claim, and considers only answers.
+    /// Describes the data that this node has lost, according to another node's greeting. A node in doubt ignores what
+    /// greetings claim, and considers only answers.
     pub(crate) fn own_loss(&self, heard: Option<&peer::Heard>) -> Option<String> {
         self.loss(heard.filter(|_| self.trust() != Trust::None)?)
     }
 
-    /// The data that this node has lost, according to an answer. A node in doubt believes only the leader of a quorum,
-    /// because the node's old copy may still be needed for a fork.
+    /// Describes the data that this node has lost, according to an answer. A node in doubt believes only a leader that
+    /// has a quorum, because the doubted directory may still be needed for a fork.
     pub(crate) fn loss_in_answer(&self, answer: &peer::HelloResponse) -> Option<String> {
         let is_final = answer.standing.as_ref().is_none_or(|it| it.leader_id == answer.node_id);
         self.loss(answer.heard.as_ref().filter(|_| is_final || self.trust() != Trust::None)?)
@@ -150,10 +150,11 @@ impl Roster {
     }
 }
 
-/// What a directory lacks compared with what its node was known to have.
+/// Describes the data that a directory lacks, compared with what its node was known to have.
 ///
 /// A rolled-back directory resumes its boot count from the earlier state, and so reuses a count that other nodes have
-/// already seen. Without a restart, the log reveals a rollback, because a log only grows under the leader of one term.
+/// already seen. If the node has not restarted, the log reveals the rollback, because a log never shrinks while the
+/// same leader and term last.
 pub(super) fn forgotten(
     now: Start,
     began_at: Option<peer::Progress>,
@@ -171,7 +172,7 @@ pub(super) fn forgotten(
         ));
     }
     let (had, has) = (heard.acknowledged?, began_at?);
-    // This node may learn of a member's start before it learns of that start's log.
+    // Compare the logs even for a known start, because this node may learn of a start before it learns of the log.
     let is_less = now.nonce != heard.acknowledged_by && goes_to(has) < goes_to(had);
     is_less.then(|| shortened(had, has))
 }

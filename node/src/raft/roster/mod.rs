@@ -71,13 +71,13 @@ pub(crate) struct Roster {
     /// Whether all members support feature level 2. If so, calls that name no target are refused.
     is_strict: AtomicBool,
     trust: RwLock<Trust>,
-    /// The cluster that was recovered from this one. Set once that cluster has answered at a member's address.
+    /// The cluster that was recovered from this cluster. Set when the recovered cluster answers at a member's address.
     pub(crate) successor: OnceLock<String>,
     /// For each member, the last message logged about another node answering in its place.
     told: Mutex<BTreeMap<u64, String>>,
     /// Incremented whenever a member is seen to have restarted.
     renewed: watch::Sender<u64>,
-    /// Which nodes are known to follow this node, and as of when.
+    /// Which nodes follow this node, and when each was last known to do so.
     pub(crate) followed: Followed,
     pub(crate) notices: Notices,
     pub(crate) distances: Distances,
@@ -104,7 +104,7 @@ struct Known {
     member: Member,
     /// Other endpoints where the member was found or reported, newest first.
     elsewhere: Vec<String>,
-    /// How much log the member has on disk, as it has reported to this process as a follower or as the leader.
+    /// How much log the member has on disk. The member reports this position as either follower or leader.
     had: Option<Had>,
 }
 
@@ -138,12 +138,12 @@ impl Roster {
 
     /// Records what this node has on disk. Must be called before the node sends any message.
     pub(crate) fn begin(&self, began_at: peer::Progress, applied: &Arc<Applied>) {
-        // This is called only once, because a process has only one boot.
+        // `begin` is called only once, because a process has only one boot.
         let _ = self.began_at.set(began_at);
         let _ = self.applied.set(Arc::clone(applied));
     }
 
-    /// From now on, ignores and refuses nodes whose release does not check the target of a call.
+    /// Makes this node ignore and refuse nodes whose release does not check the target of a call.
     pub(crate) fn be_strict(&self) {
         self.is_strict.store(true, Ordering::Relaxed);
     }
@@ -153,8 +153,8 @@ impl Roster {
         *self.trust.write().expect("no code panics while it holds this lock") = trust;
     }
 
-    /// Records that this node has lost data that it promised to keep. From now on it neither votes nor stores anything,
-    /// even after a restart.
+    /// Records that this node has lost data that it promised to keep. From now on the node neither votes nor stores
+    /// anything, even after a restart.
     pub(crate) fn forget(&self, what: &str) {
         if let Err(error) = self.dir.set_forgot(what) {
             tracing::error!("cannot record that this directory has lost data: {error}");
@@ -226,7 +226,8 @@ impl Roster {
         endpoints
     }
 
-    /// The possible endpoints of all members, except this node's own. Each comes with a member that was seen there.
+    /// The possible endpoints of all members except this node. Each endpoint is paired with a member that was seen
+    /// there.
     pub(crate) fn places(&self) -> Vec<(String, u64)> {
         let mut places = BTreeMap::new();
         for id in self.members().into_keys() {

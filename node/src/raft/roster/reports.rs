@@ -10,10 +10,11 @@ use super::distances::Distances;
 use crate::monitoring::words::millis;
 use crate::runtime::{self, Instant, locked};
 
-/// How long a report stays valid. Even a report that a third node relays at the maximum distance arrives sooner.
+/// How long a report stays valid. A report arrives within this time even if a third node relays it over the maximum
+/// distance.
 const AGE_MAX: Duration = Duration::from_millis(3500);
 
-/// Reports by the node that made them.
+/// The latest reports, keyed by the node that made each report.
 #[derive(Default)]
 pub(crate) struct Reports(Mutex<BTreeMap<u64, Kept>>);
 
@@ -24,8 +25,8 @@ struct Kept {
 }
 
 impl Reports {
-    /// Stores those reports of an answer that are newer than the stored reports. The whole round trip is added to each
-    /// report's age, so that relaying a report never makes it younger.
+    /// Stores each report in an answer, if the report is newer than the stored one. The whole round trip is added to
+    /// each report's age, so that relaying never makes a report look newer.
     pub(crate) fn take_in(&self, answer: peer::ReportResponse, round_trip: Duration) {
         let mut kept = locked(&self.0);
         kept.retain(|_, kept| kept.age() < AGE_MAX);

@@ -113,14 +113,14 @@ fn an_answer_counts_only_from_whom_was_asked() {
     let (one, two, three) = (roster(&dir, 1, 1), roster(&dir, 2, 1), roster(&dir, 3, 1));
     let answer = two.answer(&one.greeting(Some(2)));
     assert_eq!(one.recognise(2, "n2:7481", &answer), Ok(()));
-    // Until a node has read its log, it is unknown whether it has kept its promises.
+    // Until a node has read its log, nobody can tell whether the node has lost data.
     let early = peer::HelloResponse { began_at: None, ..answer };
     assert_eq!(one.recognise(2, "n2:7481", &early), Err(Stranger::Starting { node: 2 }));
-    // A leader that reaches itself must not count that as a second copy.
+    // A leader whose call reaches the leader itself must not count the answer as a second copy.
     let itself = one.answer(&one.greeting(Some(2)));
     let stranger = one.recognise(2, "here:7481", &itself);
     assert!(matches!(stranger, Err(Stranger::OtherNode { found: 1, meant: 2, .. })));
-    // If a node answers at another node's address, it is looked for at that address from now on.
+    // If a node answers at another node's address, later calls look for the answering node at that address.
     let answer = three.answer(&one.greeting(Some(2)));
     assert!(one.recognise(2, "n2:7481", &answer).is_err());
     assert_eq!(one.endpoints(3), ["n2:7481", "n3:7481"]);
@@ -140,7 +140,7 @@ fn an_older_directory_is_noticed_by_its_number_of_starts() {
     assert_eq!(one.recognise(2, "n2:7481", &at_start(4)), Ok(()));
     let forgetful = one.recognise(2, "n2:7481", &at_start(3));
     assert!(matches!(forgetful, Err(Stranger::Forgetful { node: 2, .. })), "{forgetful:?}");
-    // The node learns of its data loss from the greeting, even after the greeting node has restarted.
+    // The node learns of its data loss from the greeting, even if the greeting's sender has restarted.
     drop(one);
     let one = roster(&dir, 1, 2);
     let two = Roster::new(own(2, 3), one.dir.clone());
@@ -159,7 +159,7 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
         acknowledged,
         acknowledged_by: 4,
     };
-    // The loss is also detected if this start became known before its log did.
+    // The loss is also detected if the node's start became known before its log position did.
     let lost = |has, had| {
         let lost = [4, 5].map(|starts| forgotten(now, has, &heard(had, starts)).is_some());
         assert_eq!(lost[0], lost[1]);
@@ -177,8 +177,8 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
     assert_eq!(forgotten(now, Some(progress(3, 99)), &itself), None);
 }
 
-// Regression test: copies that waited for a leader accused their originals of data loss. The nodes that had met the
-// copies made the same accusation.
+// Regression test: nodes on copied directories accused the original nodes of data loss while waiting for a leader. The
+// nodes that had met the copies made the same accusation.
 #[test]
 fn a_node_in_doubt_leaves_no_trace_and_accuses_nobody() {
     let dir = tempfile::tempdir().expect("a directory");

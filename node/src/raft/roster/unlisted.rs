@@ -1,8 +1,8 @@
 //! Members that are missing from the directory of a node in doubt.
 //!
 //! A node in doubt stores nothing until it has asked the leader, so its log does not show which nodes joined later. The
-//! node learns about later members from the members that it knows. If those are all gone, it learns from the nodes that
-//! greet it.
+//! node learns about later members from the members that it knows. If all known members are gone, the node learns from
+//! the nodes that greet it.
 
 use holdfast_proto::peer;
 
@@ -10,7 +10,7 @@ use super::Roster;
 use crate::raft::types::Member;
 use crate::runtime::locked;
 
-/// Maximum number of unlisted nodes to remember. One live node is enough, because it reports the others.
+/// Maximum number of unlisted nodes to remember. One live node is enough, because that node reports the others.
 pub(super) const UNLISTED_MAX: usize = 16;
 
 impl Roster {
@@ -33,7 +33,7 @@ impl Roster {
         let mut unlisted = locked(&self.unlisted);
         unlisted.insert(id, member(incarnation, endpoint));
         if unlisted.len() > UNLISTED_MAX {
-            // The lowest id is usually the oldest node.
+            // Drop the lowest id, which usually belongs to the oldest node.
             unlisted.pop_first();
         }
     }

@@ -1,8 +1,8 @@
 //! A snapshot as Raft passes it around: a state, and the location of the bodies that the state refers to.
 //!
-//! The rows are shared with the state that they come from, and bodies are not copied. The bodies of a local image stay
-//! in this node's store, which keeps them as long as the image exists. The bodies of an image from another node are in
-//! the state that is being built from that image.
+//! An image shares its rows with the state that it was taken from, and does not copy bodies. The bodies of a local
+//! image stay in this node's store, which keeps them as long as the image exists. The bodies of an image from another
+//! node are in the state that is being built from that image.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ const ROW_BYTES: u64 = 16;
 /// A new database takes up to this many times the size of its rows and bodies.
 const FRESH_TIMES: u64 = 3;
 
-/// The maximum disk space of a new generation with `bytes` bytes in `rows` rows.
+/// Upper limit on the disk space of a new generation that holds `rows` rows with a total size of `bytes`.
 pub(crate) fn fresh_bytes(bytes: u64, rows: usize) -> u64 {
     FRESH_TIMES * (bytes + rows as u64 * ROW_BYTES)
 }
@@ -33,7 +33,7 @@ pub(crate) struct Image {
 enum Bodies {
     Kept {
         store: StateStore,
-        /// The pin is only held to keep the bodies, and is never read.
+        /// The pin is never read. Holding it keeps the bodies from being deleted.
         _pin: Arc<Pin>,
     },
     /// `None` once the image is installed.
@@ -45,7 +45,7 @@ fn damaged(what: impl std::fmt::Display) -> io::Error {
 }
 
 impl Image {
-    /// The image of a local state. The pin keeps the state's bodies.
+    /// Creates the image of a local state. The pin keeps the state's bodies from being deleted.
     pub(crate) fn kept(state: State, store: StateStore, pin: Pin) -> Image {
         Image { state, bodies: Bodies::Kept { store, _pin: Arc::new(pin) } }
     }
@@ -68,7 +68,6 @@ impl Image {
         Ok(Image { state, bodies: Bodies::Arrived(Arc::new(Mutex::new(Some(building)))) })
     }
 
-    /// The state.
     pub(crate) fn state(&self) -> &State {
         &self.state
     }

@@ -22,8 +22,8 @@ use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::runtime::{self, locked};
 use crate::store::{LogStart, LogStore};
 
-/// Maximum bytes of entries per read, so that a message to a follower stays far below the 16 MiB that peers accept. A
-/// read always returns at least one entry (at most 9 MiB).
+/// Maximum total size of the entries in one read, in bytes. The limit keeps a message to a follower far below the 16
+/// MiB that peers accept. A read always returns at least one entry (at most 9 MiB).
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// The log of one node, as openraft sees it.
@@ -95,10 +95,10 @@ impl Log {
         peer::Progress { term, last: cached.last.map(crate::raft::convert::log_id_to_wire) }
     }
 
-    /// The entries of a range, as many as fit.
+    /// Reads as many entries of a range as fit in `bytes_max`.
     async fn entries(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let read = || decode_all(self.store.read(range.clone(), bytes_max)?);
-        // Older entries are read from disk, which must not delay heartbeats.
+        // Older entries come from disk, and the disk read must not delay heartbeats.
         if range.start < self.store.in_memory_from() {
             runtime::in_place(read).await
         } else {
@@ -240,7 +240,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let mark = {
             let mut cached = locked(&self.cached);
-            // A snapshot's entry may count as committed before the log has been purged up to it.
+            // A snapshot's last entry may count as committed before the log is purged up to that entry.
             let is_here = |id: &LogId| cached.last.is_some_and(|last| id.index <= last.index);
             let committed = cached.committed.filter(is_here).max(cached.purged);
             cached.purged = Some(upto);
@@ -249,7 +249,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             }
             cached.terms.purge(upto, committed)
         };
-        // Nothing waits for a purge. Any leftovers are purged again after a restart.
+        // Nothing waits for a purge. If entries are left over, they are purged again after a restart.
         self.store.purge_to(upto.index, mark, Box::new(|_| ()));
         Ok(())
     }

@@ -35,11 +35,11 @@ use crate::store::{Building, Pin, Pins, Row, RowChange, StateStore};
 /// Maximum number of ready entries in one run. Answers are sent after the run, so this limits how long the first entry
 /// waits for the last.
 const APPLY_RUN_MAX: usize = 64;
-/// A run of entries also ends at this many changes, or at the byte limit below. The store cannot split a run, and the
-/// store's batches must be short.
+/// A run of entries also ends once it reaches this many changes, or the byte limit below. The store cannot split a run,
+/// and the store's batches must be short.
 const APPLY_CHANGES_MAX: usize = 2048;
 const APPLY_BYTES_MAX: usize = 1 << 20;
-/// Digests are recorded at multiples of this index, so that all nodes record the same ones.
+/// Digests are recorded at log indexes that are multiples of this number, so all nodes use the same indexes.
 const DIGEST_EVERY: u64 = 256;
 /// How many digests are kept.
 const DIGESTS_MAX: usize = 64;
@@ -62,7 +62,7 @@ impl Applied {
         self.state.read().expect("no code panics while it holds this lock").clone()
     }
 
-    /// The newest applied state, and a pin that keeps its bodies.
+    /// The newest applied state, and a pin that keeps the state's bodies from being deleted.
     pub(crate) fn pinned(&self) -> (State, Pin) {
         let state = self.state.read().expect("no code panics while it holds this lock");
         let pin = self.pins.pin(applied_index(&state));
@@ -106,7 +106,6 @@ impl Applied {
         self.history_mut().fit(quota_bytes);
     }
 
-    /// The number of watches.
     pub(crate) fn watches(&self) -> usize {
         self.history().watches()
     }
@@ -127,8 +126,8 @@ impl Applied {
         self.publish_behind_history(state, marked);
     }
 
-    /// Publishes an installed state, which has no history. Returns the replaced state, because dropping that state may
-    /// free all of its rows.
+    /// Publishes an installed state, which has no history. Returns the replaced state instead of dropping it, because
+    /// the drop may have to free all of that state's rows.
     fn publish_installed(&self, state: State) -> State {
         let marked = self.history_mut().restart(state.header().revision);
         self.publish_behind_history(state, marked)
@@ -163,7 +162,7 @@ pub(crate) fn applied_index(state: &State) -> u64 {
     state.header().applied.map_or(0, |position| position.index)
 }
 
-/// The state that the rows of a store describe; a new store has no rows.
+/// Builds the state from the rows of a store. A new store has no rows.
 pub(crate) fn load_state(rows: Vec<Row>) -> Result<State, Fault> {
     if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) }
 }
@@ -185,7 +184,7 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// Builds the state from the store's rows and verifies it.
+    /// Builds the state from the store's rows, and verifies the state.
     pub(crate) fn new(store: StateStore, rows: Vec<Row>) -> Result<StateMachine, Fault> {
         let state = load_state(rows)?;
         let (index, _) = watch::channel(applied_index(&state));
@@ -206,7 +205,7 @@ impl StateMachine {
         Arc::clone(&self.applied)
     }
 
-    /// Applies the first entries of a run, stores and publishes the result, and answers them.
+    /// Applies the first entries of a run, stores and publishes the result, and answers those entries.
     async fn apply_run(
         &self,
         run: &mut std::vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
@@ -241,8 +240,8 @@ impl StateMachine {
             is_new: change.is_new,
         };
         let rows = changes.iter().map(row).collect();
-        // This task is the only writer, so a store that is not full now will not block. Moving this thread's other
-        // tasks to another thread costs more than most writes.
+        // This task is the only writer, so a store that is not full now will not block. Avoid `in_place` in that case,
+        // because moving this thread's other tasks to another thread costs more than most writes.
         if self.store.is_full() {
             runtime::in_place(|| self.store.write(rows, bodies, header, index)).await?;
         } else {

@@ -16,7 +16,8 @@ use crate::store::{Hash, LogStart, LogStore, StateStore};
 
 /// How much of the log is read at a time, in bytes.
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// How many of the last entries are searched for a timestamp. Election and membership entries have none.
+/// Number of entries at the end of the log that are searched for a timestamp. Election and membership entries have no
+/// timestamp.
 const DATED_WITHIN: u64 = 64;
 
 /// A state in memory that is ahead of the stored one.
@@ -80,7 +81,8 @@ impl Replayed {
     }
 }
 
-/// An entry's time, if any. Also `None` for an undecodable batch; applying the batch reports that error.
+/// An entry's time, if it has one. Returns `None` for an undecodable batch, because applying the batch reports the
+/// error.
 fn time(entry: &Entry) -> Option<u64> {
     let EntryPayload::Normal(batch) = &entry.payload else { return None };
     holdfast_machine::Entry::decode(&batch.0).ok().map(|batch| batch.wall_ms)

@@ -13,7 +13,7 @@ use std::io;
 use crate::raft::codec;
 use crate::raft::types::LogId;
 
-/// How many ids of purged entries are kept, enough for 32 elections. They are stored in the header of each log file.
+/// Number of ids of purged entries to keep, enough for 32 elections. The ids are stored in each log file's header.
 const PURGED_MAX: usize = 64;
 
 /// The last entry of each term and the first entry of the next, in log order.
@@ -68,7 +68,7 @@ impl Terms {
         codec::encode(&(upto, self.up_to(upto.index))).to_vec()
     }
 
-    /// The ids up to this index.
+    /// The remembered log ids up to `index`.
     pub(super) fn up_to(&self, index: u64) -> &[LogId] {
         &self.0[..self.0.partition_point(|id| id.index <= index)]
     }
@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(terms.0, [id(1, 2), id(2, 3), id(4, 4), id(4, 6), id(5, 7), id(5, 8)]);
         let (purged, kept) = Terms::from_mark(&terms.purge(id(4, 5), Some(id(5, 8)))).unwrap();
         assert_eq!((purged, &kept.0[..]), (id(4, 5), &terms.0[..3]));
-        // A snapshot replaces the entries after the committed one.
+        // A snapshot replaces the entries after the last committed entry.
         let (_, kept) = Terms::from_mark(&terms.purge(id(7, 90), Some(id(4, 6)))).unwrap();
         assert_eq!(kept.0, [id(1, 2), id(2, 3), id(4, 4), id(4, 6)]);
     }

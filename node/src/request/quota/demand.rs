@@ -7,14 +7,14 @@ use holdfast_machine::{Command, Request, State, fenced, keyed, stm, values};
 pub(crate) struct Demand {
     /// The maximum number of bytes that the request adds to the state.
     pub(super) growth: u64,
-    /// The bytes written: the request itself, plus any value that the request partially changes.
+    /// Number of bytes written: the size of the request, plus the size of any value that the request partly changes.
     pub(super) bytes: u64,
     /// Whether the request stores data, by adding new data or by overwriting old data.
     pub(super) stores: bool,
 }
 
 impl Demand {
-    /// The demand of a request that is applied to this state.
+    /// Estimates the space that `request` needs when it is applied to `state`.
     pub(crate) fn of(request: &Request, state: &State) -> Demand {
         let growth = state.growth(request);
         let overwritten = overwrite(&request.command, state);
@@ -82,7 +82,7 @@ mod tests {
         commit(stm::Write::Put { key, codec: stm::Codec::Bytes, value })
     }
 
-    /// The demand of a command, on a state that holds what the helpers `set` and `put` write.
+    /// The space that a command needs, in a state that contains the data written by the helpers `set` and `put`.
     fn demand(command: Command) -> Demand {
         let (namespace, name, class_name) = ("default".into(), "object".into(), "Test".into());
         let object = values::Command::GetObjectId { namespace, name, class_name };

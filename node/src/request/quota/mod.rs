@@ -2,15 +2,15 @@
 //!
 //! The leader checks here before it proposes a request that grows the state. Only the leader refuses, and the refusal
 //! is not in any entry, so nodes with different settings still apply the same entries. Requests that do not grow the
-//! state (see [`State::growth`](holdfast_machine::State::growth)) continue, because there is still memory beyond the
-//! quota and disk space below the floor. `reserve` divides up that disk space.
+//! state (see [`State::growth`](holdfast_machine::State::growth)) are still accepted, because there is memory beyond
+//! the quota and disk space below the floor. `reserve` divides up the disk space below the floor.
 //!
-//! A disk can run out of inodes before it runs out of bytes. So there is also a floor for inodes: the number of files
-//! needed to fill the byte floor with the smallest values that get their own file.
+//! A disk can run out of inodes before it runs out of bytes, so there is also a floor for inodes. The inode floor is
+//! the number of files needed to fill the byte floor, using the smallest values that get their own file.
 //!
 //! Invariants:
 //! - An admitted request never takes the state beyond its quota, even if all requests in flight are applied first.
-//! - Each condition starts and ends at different thresholds, so that nothing flaps at a limit.
+//! - Each condition is set at one threshold and cleared at another, so that no condition flaps at a limit.
 
 mod demand;
 mod reserve;
@@ -26,11 +26,12 @@ use crate::store::StateStore;
 pub(crate) use demand::Demand;
 use reserve::Reserve;
 
-/// Disks are checked again once the admitted growth exceeds this fraction of the space above the floor, or of the floor
-/// itself. Another process may have filled the disks in the meantime.
+/// Disks are checked again once the admitted growth exceeds the free space above the floor divided by this number. If
+/// the floor is smaller than that free space, the floor is divided instead. The check is needed because another process
+/// may have filled the disks.
 const LOOK_SHARE: u64 = 64;
-/// Inodes for everything except large values: the log, the state, and temporary files that are renamed. A node that
-/// receives a snapshot briefly has a second state, with about ten files.
+/// Number of inodes for everything except large values: the log, the state, and temporary files that are renamed. A
+/// node that receives a snapshot briefly has a second state, which takes about ten files.
 const INODES_BESIDE: u64 = 64;
 
 /// Why there is no space for a request. The request was not proposed.
@@ -71,7 +72,7 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    /// The bytes that overwrites must leave free. This half of the reserve is kept for deletes and leases.
+    /// Number of bytes that overwrites must leave free: half of the reserve, kept for deletes and leases.
     pub(crate) fn overwrite_floor(self) -> u64 {
         self.floor_bytes / 2
     }
@@ -82,7 +83,8 @@ impl Space {
         if self.is_low { self.free_bytes / 2 } else { self.floor_bytes }
     }
 
-    /// The refusal for a low disk. Names bytes or inodes, whichever is lower relative to its floor.
+    /// The refusal for a disk that is low on space. The refusal names bytes or inodes, whichever is lower relative to
+    /// its floor.
     pub(crate) fn no_room(self) -> NoRoom {
         let Space { node, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low: _ } = self;
         let part = |free: u64, of_other: u64| u128::from(free) * u128::from(of_other);
@@ -103,7 +105,7 @@ pub(crate) struct Quota {
     disks: Mutex<Disks>,
     /// A single permit, held while this node's disk is being checked.
     looking: Arc<Semaphore>,
-    /// Notified when enough growth was admitted that the disks should be checked early.
+    /// Notified when the admitted growth is large enough to require an early check of the disks.
     look_soon: Notify,
     refused_quota: AtomicU64,
     refused_disk: AtomicU64,
@@ -127,7 +129,7 @@ struct Sums {
     finished: AtomicU64,
 }
 
-/// An admitted request, which counts as in flight until this is dropped.
+/// An admitted request. The request counts as in flight until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     growth: u64,
@@ -158,7 +160,8 @@ impl Quota {
         }
     }
 
-    /// Admits a request or returns why not. `state_bytes` returns the size of the latest applied state.
+    /// Admits a request, or returns the reason for refusing it. `state_bytes` returns the size of the latest applied
+    /// state.
     pub(crate) fn admit(
         &self,
         demand: Demand,
@@ -232,15 +235,15 @@ impl Quota {
         self.sums.finished.load(Ordering::Acquire)
     }
 
-    /// Updates the admission limits. `voters` holds the disks of the voters that answered, including this node, and the
-    /// total number of voters. `voters` is `None` if this node is not the leader. `finished` was read before the disks
-    /// were measured.
+    /// Updates the admission limits. `voters` is a pair: the disks of the voters that answered (including this node),
+    /// and the total number of voters. `voters` is `None` if this node is not the leader. `finished` was read before
+    /// the disks were measured.
     pub(crate) fn note_voters(&self, voters: Option<(&[Space], usize)>, finished: u64) {
         let mut disks = locked(&self.disks);
         let Some(own) = disks.own else { return };
         disks.no_room = voters.and_then(|(spaces, voters)| judge(own.node, spaces, voters));
         let (spaces, voters) = voters.unwrap_or_default();
-        // Disks that fill up together differ slightly, and overwrites must not stop the node with the fullest disk.
+        // Disks that fill up together still differ slightly. Overwrites must not stop the node whose disk is fullest.
         let needed = if disks.no_room.is_some() { voters } else { voters / 2 + 1 };
         disks.reserve.note(own, spaces, needed, finished);
     }
@@ -254,7 +257,7 @@ impl Quota {
         self.quota_bytes
     }
 
-    /// How many requests were refused since startup: first the count for the quota, then the count for low disks.
+    /// Number of requests refused since startup, as a pair: refused for the quota, and refused for low disk space.
     pub(crate) fn refused(&self) -> (u64, u64) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (count(&self.refused_quota), count(&self.refused_disk))
@@ -262,8 +265,9 @@ impl Quota {
 }
 
 impl Disks {
-    /// Counts the growth, or returns why it is refused. Admitted bytes reach the disk several times, in the log and in
-    /// the state. So a disk check is due once the admitted bytes reach a small fraction of the free space.
+    /// Counts the growth, or returns why the growth is refused. Admitted bytes are written to disk several times, in
+    /// the log and in the state. So a disk check is due once the admitted bytes reach a small fraction of the free
+    /// space.
     fn admit(&mut self, growth: u64, look_soon: &Notify) -> Option<NoRoom> {
         if self.no_room.is_some() {
             return self.no_room;
@@ -286,8 +290,8 @@ impl Disks {
     }
 }
 
-/// A disk becomes low when its free space falls below the floor. It stays low until the free space is an eighth above
-/// the floor.
+/// A disk becomes low when its free space falls below the floor. The disk stays low until its free space exceeds the
+/// floor by one eighth.
 fn is_low(was_low: bool, free: u64, floor: u64) -> bool {
     free < if was_low { floor.saturating_add(floor / 8) } else { floor }
 }
@@ -306,7 +310,7 @@ fn judge(own: u64, spaces: &[Space], voters: usize) -> Option<NoRoom> {
 /// How full the state is relative to its quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct QuotaLevel {
-    /// Set at 80 % or above, and cleared below 75 %.
+    /// Set when usage reaches 80 % of the quota, and cleared when usage falls below 75 %.
     pub(crate) is_near: bool,
     /// Set when growth is refused. Cleared when nothing was refused between two checks and usage is below 95 %.
     pub(crate) is_full: bool,

@@ -12,15 +12,16 @@
 
 use super::{Demand, NoRoom, Space};
 
-/// Disk bytes per request byte: one in the log, and two in the state.
+/// Number of copies of a request's bytes on disk: one in the log, and two in the state.
 const COPIES: u64 = 3;
-/// Enough for a request with a namespace and two names of maximum length.
+/// Maximum size of a small request, in bytes. A namespace and two names of maximum length fit in this size.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
-/// The space that only small requests may use: two log files.
+/// The disk space that only small requests may use. It equals the size of two log files.
 const LAST_BYTES: u64 = 16 << 20;
-/// The disks are measured again once requests may have used this fraction of the space left for overwrites.
+/// The disks are measured again once requests may have used 1/N of the space left for overwrites, where N is this
+/// number.
 const LOOK_SHARE: u64 = 8;
-/// Minimum bytes between measurements, so that a full disk is not measured after every keep-alive.
+/// Minimum number of bytes admitted between measurements, so that a full disk is not measured after every keep-alive.
 const LOOK_BYTES_MIN: u64 = 1 << 20;
 
 /// The leader's estimate of the free space. Its totals count disk bytes since the node started.
@@ -55,7 +56,7 @@ impl Reserve {
         Ok(cost)
     }
 
-    /// Whether so much was admitted that the disks should be measured now.
+    /// Whether enough bytes were admitted that the disks should be measured now.
     pub(super) fn is_look_due(&self) -> bool {
         let is_much = |disk: Space| {
             self.admitted - self.measured > (room(&disk) / LOOK_SHARE).max(LOOK_BYTES_MIN)
@@ -66,8 +67,8 @@ impl Reserve {
     /// Records a measurement. `finished` is the cost of the requests that were applied or abandoned before the
     /// measurement began.
     ///
-    /// The leader's own disk must have space. So must at least `needed` of the disks in `voters`, which includes the
-    /// leader's.
+    /// The leader's own disk must have space. At least `needed` of the disks in `voters` must also have space. `voters`
+    /// includes the leader's disk.
     pub(super) fn note(&mut self, own: Space, voters: &[Space], needed: usize, finished: u64) {
         let mut voters = voters.to_vec();
         voters.sort_by_key(|disk| std::cmp::Reverse(room(disk)));

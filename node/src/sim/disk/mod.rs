@@ -30,7 +30,7 @@ pub(crate) use state::{Building, StateStore};
 
 /// The duration of a sync on a healthy disk.
 const SYNC: Range<Duration> = Duration::from_micros(100)..Duration::from_millis(3);
-/// One sync in this many takes much longer, as on a busy disk.
+/// One out of this many syncs takes much longer than usual, as on a busy disk.
 const STALL_ONE_IN: u32 = 500;
 const STALL: Range<Duration> = Duration::from_millis(20)..Duration::from_millis(400);
 
@@ -60,7 +60,7 @@ pub(crate) mod sync {
     }
 }
 
-/// The contents of one node's disk, which outlive the node's processes. Clones share them.
+/// The contents of one node's disk, which outlive the node's processes. Clones share the contents.
 #[derive(Clone)]
 pub(crate) struct DataDir(Arc<Mutex<Platter>>);
 
@@ -78,7 +78,7 @@ struct Platter {
     slowness: u32,
     /// No sync completes before this simulation time.
     stalled_until: Duration,
-    /// Chosen when the disk was created.
+    /// The disk's incarnation, chosen when the disk was created.
     incarnation: u64,
     /// Whether this disk replaced another disk, and so may lack the old disk's data.
     may_lack: bool,
@@ -113,7 +113,7 @@ impl DataDir {
         self
     }
 
-    /// A copy of what would survive a crash now, for the same machine.
+    /// Copies the data that would survive a crash now. The copy is meant for the same machine.
     pub(super) fn copy(&self) -> DataDir {
         let mut platter = self.lock();
         let seed = platter.random.random();
@@ -142,7 +142,7 @@ impl DataDir {
         self.lock().may_lack
     }
 
-    /// What the disk durably holds of the entry at this index.
+    /// Reports in what form the disk durably holds the entry at this index.
     pub(super) fn entry(&self, index: u64) -> Kept {
         let platter = self.lock();
         let is_purged = platter.log.purged.as_ref().is_some_and(|(purged, _)| *purged >= index);
@@ -285,7 +285,7 @@ impl Platter {
     }
 }
 
-/// What a disk has of an entry.
+/// The form in which a disk holds an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kept {
     Nothing,

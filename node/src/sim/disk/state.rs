@@ -33,7 +33,7 @@ struct OpenRows {
 }
 
 impl StateStore {
-    /// See `store`. The simulation uses no files.
+    /// Mirrors the constant in `store`. The simulation itself uses no files.
     pub(crate) const FILE_BYTES_MIN: u64 = 128 << 10;
 
     pub(crate) fn open(dir: &DataDir) -> Result<(StateStore, Vec<Row>), StoreError> {

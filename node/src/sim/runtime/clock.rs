@@ -39,7 +39,7 @@ impl Clock {
         Instant(BEGIN_NANOS + u64::try_from(shown).expect("a simulation lasts less than 500 years"))
     }
 
-    /// The simulation time that this clock needs to count `duration`.
+    /// How much simulation time passes while this clock advances by `duration`.
     pub(super) fn to_pass(self, duration: Duration) -> Duration {
         self.until(self.now() + duration)
     }

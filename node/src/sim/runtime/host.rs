@@ -77,7 +77,7 @@ impl Host {
     }
 }
 
-/// Makes a host the current one until dropped.
+/// A guard that makes a host the current host until the guard is dropped.
 struct Entered(Option<Arc<Host>>);
 
 impl Entered {
@@ -213,7 +213,7 @@ fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
     text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
 
-/// Resolves to a task's output. Dropping it detaches the task.
+/// Resolves to a task's output. Dropping the handle detaches the task.
 pub(crate) struct JoinHandle<T> {
     result: oneshot::Receiver<Result<T, JoinError>>,
     slot: Weak<Slot>,

@@ -1,9 +1,10 @@
 //! The simulated runtime: one thread, virtual time, and all randomness from one seed.
 //!
-//! It builds on openraft-rt-sim, which polls tasks in the order they became runnable, and jumps to the next timer when
-//! no task is runnable. To run a cluster in one process, it adds a [`Host`] for each node's process. A host has its own
-//! clock and can be killed with all its tasks, including those that libraries spawned. A task belongs to the host of
-//! the task that spawned it. Tasks of the network and of the test have no host, and use the simulation's own clock.
+//! The runtime builds on openraft-rt-sim, which polls tasks in the order they became runnable, and jumps to the next
+//! timer when no task is runnable. To run a cluster in one process, this module adds a [`Host`] for each node's
+//! process. A host has its own clock and can be killed with all its tasks, including the tasks that libraries spawned.
+//! A new task belongs to the same host as the task that spawned it. Tasks of the network and of the test have no host,
+//! and use the simulation's own clock.
 //!
 //! Runs are deterministic: [`select`] polls its branches in source order, and [`watch`] wakes its receivers in arrival
 //! order.
@@ -68,7 +69,7 @@ pub(crate) async fn sleep(duration: Duration) {
     Base::sleep(duration).await;
 }
 
-/// Does not align the task to other tasks' periods, so that runs vary more.
+/// Sleeps without aligning the task to other tasks' periods, so that simulation runs vary more.
 pub(crate) async fn next_period(period: Duration) {
     sleep(period).await;
 }

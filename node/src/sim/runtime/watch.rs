@@ -1,6 +1,6 @@
-//! A channel like tokio's `watch` that wakes its receivers in arrival order.
+//! A channel like tokio's `watch`, except that receivers are woken in arrival order.
 //!
-//! tokio assigns its receivers to several lists at random, and wakes them list by list.
+//! tokio assigns the receivers to several lists at random, and wakes them list by list.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};

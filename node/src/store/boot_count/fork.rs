@@ -1,6 +1,7 @@
 //! The decision to continue copied directories as a new cluster (decision 25).
 //!
-//! It is encoded as one line of text, both in LIFE and on the wire: `FROM TO FOUNDER TERM INDEX ID/TICKET/ENDPOINT…`.
+//! The decision is encoded as one line of text, both in LIFE and on the wire: `FROM TO FOUNDER TERM INDEX
+//! ID/TICKET/ENDPOINT…`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,14 +14,15 @@ pub(crate) struct Fork {
     pub(crate) to: String,
     /// The node whose log provides the initial state.
     pub(crate) founder: u64,
-    /// The new cluster's log begins at or after this term and index. Both are higher than in any guest's log.
+    /// The new cluster's log begins at or after this term and index. Both numbers are higher than those in any guest's
+    /// log.
     pub(crate) term: u64,
     pub(crate) index: u64,
-    /// The members that were present, including the founder.
+    /// The members that were present when the fork was decided, including the founder.
     pub(crate) guests: BTreeMap<u64, Guest>,
 }
 
-/// The only copy of a member's directory that may vote in the new cluster immediately.
+/// Identifies the one copy of a member's directory that may vote in the new cluster immediately.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Guest {
     pub(crate) ticket: u64,
@@ -32,8 +34,8 @@ impl Fork {
         self.guests.get(&node).is_some_and(|guest| guest.ticket == ticket)
     }
 
-    /// Whether the fork's initial state can replace a log with this term and commit index. If it cannot, the old
-    /// cluster has continued with the node that has this log.
+    /// Whether the fork's initial state can replace a log with this term and commit index. A false result means that
+    /// the log's node has continued in the old cluster.
     pub(crate) fn follows(&self, term: u64, committed: u64) -> bool {
         term < self.term && committed < self.index
     }
@@ -53,8 +55,8 @@ impl Fork {
         is_valid.then_some(Fork { from, to, founder, term, index, guests })
     }
 
-    /// The cluster id of a fork. The new id has the same ending as the old id, but does not
-    /// [succeed](holdfast_proto::succeeds) it. So neither the original nodes nor their clients yield to the fork.
+    /// The cluster id of a fork. The new id ends like the old id, but does not [succeed](holdfast_proto::succeeds) the
+    /// old id. So neither the original nodes nor their clients treat the fork as their cluster's replacement.
     pub(crate) fn id_from(old: uuid::Uuid) -> uuid::Uuid {
         let (mut new, old) = (uuid::Uuid::now_v7().into_bytes(), old.into_bytes());
         new[11] = !old[11];

@@ -1,8 +1,8 @@
-//! What a data directory remembers about its own boots and those of other nodes.
+//! What a data directory remembers about its own boots and the boots of other nodes.
 //!
-//! A *boot* lasts from one start of a directory to the next. If a node's peers have seen a later start than it
-//! remembers, the node runs on an older copy of its directory. Other modules decide what to do about that, and the
-//! store handles persistence.
+//! A *boot* lasts from one start of a directory to the next. If a node's peers have seen a later start than the node
+//! remembers, the node runs on an older copy of its directory. Other modules decide how to handle such a node. The
+//! store persists the records.
 //!
 //! Invariant: the boot count never decreases, and a directory that is marked as having lost data stays marked.
 
@@ -17,15 +17,15 @@ pub(crate) use fork::{Fork, Guest};
 pub struct HeardOf {
     /// The incarnation of the other node's data directory.
     pub incarnation: u64,
-    /// The start count of that directory at its latest known start.
+    /// How many times the other node's directory has been started, as far as this node knows.
     pub starts: u64,
-    /// The nonce of the latest start. The same start count with another nonce means another copy of the directory.
+    /// The nonce of the latest start. Two different nonces for one start count reveal two copies of the directory.
     pub nonce: u64,
-    /// How far the other node's log is known to have reached. May lag behind what the running node knows.
+    /// The last known end of the other node's log. The stored value may be older than what this node knows in memory.
     pub had: Option<Had>,
 }
 
-/// The end of the log that a node had on disk. Later values compare greater.
+/// The end of the log that a node had on disk. A later log end compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Had {
     /// The leader's term when the node had this log.
@@ -39,7 +39,7 @@ pub struct Had {
 /// What a directory remembers about its own boots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct BootRecord {
-    /// The number of starts. The release of commit ea948bb does not count them.
+    /// The number of starts. The release of commit ea948bb does not count starts.
     pub(crate) starts: u64,
     /// Whether the directory is a copy that has not been accepted yet.
     pub(crate) is_copy: bool,
@@ -76,7 +76,7 @@ impl Heard {
         self.0.get(&node).copied()
     }
 
-    /// Whether `heard` is new information. An earlier start or a shorter log than already known does not count.
+    /// Whether `heard` is new information. A report of an earlier start or of a shorter log is not new.
     pub(crate) fn is_news(&self, node: u64, heard: &HeardOf) -> bool {
         self.0.get(&node).is_none_or(|known| {
             known.incarnation != heard.incarnation

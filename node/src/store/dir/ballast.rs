@@ -18,8 +18,8 @@ use crate::store::sync;
 const NAME: &str = "ballast";
 const FILES: u64 = 16;
 const FILE_BYTES: u64 = 4 << 20;
-/// A start needs the bytes and inodes of this many ballast files: for a log file, a segment or two of the state, the
-/// sync check, and the first deletes.
+/// Number of ballast files whose bytes and inodes are enough for one start. A start needs space for a log file, a
+/// segment or two of the state, the sync check, and the first deletes.
 const START_FILES: u64 = 8;
 
 /// See [`DataDir::keep_ballast`](crate::store::DataDir::keep_ballast).
@@ -27,7 +27,7 @@ pub(super) fn keep(dir: &Path) -> io::Result<bool> {
     allocate(dir, free_files(dir)?.saturating_sub(2 * START_FILES))
 }
 
-/// Releases enough ballast for a start, if the disk lacks the space. The caller must hold the directory's lock.
+/// If the disk lacks the space for a start, releases enough ballast. The caller must hold the directory's lock.
 pub(super) fn make_room(dir: &Path) -> io::Result<()> {
     let freed = release(dir, START_FILES.saturating_sub(free_files(dir)?))?;
     if freed > 0 {

@@ -3,10 +3,10 @@
 //! The release of commit ea948bb ignores both files, and does not create them.
 //!
 //! Invariants:
-//! - A method's changes are durable when it returns.
+//! - A method's changes are durable when the method returns.
 //! - Reads never wait for the disk.
-//! - Once HEARD exists, LIFE records its existence. A directory from an earlier release may lack HEARD until its next
-//!   start.
+//! - Once HEARD exists, LIFE records that HEARD exists. A directory from an earlier release may lack HEARD until the
+//!   directory's next start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -56,7 +56,7 @@ impl DataDir {
         self.boots().change(self.path(), BootRecord::begin)
     }
 
-    /// Whether HEARD was deleted. [`DataDir::begin_life`] creates a new one.
+    /// Whether HEARD was deleted. [`DataDir::begin_life`] creates the file again.
     pub fn has_lost_heard(&self) -> bool {
         let had_heard = locked(&self.boots().own).had_heard;
         had_heard && locked(&self.boots().heard).is_none()
@@ -74,7 +74,7 @@ impl DataDir {
     /// The number that distinguishes this directory from all its copies. Never 0 after the first boot.
     pub(crate) fn ticket(&self) -> Result<u64, DirError> {
         let place = Place::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
-        // Mix in the volume, because in a btrfs snapshot LIFE appears to be in its original place.
+        // Mix the volume into the ticket, because LIFE appears to be in its original place even in a btrfs snapshot.
         Ok(locked(&self.boots().own).boot.ticket ^ (place.volume << 1))
     }
 
@@ -131,7 +131,8 @@ impl DataDir {
         self.hear_all(&[(node, heard)]).map_err(|error| self.fault().fail("write HEARD", &error))
     }
 
-    /// Like [`DataDir::hear`], for several nodes and for information that nothing relies on. A failure is not a fault.
+    /// Like [`DataDir::hear`], but for several nodes. Nothing relies on this information, so a failed write is not a
+    /// fault.
     pub(crate) fn hear_all(&self, heard: &[(u64, HeardOf)]) -> io::Result<()> {
         self.boots().hear(self.path(), heard)
     }
@@ -170,7 +171,8 @@ impl Boots {
         let Own { mut boot, file, had_heard } = locked(&self.own).clone();
         let is_here =
             is_in_place(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
-        // Remember that the old file was a copy, because the new file will record the right place.
+        // Remember that the old file was a copy, because the new file will record its actual place and so look
+        // original.
         boot.is_copy |= !is_here;
         if !is_here || boot.ticket == 0 {
             boot.ticket = new_ticket();
@@ -238,7 +240,8 @@ fn record(boot: &BootRecord, had_heard: bool) -> Record {
     Record::new(FORMAT, &fields)
 }
 
-/// One line per node: its id, incarnation, boot count and nonce, and the four numbers of its log end, if known.
+/// Encodes HEARD with one line per node: the node's id, incarnation, boot count and nonce. If the end of the node's log
+/// is known, four numbers for that end follow.
 fn heard_record(heard: &Heard) -> Record {
     let line = |(node, of): (&u64, &HeardOf)| {
         let had = of.had.map(|had| [had.term, had.last.0, had.last.1, had.nonce]);

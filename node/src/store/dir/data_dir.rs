@@ -45,7 +45,7 @@ struct Inner {
 impl DataDir {
     /// Creates the directory if needed, locks it and reads its metadata.
     ///
-    /// `on_fault` is called once if one of its stores fails later. Blocks for a few syncs.
+    /// `on_fault` is called once if one of the directory's stores fails later. This function blocks for a few syncs.
     pub fn open(path: impl AsRef<Path>, on_fault: OnFault) -> Result<Self, DirError> {
         let path = path.as_ref();
         create(path)?;
@@ -94,7 +94,7 @@ impl DataDir {
         self.write(identity, false)
     }
 
-    /// Like [`DataDir::write_identity`], for the first node of a cluster that has not begun yet.
+    /// Like [`DataDir::write_identity`], but for the first node of a cluster that has not begun yet.
     ///
     /// # Errors
     /// The same as [`DataDir::write_identity`].
@@ -108,8 +108,8 @@ impl DataDir {
     /// # Errors
     /// If IDENTITY cannot be written.
     pub fn write_restored(&self, identity: Identity) -> Result<(), DirError> {
-        // Remove the initial empty state. Ignore errors: the store may be removing it too, and the first start removes
-        // the rest.
+        // Remove the initial empty state. Errors are ignored, because the store may be removing that state too, and the
+        // first start removes whatever is left.
         let _ = self.remove_leftovers();
         self.write_unchecked(identity, false)
     }
@@ -168,7 +168,7 @@ impl DataDir {
                 self.0.boots.accept(&self.0.path)?;
                 self.write(written.identity, written.founds)
             }
-            // The device number has changed, or commit ea948bb wrote the file.
+            // Either the device number has changed, or the release of commit ea948bb wrote the file.
             None if place != found || written.file.is_none() => {
                 self.write(written.identity, written.founds)
             }
@@ -187,7 +187,7 @@ impl DataDir {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
-    /// Allocates the missing ballast, as long as the space for two starts stays free. Returns whether the ballast is
+    /// Allocates the missing ballast files, but leaves enough free space for two starts. Returns whether the ballast is
     /// complete. Blocks on the disk.
     ///
     /// # Errors
@@ -198,7 +198,7 @@ impl DataDir {
 
     /// Removes all permissions for other users. Older releases and copying tools may have left such permissions.
     pub(crate) fn make_private(&self) {
-        // Without an identity, files with these names may not be ours.
+        // If the directory has no identity, files with these names may not belong to Holdfast.
         if self.identity().is_some()
             && let Err(error) = private::tighten_node(self.path())
         {
@@ -232,7 +232,7 @@ impl DataDir {
         *locked(&self.0.layout)
     }
 
-    /// Durably updates CURRENT. This is the moment at which a database becomes valid.
+    /// Durably updates CURRENT. A database becomes valid at the moment of this update.
     pub(crate) fn set_layout(&self, change: impl FnOnce(&mut Layout)) -> io::Result<()> {
         let mut layout = locked(&self.0.layout);
         let mut next = *layout;

@@ -27,7 +27,7 @@ pub enum DirError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The directory is not the one that its identity was written in.
+    /// The directory is a copy: its IDENTITY was written in a different directory.
     #[error(
         "data directory {} is a copy: node {node_id} was set up in {written}, but this is {found}",
         path.display()
@@ -42,7 +42,7 @@ pub enum DirError {
         /// The directory's actual place.
         found: Place,
     },
-    /// The directory is the right one, but its contents were copied into it.
+    /// The directory itself is the original, but its files were copied into it.
     #[error(
         "data directory {} of node {node_id} was restored from a copy: its {name} is not the file \
          that the node wrote",
@@ -61,7 +61,7 @@ pub enum DirError {
     BadIdentity {
         /// The file.
         file: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         cause: String,
     },
     /// A node has used this directory, but its identity is missing.
@@ -69,7 +69,7 @@ pub enum DirError {
     NoIdentity {
         /// The data directory.
         path: PathBuf,
-        /// What was found.
+        /// The name of the entry that shows that a node has used the directory.
         name: String,
     },
     /// The directory was written by a newer release.
@@ -127,7 +127,7 @@ impl DirError {
         }
     }
 
-    /// What the operator can do about it.
+    /// What the operator can do about the error.
     pub fn help(&self) -> &'static str {
         match self {
             Self::InUse { .. } => "stop that process, or give this node another --data-dir",

@@ -1,4 +1,4 @@
-//! EVENTS: this node's copy of the recent events, so that they survive a stop of all nodes.
+//! EVENTS: this node's copy of the recent events. The file preserves the events when all nodes stop.
 //!
 //! Nothing depends on this file, so it is never synced, and a failed write is not a fault.
 
@@ -12,7 +12,7 @@ const NAME: &str = "events";
 const FORMAT: u32 = 1;
 
 impl DataDir {
-    /// The stored events. Empty if they belong to another cluster, such as the one before a fork.
+    /// The stored events. Empty if the events belong to another cluster, such as the cluster from before a fork.
     pub(crate) fn read_events(&self, cluster_id: &str) -> io::Result<Vec<u8>> {
         let record = Record::read(&self.path().join(FILE), NAME).map_err(io::Error::other)?;
         let is_ours = |record: &Record| {

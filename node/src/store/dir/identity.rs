@@ -63,7 +63,7 @@ impl Written {
         Self::parse(&record).map(Some).map_err(bad(&file))
     }
 
-    /// Durably writes this as the IDENTITY of `dir`, and returns it with the place of the new file.
+    /// Durably writes this value as the IDENTITY of `dir`. Returns the value, updated with the new file's place.
     pub(crate) fn write(self, dir: &Path) -> io::Result<Written> {
         let Identity { cluster_id, node_id, incarnation, place, .. } = self.identity;
         let cluster = cluster_id.map_or_else(|| "pending".to_owned(), hex::encode);

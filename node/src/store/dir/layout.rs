@@ -11,7 +11,7 @@ use crate::store::sync;
 
 /// The current format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
 const FORMAT: u32 = 3;
-/// The format of CURRENT while nothing is stored, so that any release can use the directory.
+/// The format of CURRENT as long as nothing is stored. Every release can use a directory in this format.
 const FIRST_FORMAT: u32 = 1;
 pub(super) const CURRENT: &str = "CURRENT";
 pub(super) const LOG: &str = "raft-log";
@@ -23,7 +23,7 @@ const UNFINISHED: [&str; 5] = ["IDENTITY.new", "TRUST.new", "CURRENT.new", "LIFE
 /// The contents of CURRENT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Layout {
-    /// The kind of log that was created. Once created, the log must exist.
+    /// The kind of log that was created. Once a log has been created, a missing log is an error.
     pub(crate) log: LogFormat,
     /// The current generation of the state; zero if none was created yet.
     pub(crate) generation: u64,

@@ -30,14 +30,14 @@ const KEEP_INODES: [u32; 7] =
 /// The identity of a file or directory on disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Place {
-    /// The device that holds the file. Written only because the release of commit ea948bb compares it.
+    /// The device that holds the file. Stored only because the release of commit ea948bb compares device numbers.
     pub device: u64,
     /// The inode number, which may be reused after the file is removed.
     pub inode: u64,
     /// When the file was created, in wall-clock nanoseconds since 1970; 0 if the file system reports no birth time.
     pub born_ns: u64,
-    /// The btrfs subvolume that holds the file. The value is `f_fsid`, which btrfs derives from ids on disk. It is 0 on
-    /// other file systems, because some of them derive `f_fsid` from the device number.
+    /// The btrfs subvolume that holds the file. The value is `f_fsid`, which btrfs derives from ids on disk. The value
+    /// is 0 on other file systems, because some of them derive `f_fsid` from the device number.
     pub volume: u64,
 }
 
@@ -84,10 +84,10 @@ pub(crate) fn is_in_place(written: Option<Place>, path: &Path) -> io::Result<boo
     written.map_or(Ok(true), |written| written.is_same(&Place::of(path)?, path))
 }
 
-/// Whether the file system of `path` is one of these.
+/// Whether the file system of `path` has one of the given types.
 fn has_type(path: &Path, types: &[u32]) -> io::Result<bool> {
     let found = rustix::fs::statfs(path)?.f_type;
-    // The kernel's file system type numbers have 32 bits, but their integer type has 64 bits on most machines.
+    // The kernel's file system type numbers fit in 32 bits, but are stored in a 64-bit integer on most machines.
     Ok(types.iter().any(|known| i128::from(*known) == i128::from(found)))
 }
 

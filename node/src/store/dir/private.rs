@@ -26,7 +26,7 @@ pub(crate) fn is_of_node(name: &OsStr) -> bool {
     FILES.contains(&name.strip_suffix(".new").unwrap_or(name)) || is_database(name)
 }
 
-/// Creates a directory that only this user can enter, even under a default ACL, which overrides the umask.
+/// Creates a directory that only this user can enter, even if a default ACL overrides the umask.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)
 }
@@ -48,7 +48,7 @@ pub(super) fn tighten_node(root: &Path) -> io::Result<()> {
     tightened
 }
 
-/// Continues after failures, and returns the first one.
+/// Restricts the permissions of a directory tree. Continues after errors, and returns the first error.
 fn tighten_tree(path: &Path) -> io::Result<()> {
     let about = path.symlink_metadata()?;
     let mut tightened = tighten(path, &about);

@@ -20,7 +20,7 @@ pub(crate) enum Network {
     Secured,
     /// The node uses only loopback addresses.
     Loopback,
-    /// The node has no protection, because the operator chose so or an older release formed the cluster.
+    /// The node has no protection, either by the operator's choice or because an older release formed the cluster.
     Insecure,
 }
 
@@ -40,7 +40,7 @@ impl Network {
     }
 }
 
-/// The content of the file.
+/// The contents of TRUST.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct TrustFile {
     pub(crate) network: Network,
@@ -66,7 +66,7 @@ impl DataDir {
     /// Replaces TRUST durably. Blocks for two syncs.
     pub(crate) fn write_trust(&self, trust: &TrustFile) -> Result<(), DirError> {
         if trust.network == Network::Secured {
-            // The root of a container's volume often belongs to another user. Its contents are private anyway.
+            // The root of a container's volume often belongs to another user. The files in it are private anyway.
             if let Err(error) = fs::set_permissions(self.path(), Permissions::from_mode(0o700)) {
                 tracing::debug!("cannot make the data directory private: {error}");
             }

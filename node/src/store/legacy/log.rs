@@ -106,8 +106,8 @@ impl OldLog {
         Ok(Some((u64::from_be_bytes(*index), position.to_vec())))
     }
 
-    /// The indexes of the log's entries, starting at `from`. Parts without a head belong to an entry that a crash cut
-    /// off.
+    /// The indexes of the log's entries, starting at `from`. If an entry has parts but no head, a crash interrupted the
+    /// write of that entry.
     fn range(&self, from: u64) -> Result<Range<u64>, StoreError> {
         let rows = self.db.range(&entry_key(from, 0), &[ENTRIES + 1]);
         let mut heads = rows.filter_map(|row| match row {
@@ -169,7 +169,7 @@ struct InFile {
 }
 
 impl InFile {
-    /// Stored in the byte where other heads have their version.
+    /// Identifies this kind of head. The value is stored in the byte that holds the version in other heads.
     const VERSION: u8 = 2;
     const BYTES: usize = 1 + 4 + 8 + 8;
 
@@ -256,7 +256,7 @@ mod tests {
     fn a_log_of_the_first_release_is_taken_over_whatever_crash_comes_between() {
         let temp = tempfile::tempdir().expect("a directory");
         make(temp.path());
-        // Half of a new log that CURRENT does not name.
+        // Create half of a new log, which CURRENT does not name yet.
         drop(
             Tip::create(&temp.path().join("raft-log"), open(temp.path()).fault().clone())
                 .expect("create"),
@@ -296,7 +296,7 @@ mod tests {
         assert_whole(temp.path());
     }
 
-    // Regression test: sled truncated such a log, leaving 786 of 1,000 writes.
+    // Regression test: sled truncated a damaged log, leaving 786 of 1,000 writes.
     #[test]
     fn a_damaged_log_is_taken_over_whole_or_refused() {
         let temp = tempfile::tempdir().expect("a directory");

@@ -37,11 +37,11 @@ struct Old {
     /// A removed row has the value `None`.
     rows: BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>,
     applied_index: u64,
-    /// The small bodies of the last checkpoint, which may be missing from their database after a crash.
+    /// The small bodies of the last checkpoint. After a crash, these bodies may be missing from their database.
     bodies: BTreeMap<Hash, Arc<[u8]>>,
 }
 
-/// Migrates a directory, unless it has the current format. Blocks while it reads and writes the whole state.
+/// Migrates a directory, unless the directory has the current format. Blocks while reading and writing the whole state.
 pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
     if !dir.needs_migration() {
         return Ok(());

@@ -42,7 +42,7 @@ pub(super) fn check(path: &Path, segment_bytes: usize) -> Result<(), StoreError>
     })
 }
 
-/// Finds damage in the file, preferring damage that a crash cannot explain.
+/// Finds damage in the file. Damage that a crash cannot explain is reported in preference to other damage.
 fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Damage>> {
     let file = File::open(path)?;
     let size = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
@@ -74,7 +74,7 @@ fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Damage>> {
 struct Damage {
     at: usize,
     what: &'static str,
-    /// Whether a segment header shows that the log was on disk beyond this place.
+    /// Whether a segment header shows that the log had reached the disk beyond the damaged position.
     was_on_disk: bool,
 }
 
@@ -229,7 +229,8 @@ mod tests {
         check(copy.path(), SEGMENT)
     }
 
-    /// A torn mix of two files: each segment has the new bytes up to some page, and the old bytes after it.
+    /// Simulates a torn write. Each segment has the new file's bytes up to some page, and the old file's bytes after
+    /// it.
     fn torn(before: &[u8], after: &[u8], random: &mut StdRng) -> Vec<u8> {
         let mut file = before.to_vec();
         file.resize(after.len(), 0);
@@ -261,7 +262,7 @@ mod tests {
         assert!(newest > Some(2 * length), "segments were not used again: {newest:?} in {length}");
     }
 
-    // Promise 2. The first release was killed after it had written a buffer ahead of the previous one.
+    // Promise 2. The first release was killed after it had written two buffers out of order, which left a gap.
     #[test]
     fn a_gap_is_refused_with_a_way_out_that_keeps_what_was_synced() {
         let log = Log::new();
@@ -281,7 +282,7 @@ mod tests {
         assert_eq!(again.db.len(), 10);
     }
 
-    // The first release would truncate the log there, and lose acknowledged writes.
+    // The first release would truncate the log at the damage, and lose acknowledged writes.
     #[test]
     fn damage_that_no_crash_explains_does_not_advise_the_first_release() {
         let log = Log::new();
@@ -291,7 +292,7 @@ mod tests {
         file[synced - 1] ^= 1;
         let mut behind_a_gap = file.clone();
         behind_a_gap[gap].fill(0);
-        // When segments are reused, the newest may be the first in the file.
+        // When segments are reused, the newest segment may be the first in the file.
         behind_a_gap.resize(file.len().next_multiple_of(SEGMENT), 0);
         behind_a_gap.rotate_right(SEGMENT);
         for file in [file, behind_a_gap] {

@@ -25,7 +25,8 @@ const GOES_ON: u64 = u64::MAX;
 const REMOVED: u32 = u32::MAX;
 const ROW: u8 = 0;
 const BODY: u8 = 1;
-/// The kinds above `BODY` say that a body may be removed or is in a file. The rows show these facts too.
+/// The highest change kind. The kinds above `BODY` say that a body may be removed or is in a file. The rows contain the
+/// same information.
 const KIND_MAX: u8 = 3;
 
 /// Whether the directory of a state has row files.
@@ -49,7 +50,7 @@ pub(super) fn read(path: &Path) -> Result<Old, StoreError> {
     Ok(old)
 }
 
-/// Merges the complete checkpoints in a file, if any. Also returns whether the file ends right after them.
+/// Merges the complete checkpoints in a file, if any. Also returns whether the file ends right after those checkpoints.
 fn read_file(path: &Path) -> Result<(Option<Old>, bool), StoreError> {
     if !path.exists() {
         return Err(StoreError::Missing { path: path.to_owned() });
@@ -77,7 +78,7 @@ fn read_file(path: &Path) -> Result<(Option<Old>, bool), StoreError> {
     read().map_err(StoreError::read(path))
 }
 
-/// The applied index and the changes of the next record; `None` if it is incomplete.
+/// The applied index and the changes of the next record; `None` if the record is incomplete.
 fn read_record(reader: &mut io::Take<impl Read>) -> io::Result<Option<(u64, Vec<u8>)>> {
     if reader.limit() < HEAD_BYTES as u64 {
         return Ok(None);
@@ -136,7 +137,7 @@ fn unknown(cause: &str) -> io::Error {
 pub(super) mod tests {
     use super::*;
 
-    /// A change as both releases encoded it.
+    /// Encodes a change the way both older releases did.
     pub(in super::super) fn change(kind: u8, key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
         let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("small");
         let lengths = [length(key), value.map_or(REMOVED, length)].map(u32::to_le_bytes);

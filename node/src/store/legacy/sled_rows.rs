@@ -25,7 +25,7 @@ const HEADS: u8 = 0x01;
 const PARTS: u8 = 0x02;
 const REDO: &str = "redo";
 const REDO_MAGIC: [u8; 8] = *b"hfredo\x00\x02";
-/// The size of the redo head: the magic, the CRC-32 of the rest, the applied index, and the length of the changes.
+/// Size of the redo file's header: the magic, the CRC-32 of the rest, the applied index, and the length of the changes.
 const REDO_HEAD_BYTES: usize = 8 + 4 + 8 + 8;
 
 /// Whether the directory of a state has a sled database of rows.
@@ -45,7 +45,7 @@ pub(super) fn read(path: &Path, fault: Fault) -> Result<Old, StoreError> {
     }
     for row in db.range(&[HEADS], &[HEADS + 1]) {
         let (key, head) = row.map_err(StoreError::read(path))?;
-        // Skip rows that the redo file also has, because they may be half replaced and so unreadable.
+        // Skip rows that the redo file also has. Their database copies may be half replaced, and therefore unreadable.
         if !old.rows.contains_key(&key[1..]) {
             let value = join(&db, &key[1..], &head).map_err(|error| error.at(path))?;
             old.rows.insert(Arc::from(&key[1..]), Some(value));
@@ -64,7 +64,7 @@ fn part_key(key: &[u8], part: u16) -> Vec<u8> {
     [&[PARTS], &length.to_be_bytes()[..], key, &part.to_be_bytes()].concat()
 }
 
-/// The applied index and the changes of the checkpoint in the file, if it is intact.
+/// Reads the applied index and the changes from the redo file; `None` unless the file is intact.
 fn read_redo(path: &Path) -> io::Result<Option<(u64, Vec<u8>)>> {
     let mut bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

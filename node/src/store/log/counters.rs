@@ -20,7 +20,7 @@ pub struct GroupCommits {
 impl Default for GroupCommits {
     fn default() -> Self {
         Self {
-            // From 100 µs (a fast NVMe) to 3.3 s (a failing disk).
+            // The buckets range from 100 µs (a fast NVMe) to 3.3 s (a failing disk).
             sync_seconds: Histogram::new(exponential_buckets(0.0001, 2.0, 16)),
             sync_entries: Histogram::new(
                 [0.0].into_iter().chain(exponential_buckets(1.0, 2.0, 11)),
@@ -35,7 +35,7 @@ impl GroupCommits {
         self.sync_seconds.observe(took.as_secs_f64());
         // The cast is exact, because a group never has 2^53 entries.
         self.sync_entries.observe(entries as f64);
-        // Only the log's writer calls this. Each sync has a weight of 1/16.
+        // Only the log's writer calls this method. The newest sync has a weight of 1/16 in the average.
         let mean = self.recent().map_or(took, |mean| (mean * 15 + took) / 16);
         self.recent_ns.store(u64::try_from(mean.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }

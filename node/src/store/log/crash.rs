@@ -1,4 +1,4 @@
-//! Seeded crash and damage tests: a log opens with all synced data, or not at all.
+//! Seeded crash and damage tests: a log either opens with all synced data, or fails to open.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,7 @@ const MARK: &str = "synced";
 /// All files of a log by name.
 type Image = BTreeMap<String, Vec<u8>>;
 
-/// A directory in memory, if available. These tests model the disk themselves, and real syncs are slow.
+/// Creates a directory, in memory if possible. These tests model the disk themselves, and real syncs are slow.
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory")
 }
@@ -42,7 +42,6 @@ fn open(image: &Image) -> Result<(tempfile::TempDir, Tip), StoreError> {
     Ok((temp, tip))
 }
 
-/// The contents of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Content {
     summary: Summary,
@@ -118,8 +117,8 @@ impl Run {
     }
 }
 
-/// What a power cut leaves of `written` if only `synced` was synced: some sectors of one file, all earlier files, and
-/// no later files. Removed files may reappear, and the sync marker may be stale.
+/// Simulates a power cut after `written` was written but only `synced` was synced. The result has some sectors of one
+/// file, all earlier files, and no later files. Removed files may reappear, and the sync marker may be stale.
 fn cut(random: &mut StdRng, synced: &Image, written: &Image, removed: &Image) -> Image {
     let touched: Vec<&String> = written
         .keys()
@@ -132,7 +131,7 @@ fn cut(random: &mut StdRng, synced: &Image, written: &Image, removed: &Image) ->
     if let Some(next) = next
         && random.random()
     {
-        // The next file was only created. The previous file was on disk by then.
+        // The next file was created but is still empty. The previous file was already on disk at that time.
         left.insert((*next).clone(), vec![0; FILE_BYTES as usize]);
         torn = None;
     }
@@ -180,7 +179,7 @@ fn after_a_power_cut_all_that_was_synced_is_there() {
                 expected
                     .add(records.next().unwrap_or_else(|| panic!("{at}: no prefix of the group")));
             }
-            // The log can be continued from there, and reopened.
+            // The recovered log accepts new entries, and can be reopened.
             let next =
                 Record { kind: Kind::Entry, index: found.summary.log.end, payload: "next".into() };
             tip.write(std::slice::from_ref(&next)).and_then(|()| tip.sync()).expect(&at);
@@ -215,7 +214,7 @@ fn after_a_power_cut_a_zeroed_block_hides_no_more_than_the_last_sync() {
     for index in 0..u64::from(FILE_BYTES) / 1000 {
         let record = Record { kind: Kind::Entry, index, payload: vec![7; 1000].into() };
         run.tip.write(&[record]).expect("write");
-        // The sync has made this durable. The power cut loses all later writes.
+        // The sync has made the current files durable. The power cut loses all later writes.
         let mut left = image(run.temp.path());
         run.tip.sync().expect("sync");
         left.remove(MARK);
@@ -285,7 +284,7 @@ fn damage(random: &mut StdRng, image: &mut Image) -> String {
     format!("{name} {what} at byte {at}")
 }
 
-// N1: the log is at rest, or its process got kill -9, so the sync marker is there.
+// N1: the sync marker exists, because the log is idle or its process was killed with kill -9.
 #[test]
 fn a_damaged_log_is_whole_or_refused() {
     let mut refused = 0;

@@ -1,7 +1,8 @@
 //! The log's files, and an index of the entries in them.
 //!
 //! The files are numbered in order, and only the last one is written to. The first file is removed once all its entries
-//! are purged. Its other records are not needed, because the next file begins with a summary of them (see `summary`).
+//! are purged. The removed file's other records are not needed, because the next file begins with a summary of them
+//! (see `summary`).
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -160,7 +161,7 @@ impl Index {
         next <= log.start
     }
 
-    /// The bytes that the entries in `range` take, including other records between them.
+    /// The size in bytes of the entries in `range`, including other records between them.
     pub(super) fn bytes_in(&self, range: Range<u64>) -> u64 {
         let bytes =
             |file: &Indexed| file.offset(range.end).saturating_sub(file.offset(range.start));
@@ -197,7 +198,6 @@ impl Indexed {
     }
 }
 
-/// The path of the file with this number.
 pub(super) fn file_path(path: &Path, number: u64) -> PathBuf {
     path.join(format!("{number:016x}.log"))
 }

@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 
-/// The bytes before the payload.
+/// Size in bytes of the header that precedes the payload.
 pub(super) const HEADER_BYTES: usize = 32;
 /// Records begin at multiples of this many bytes.
 pub(super) const ALIGNED_TO: usize = 8;
@@ -123,7 +123,6 @@ impl Header {
         (header.crc == checksum(bytes, spot)).then_some(header)
     }
 
-    /// The length of the payload.
     pub(super) fn payload_bytes(&self) -> usize {
         self.bytes as usize
     }

@@ -51,11 +51,11 @@ const PRELOAD_BYTES_MAX: usize = 4 << 20;
 pub struct LogStart {
     /// The last saved vote.
     pub vote: Option<Vec<u8>>,
-    /// The commit position last written to disk, which may be older than the position last saved.
+    /// The commit position last written to disk. It may be older than the last one passed to `save_committed`.
     pub committed: Option<Vec<u8>>,
     /// The position last passed to [`LogStore::purge_to`].
     pub purged: Option<Vec<u8>>,
-    /// The index of the last purge.
+    /// The index up to which the log was last purged.
     pub purged_index: Option<u64>,
     /// The first index in the log.
     pub first_index: Option<u64>,
@@ -80,7 +80,7 @@ struct Shared {
     /// Locked before the queue, so that jobs are queued in the order in which they change the tail. No thread waits
     /// while holding this lock.
     tail: Mutex<Tail>,
-    /// The callbacks of the group being written. The writer takes them, unless a fault ends the group first.
+    /// The callbacks of the group being written. The writer thread takes them, unless a fault fails the group first.
     in_flight: Mutex<Vec<Done>>,
     group_commits: GroupCommits,
     /// Keeps the data directory locked.
@@ -158,18 +158,19 @@ impl LogStore {
         self.submit_one(Kind::Committed, 0, committed, None);
     }
 
-    /// Removes the entries from `index` on. This is durable when `done` is called with success.
+    /// Removes the entries from `index` on. The removal is durable when `done` is called with success.
     pub fn truncate_from(&self, index: u64, done: Done) {
         self.submit_one(Kind::Truncated, index, Vec::new(), Some(done));
     }
 
-    /// Removes the entries up to `index`, which may be beyond the last entry, and stores `purged` as the position of
-    /// the last removed entry. This is durable when `done` is called with success.
+    /// Removes the entries up to `index`, which may be beyond the last entry. Stores `purged` as the position of the
+    /// last removed entry. The purge is durable when `done` is called with success.
     pub fn purge_to(&self, index: u64, purged: Vec<u8>, done: Done) {
         self.submit_one(Kind::Purged, index, purged, Some(done));
     }
 
-    /// Reads the log's entries in `range`, in order, up to `bytes_max`. Returns at least one entry if there is any.
+    /// Reads the log's entries in `range`, in order, up to a total size of `bytes_max`. Returns at least one entry if
+    /// the log has any in `range`.
     ///
     /// May block on the disk if the range is older than the entries in memory.
     pub fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<(u64, Bytes)>> {
@@ -231,7 +232,7 @@ impl LogStore {
         (!log.is_empty()).then(|| log.end - 1)
     }
 
-    /// The bytes that the entries in `range` take in the files, including other records between them.
+    /// The size in bytes of the entries in `range` in the files, including other records between them.
     pub fn bytes_in(&self, range: Range<u64>) -> u64 {
         self.0.shared.files.index().bytes_in(range)
     }
@@ -290,7 +291,7 @@ impl LogStore {
         let number = tail.next_job();
         if let Err(cause) = records.iter().try_for_each(|record| change(&mut tail, record, number))
         {
-            // This is a caller's bug that would corrupt the log, so stop everything.
+            // A bug in the caller would corrupt the log here, so stop everything.
             drop(tail);
             return Err((done, shared.files.fault().fail("change the log", &cause)));
         }
@@ -300,7 +301,7 @@ impl LogStore {
     }
 }
 
-/// Reads the newest entries back.
+/// Loads the newest entries from the files into memory.
 fn recent(tip: &Tip, bytes_max: usize) -> io::Result<Tail> {
     let log = tip.summary().log.clone();
     let mut tail = Tail::new(log.clone(), bytes_max);
@@ -368,7 +369,7 @@ fn needs_sync(record: &Record) -> bool {
 }
 
 impl Shared {
-    /// Checks that a missing entry has been purged or truncated in the meantime. Otherwise, the entry is lost.
+    /// Checks that an entry missing from the files was purged or truncated meanwhile. If not, the entry is lost.
     fn check_gone(&self, index: u64) -> io::Result<()> {
         let should_be_there = {
             let tail = locked(&self.tail);

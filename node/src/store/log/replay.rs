@@ -16,7 +16,6 @@ use super::summary::Summary;
 use super::tip::{End, MARK_BLOCK_BYTES, Tip, last_synced};
 use crate::store::{Fault, StoreError, sync};
 
-/// Opens the log in `path`.
 pub(super) fn open(path: &Path, fault: Fault) -> Result<Tip, StoreError> {
     if !path.is_dir() {
         return Err(StoreError::Missing { path: path.to_owned() });
@@ -61,7 +60,7 @@ pub(super) fn open(path: &Path, fault: Fault) -> Result<Tip, StoreError> {
     open().map_err(StoreError::io("open", path))
 }
 
-/// Opens, reads and syncs a file. A killed process may have left its data only in the page cache.
+/// Opens, reads and syncs a file. A killed process may have left the file's data only in the page cache.
 fn load(path: &Path, number: u64) -> Result<(Arc<File>, Vec<u8>), StoreError> {
     let path = file_path(path, number);
     let load = || -> io::Result<_> {
@@ -82,7 +81,7 @@ fn remove(path: &Path, number: u64) -> Result<(), StoreError> {
 /// The state of the log while it is being read.
 struct Replay<'a> {
     path: &'a Path,
-    /// The log was synced at least up to here.
+    /// The log was synced at least up to this position.
     synced: Spot,
     summary: Summary,
     index: Index,
@@ -92,7 +91,7 @@ struct Replay<'a> {
     at: Spot,
     /// The checksum of the last record.
     before: u32,
-    /// The offset up to which the last file was on disk when its last record was written.
+    /// The offset up to which the last file was already synced when that file's last record was written.
     sure: u32,
 }
 
@@ -158,7 +157,7 @@ impl Replay<'_> {
         }
         let mark = bytes.len().saturating_sub(MARK_BLOCK_BYTES as usize);
         let is_clean = bytes.get(end..mark).is_some_and(|rest| rest.iter().all(|byte| *byte == 0));
-        // Do not write new records over leftovers, which could later be mistaken for damage.
+        // Do not append over the remains of an unfinished write. Those remains could later be mistaken for damage.
         let file_bytes = if is_clean { mark } else { end };
         Ok(u32::try_from(file_bytes).expect("offsets are of 32 bits"))
     }

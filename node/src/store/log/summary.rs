@@ -20,7 +20,7 @@ pub(super) struct Summary {
     pub(super) committed: Option<Vec<u8>>,
     /// The purged index, and the position that the caller stored with it.
     pub(super) purged: Option<(u64, Vec<u8>)>,
-    /// The indexes in the log; `0..0` if it never had any.
+    /// The range of indexes in the log; `0..0` if the log never had entries.
     pub(super) log: Range<u64>,
 }
 

@@ -12,8 +12,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-/// How much of the log stays in memory: the last four 1 MiB batches. An up-to-date follower has this much in flight. A
-/// large upload cycles through all of this memory.
+/// Maximum size of the log entries kept in memory: the last four 1 MiB batches. An up-to-date follower has that much
+/// data in flight. A large upload cycles through all of this memory.
 pub(super) const TAIL_BYTES_MAX: usize = 4 << 20;
 
 /// The indexes and newest entries of a log.
@@ -25,7 +25,7 @@ pub(super) struct Tail {
     entries: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
-    /// Counts the jobs given to the writer thread.
+    /// Number of jobs given to the writer thread so far.
     job: u64,
     /// The last job that the writer thread has written.
     written_job: u64,
@@ -38,7 +38,7 @@ struct Entry {
 }
 
 impl Tail {
-    /// A tail for a log that has the indexes `log`, all of them in the files.
+    /// Creates the tail of a log whose entries have the indexes `log` and are all in the files.
     pub(super) fn new(log: Range<u64>, bytes_max: usize) -> Self {
         let first = log.end;
         let entries = VecDeque::new();
@@ -60,7 +60,7 @@ impl Tail {
         self.entries.back().map(|entry| entry.bytes.clone())
     }
 
-    /// Numbers the next job for the writer thread.
+    /// Returns the number of the next job for the writer thread.
     pub(super) fn next_job(&mut self) -> u64 {
         self.job += 1;
         self.job
@@ -185,7 +185,7 @@ mod tests {
         let job = tail.next_job();
         tail.append(2, bytes(2), job).expect("append");
         tail.written(4);
-        // The job for the original entry 2 is done, but the job that replaces it is not.
+        // The job that wrote the original entry 2 is done, but the job that replaces entry 2 is not.
         assert_eq!((tail.first(), read(&tail, 1..3)), (1, vec![1, 2]));
         tail.append(3, bytes(3), job).expect("append");
         tail.written(6);

@@ -19,16 +19,16 @@ use super::frame::{Header, Record, Spot, frame_bytes};
 use super::summary::Summary;
 use crate::store::{Fault, StoreError};
 
-/// The size of a file, unless a record needs more. A purge frees this much at a time.
+/// The size of a log file, unless a record needs a larger file. A purge frees disk space in units of this size.
 pub(super) const FILE_BYTES: u32 = if cfg!(test) { 64 << 10 } else { 8 << 20 };
-/// A larger payload is written directly instead of being copied to the buffer.
+/// A payload larger than this is written directly instead of being copied to the buffer.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// Maximum bytes buffered before a write.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// The file that holds the sync marker.
 const MARK: &str = "synced";
-/// The space at the end of the last file that is reserved for the sync marker. The space is one disk block, because a
-/// block is lost as a whole.
+/// The space reserved for the sync marker at the end of the last file. The space is one disk block, because a disk
+/// loses whole blocks.
 pub(super) const MARK_BLOCK_BYTES: u32 = 4096;
 
 /// The end of a log, owned by its single writer.
@@ -95,7 +95,7 @@ impl Tip {
         &self.summary
     }
 
-    /// Appends records and makes them readable. An error is final.
+    /// Appends records and makes them readable. After an error, all later calls fail.
     pub(in crate::store) fn write(&mut self, records: &[Record]) -> io::Result<()> {
         let mut spots = Vec::with_capacity(records.len());
         for record in records {
@@ -108,7 +108,7 @@ impl Tip {
             added.map_err(io::Error::other)?;
         }
         self.flush()?;
-        // Update the index only after the write, because readers use it to read from the file.
+        // Update the index only after the write, because readers use the index to read from the file.
         let mut index = self.files.index();
         for (record, spot) in records.iter().zip(spots) {
             index.add(record.kind, record.index, spot, record.payload.len());
@@ -116,7 +116,8 @@ impl Tip {
         Ok(())
     }
 
-    /// Makes all writes durable, and removes the files that hold only purged entries. An error is final.
+    /// Makes all writes durable, and removes the files that hold only purged entries. After an error, all later calls
+    /// fail.
     pub(in crate::store) fn sync(&mut self) -> io::Result<()> {
         self.files.sync(&self.file)?;
         self.synced = self.at.offset;
@@ -186,7 +187,7 @@ fn mark_in_file(path: &Path, number: u64) -> Option<Spot> {
     let at = file.metadata().ok()?.len().checked_sub(MARK_BLOCK_BYTES.into())?;
     let mut bytes = [0; 16];
     file.read_exact_at(&mut bytes, at).ok()?;
-    // A full file has records in its last block, and their data may look like a sync marker.
+    // A full file has records in its last block, and a record's data may look like a sync marker.
     parse_mark(&bytes).filter(|spot| spot.file == number && u64::from(spot.offset) <= at)
 }
 

@@ -30,7 +30,8 @@ pub type Hash = [u8; 32];
 /// A body to add (with its bytes) or to remove (`None`).
 pub type BodyChange = (Hash, Option<Arc<[u8]>>);
 
-/// Rows are read from memory, so the cache only serves writes and occasional body reads.
+/// The database's segment and cache sizes. Rows are read from memory, so the cache only serves writes and occasional
+/// body reads.
 pub(crate) const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 2 << 20 };
 const BODIES: u8 = 0x03;
 const MARKS: u8 = 0x04;
@@ -42,9 +43,9 @@ pub(crate) enum Action<'a> {
     Put(&'a [u8]),
     /// Keep the body. Its file was written before the checkpoint.
     Keep,
-    /// Remove the body, which is not in a file.
+    /// Remove a body that is stored in the database, not in a file.
     Remove,
-    /// Mark the body for removal once it has no readers, or at the next open.
+    /// Mark the body for removal. The body is removed once it has no readers, or when the store is next opened.
     Mark,
 }
 
@@ -61,7 +62,6 @@ impl Bodies {
         Ok(Self { db, files: Files::open(path, fault)? })
     }
 
-    /// Opens the store in `path`.
     pub(crate) fn open(path: &Path, fault: Fault) -> Result<Self, StoreError> {
         let db = Db::open(path, SIZES, fault.clone())?;
         Ok(Self { db, files: Files::open(path, fault)? })
@@ -113,7 +113,7 @@ impl Bodies {
     }
 
     fn stage_put(&self, changes: &mut Changes, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
-        // Writing to a damaged page would stop the node, and do so again after each restart.
+        // Avoid a damaged page: writing to it would stop the node, and would stop it again after each restart.
         if Self::is_for_file(bytes) || self.keys_of(hash)?.is_none() {
             return self.put_file(hash, bytes);
         }
@@ -129,7 +129,7 @@ impl Bodies {
         Ok(())
     }
 
-    /// The keys of a body's rows; `None` if their place in the database is damaged.
+    /// The keys of a body's rows; `None` if that part of the database is damaged.
     fn keys_of(&self, hash: &Hash) -> io::Result<Option<Vec<Vec<u8>>>> {
         let rows = self.db.range(&body_key(hash, 0), &body_key(hash, u16::MAX));
         match rows.map(|row| row.map(|(key, _)| key.to_vec())).collect() {
@@ -332,7 +332,7 @@ pub(super) mod tests {
         bodies.sync().expect("sync");
         drop(bodies);
         let open = || Bodies::open(&path, Fault::new(Arc::new(|_| {}))).expect("open");
-        // After one reopen, the engine knows the body's location without reading it.
+        // After the database is reopened once, the engine knows the body's location without reading the body.
         drop(open());
         let file = path.join("db");
         let mut database = std::fs::read(&file).expect("read");

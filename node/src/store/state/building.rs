@@ -16,7 +16,7 @@ use super::generation::{Generation, check_row, discard};
 use super::table::Table;
 use crate::store::{DataDir, StoreError};
 
-/// How many bytes are written between two syncs. A long sync would delay the log's syncs.
+/// Number of bytes written between two syncs. A larger sync would take long and delay the log's syncs.
 const STEP_BYTES: usize = 512 << 10;
 
 /// Called after each step. An error aborts the build.
@@ -37,7 +37,7 @@ struct Steps {
 }
 
 impl Building {
-    /// Blocks for a few syncs.
+    /// Starts building generation `number`. Blocks for a few syncs.
     pub(crate) fn begin(dir: &DataDir, number: u64, pause: Pause) -> io::Result<Building> {
         let generation = Some(Generation::create(dir, number).map_err(StoreError::into_io)?);
         let steps = Steps { bytes: 0, pause };
@@ -60,7 +60,7 @@ impl Building {
         &self.bodies
     }
 
-    /// Copies a body from another generation. A body that is damaged or missing there is left out.
+    /// Copies a body from another generation. Skips the body if it is damaged or missing in that generation.
     pub(crate) fn copy_body(&mut self, from: &Bodies, hash: &Hash) -> io::Result<()> {
         if from.share_file(hash, &self.generation().bodies) {
             return self.wrote(size_of::<Hash>());
@@ -147,7 +147,7 @@ impl Drop for Building {
 }
 
 impl Steps {
-    /// Counts written bytes. When the bytes complete a step, calls `end` and pauses.
+    /// Counts written bytes. Once a whole step has been written, calls `end` and pauses.
     fn count(&mut self, bytes: usize, end: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.bytes += bytes;
         if self.bytes < STEP_BYTES {

@@ -28,7 +28,8 @@ pub fn is_panic_expected() -> bool {
     IS_LOADING.get()
 }
 
-/// Opens and reads the databases in `path`. sled panics on some damage, and this turns the panic into an error.
+/// Opens and reads the databases in `path`. sled panics on some damage, and this function turns the panic into an
+/// error.
 pub(crate) fn loading<T>(
     path: &Path,
     load: impl FnOnce() -> Result<T, StoreError>,
@@ -56,7 +57,7 @@ pub(crate) struct Damage {
 impl Damage {
     /// Calls `listener` with a description of each damage found from now on. Only the first listener is kept.
     pub(crate) fn listen(&self, listener: Listener) {
-        // Ignore the error, which only hands back a second listener.
+        // Ignore the error, which only means that a listener is already set.
         let _ = self.listener.set(listener);
     }
 

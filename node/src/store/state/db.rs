@@ -31,7 +31,7 @@ use crate::store::dir::private;
 use crate::store::error::Damaged;
 use crate::store::{Fault, StoreError, sync};
 
-/// How long a database that this process has closed may still hold its file lock.
+/// How long a database may still hold its file lock after this process has closed the database.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 /// A row that is written when a database is created.
@@ -69,7 +69,7 @@ impl Changes {
     }
 }
 
-/// An open database: its default tree and a way to make it durable.
+/// An open database: its default tree, and the handles needed to sync it.
 pub(crate) struct Db {
     tree: sled::Db,
     /// Our own handle to the data file. The handle stays open, because the kernel reports a failed write-back once to
@@ -103,7 +103,8 @@ impl Db {
 
     /// Opens the database in `path`, which must have been created by [`Db::create`].
     ///
-    /// If the database's first row is missing, the engine has found nothing readable and has started from scratch.
+    /// Fails if the database's first row is missing. A missing first row means that the engine found nothing readable
+    /// and started from scratch.
     pub(crate) fn open(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
         reload(&path.join("db")).map_err(StoreError::io("read", path))?;
         let db = Self::open_unmarked(path, sizes, fault)?;
@@ -220,7 +221,7 @@ impl Db {
         self.tree.flush().map_err(|error| self.fail("flush", &error))?;
         // Do not sync the timestamps, which would cost a journal commit.
         sync::data(&self.file).map_err(|error| self.fail("sync", &error))?;
-        // A sync that failed on one of the engine's own threads was only reported to that thread.
+        // Check for a fault, because a failed sync on one of the engine's own threads is reported only to that thread.
         self.fault.check()
     }
 
@@ -232,7 +233,7 @@ impl Db {
 impl Drop for Db {
     fn drop(&mut self) {
         if self.fault.text().is_some() {
-            // Closing would write again, and leave the disk contents unknown.
+            // Do not close the database. Closing would write again, and leave the disk contents unknown.
             std::mem::forget(self.tree.clone());
         }
     }
@@ -322,7 +323,7 @@ fn watch(config: sled::Config, fault: Fault, alive: Weak<()>) {
             if let Err(error) = config.global_error() {
                 fault.fail("write in the background", &error);
             }
-            // This also raises a fault that only a failed sync has recorded so far.
+            // If a sync has failed but no fault was raised yet, this check raises the fault.
             if fault.text().is_some() {
                 return;
             }

@@ -1,8 +1,8 @@
 //! Stores each large value in its own file, next to the database that refers to it.
 //!
 //! The engine keeps written data in memory: the last page in each of its 256 cache shards, and some segments that wait
-//! for the disk. With 64 MiB of large values, two databases used 40 MiB more memory. A file leaves nothing in memory,
-//! and is written only once.
+//! for the disk. Storing 64 MiB of large values in two databases took 40 MiB more memory. A file leaves nothing in
+//! memory, and is written only once.
 //!
 //! Invariants:
 //! - A file that exists under its final name is complete on disk, because it is first written under a temporary name
@@ -27,7 +27,7 @@ pub(crate) struct Files {
     /// A handle for syncing the directory.
     dir: File,
     fault: Fault,
-    /// Whether a name was added or removed since the last sync.
+    /// Whether a file name was added or removed since the last sync.
     is_changed: AtomicBool,
 }
 
@@ -93,7 +93,6 @@ impl Files {
         is_shared
     }
 
-    /// The path of a file.
     pub(crate) fn path_of(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }

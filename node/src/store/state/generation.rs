@@ -16,13 +16,12 @@ use crate::store::{DataDir, StoreError};
 
 /// The key of the applied index, whose value is 8 bytes, big-endian.
 const APPLIED: &[u8] = b"\x00applied";
-/// Maximum key length, far above any name.
+/// Maximum key length in bytes, far above the length of any name.
 const KEY_BYTES_MAX: usize = 8 << 10;
 
-/// An open generation.
 pub(crate) struct Generation {
     pub(super) table: Table,
-    /// Owns the database, and is shared with readers.
+    /// The store of bodies. It owns the database, and is shared with readers.
     pub(crate) bodies: Arc<Bodies>,
     pub(crate) number: u64,
     /// The applied index of the last checkpoint.

@@ -52,8 +52,8 @@ use writer::Writer;
 
 /// Maximum size of the writer's queue, in bytes of rows plus weighted bytes of bodies.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// One body byte counts as this many row bytes. Rows are in memory anyway, so queueing them is cheap. Bodies should use
-/// little memory, so a few of them fill the queue.
+/// In the queue's size, one body byte counts as this many row bytes. Rows are in memory anyway, so queueing them is
+/// cheap. Bodies should use little memory, so the weight makes a few bodies fill the queue.
 const BODY_WEIGHT: usize = 8;
 
 /// A shared handle to the state. Dropping the last clone calls [`StateStore::shutdown`].
@@ -70,7 +70,7 @@ struct Shared {
     queue: Queue<Job>,
     synced_index: AtomicU64,
     checkpoints: AtomicU64,
-    /// The bytes of the writes that the thread has not processed yet.
+    /// Total size in bytes of the writes that the writer thread has not processed yet.
     queued_bytes: AtomicU64,
     /// The size of the database on disk.
     disk_bytes: AtomicU64,
@@ -102,7 +102,7 @@ enum Job {
 }
 
 impl StateStore {
-    /// A larger body needs its own file, and therefore an inode.
+    /// A body larger than this many bytes needs its own file, and therefore an inode.
     pub const FILE_BYTES_MIN: u64 = LARGE_BYTES as u64;
 
     /// Opens the state of a data directory and reads all rows, or creates an empty state if the directory never had
@@ -186,7 +186,8 @@ impl StateStore {
         self.0.shared.queue.is_full(QUEUE_BYTES_MAX)
     }
 
-    /// The bytes of rows and bodies waiting for the disk, except for the few already collected for the next checkpoint.
+    /// Total size in bytes of the rows and bodies that wait for the disk. Excludes the few that are already collected
+    /// for the next checkpoint.
     pub fn unsynced_bytes(&self) -> u64 {
         self.0.shared.queued_bytes.load(Ordering::Relaxed)
     }
@@ -263,7 +264,7 @@ impl StateStore {
     /// Writes a clone of the state to a new, smaller generation while writes continue. Gives up before the free disk
     /// space falls below `spare_bytes`.
     ///
-    /// Does nothing if a rewrite is in progress, or if `state` is not the state of the last write.
+    /// Does nothing if a rewrite is in progress, or if `state` is not the state after the last write.
     pub fn rewrite(&self, state: Box<dyn Contents>, spare_bytes: u64) {
         self.0.shared.submit(Job::Rewrite { state, spare_bytes });
     }
@@ -311,7 +312,7 @@ impl StateStore {
         let generation = building.finish(applied_index)?;
         let (send, receive) = std::sync::mpsc::channel();
         let done: Done = Box::new(move |outcome| {
-            // The receiver below gives up only after a fault.
+            // The receiver below stops waiting only after a fault, so a failed send can be ignored.
             let _ = send.send(outcome);
         });
         shared.submit(Job::Swap(Box::new(generation), done));

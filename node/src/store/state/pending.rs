@@ -10,8 +10,8 @@ use super::table::Row;
 /// A checkpoint is due after this many row changes, including repeated changes of one row. A killed node replays the
 /// log from the last checkpoint, and this limit keeps the replay to a fraction of a second.
 const CHECKPOINT_CHANGES: usize = 1 << 16;
-/// A checkpoint is also due at this many distinct rows and bodies, or this many bytes of them. While sled applies a
-/// batch, small bodies cannot be read and sled frees no memory.
+/// A checkpoint is also due at this many distinct rows and bodies, or when their total size reaches the byte limit.
+/// While sled applies a batch, small bodies cannot be read and sled frees no memory.
 const CHECKPOINT_ROWS: usize = 4096;
 const CHECKPOINT_BYTES: usize = 2 << 20;
 /// The assumed cost of removing a stored body, whose size is not known here.
@@ -60,7 +60,7 @@ pub(super) enum Body {
 
 /// How a body is added.
 pub(super) enum Came {
-    /// To be written with the checkpoint.
+    /// The body is in memory, and will be written with the checkpoint.
     Here(Arc<[u8]>),
     InFile,
 }
@@ -133,7 +133,7 @@ impl Came {
         }
     }
 
-    /// The bytes that this change holds in memory.
+    /// The memory that this change holds, in bytes.
     fn bytes(&self) -> usize {
         match self {
             Self::Here(bytes) => bytes.len(),

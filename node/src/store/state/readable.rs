@@ -37,7 +37,7 @@ impl Readable {
         locked(&self.0).waiting.retain(|_, (_, index)| *index > applied_index);
     }
 
-    /// Drops a waiting body that is now in its file, unless it has been added again since.
+    /// Drops a waiting body from memory because its file was written. Keeps the body if it was added again since.
     pub(super) fn is_in_file(&self, hash: &Hash, applied_index: u64) {
         let mut inner = locked(&self.0);
         if inner.waiting.get(hash).is_some_and(|(_, index)| *index <= applied_index) {

@@ -27,7 +27,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const STEP_ROOM_BYTES: u64 = 8 << 20;
 /// Maximum number of catch-up rounds on the rewrite thread. The writer thread adds the remaining changes.
 const ROUNDS_MAX: usize = 8;
-/// The writer can add this many changes in the time of one checkpoint.
+/// Number of changes that the writer thread can add in the time that one checkpoint takes.
 const FEW_CHANGES: usize = 4096;
 
 /// A callback for the key and value of a row.
@@ -117,7 +117,7 @@ impl Rewrite {
 }
 
 impl Since {
-    /// Returns how many changes there were.
+    /// Applies these changes to `building`, and returns their number.
     fn add_to(&self, building: &mut Building, old: &Bodies) -> io::Result<usize> {
         for (key, value) in &self.rows {
             building.change_row(key, value.as_deref())?;
@@ -129,7 +129,8 @@ impl Since {
     }
 }
 
-/// Pauses for half of the time, so that other work can run, and checks whether the copy may continue.
+/// Returns a callback that sleeps as long as the last step took (at most `PAUSE_MAX`), so that other work can run. The
+/// callback also checks whether the copy may continue.
 fn pause(dir: DataDir, spare_bytes: u64, is_given_up: Arc<AtomicBool>) -> Pause {
     let mut began = Instant::now();
     Box::new(move || {
@@ -235,7 +236,7 @@ mod tests {
         assert!(before > u64::from(BODIES) * BODY_BYTES as u64, "{before}");
 
         state.rewrite(left(), 0);
-        // Bodies added and removed in the meantime must be changed in both generations.
+        // Bodies that are added or removed during the rewrite must change in both generations.
         for number in BODIES..BODIES + 20 {
             let (hash, bytes) = body(number);
             let gone = (number.is_multiple_of(2)).then(|| (body(number - 1).0, None));

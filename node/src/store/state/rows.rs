@@ -23,11 +23,11 @@ use crate::store::StoreError;
 pub(crate) const ROW_BYTES_MAX: usize = (16 << 10) - 8;
 /// Maximum value size: 60 MiB, far above any limit of the upper layers.
 pub(crate) const VALUE_BYTES_MAX: usize = 60 << 20;
-/// Larger values are split into small rows, or stored in a file, which costs two syncs.
+/// A value larger than this is split into small rows, or is stored in a file. A file costs two syncs.
 pub(crate) const LARGE_BYTES: usize = 128 << 10;
 /// The row size for large values, also chosen to fill an allocator size class.
 const SMALL_ROW_BYTES: usize = (1 << 10) - 8;
-/// The only version so far, dated 2026-11.
+/// The only format version so far, dated 2026-11.
 const VERSION: u8 = 1;
 /// The size of a head's fixed fields: version, CRC-32, number of rows and length.
 const HEAD_BYTES: usize = 1 + 4 + 2 + 4;

@@ -21,10 +21,10 @@ pub type Row = (Arc<[u8]>, Arc<[u8]>);
 
 const WHOLE: u8 = 0x01;
 const PARTS: u8 = 0x02;
-/// The longest key of a row that is stored whole.
+/// Maximum key length of a row that is not split into parts.
 const KEY_BYTES_MAX: usize = 1 << 10;
-/// The largest value that is stored whole, and also the size of a part. Larger parts cost memory, because sled's cache
-/// keeps at least 256 nodes. Smaller parts cost CPU time.
+/// Maximum size of a value that is not split, and also the size of a part. Larger parts cost memory, because sled's
+/// cache keeps at least 256 nodes. Smaller parts cost CPU time.
 const PART_BYTES: usize = (4 << 10) - 8;
 
 /// Tracks which rows are split into parts, so that a write needs no read.
@@ -35,7 +35,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Calls `each` with every row, with the split rows last.
+    /// Calls `each` with every row. The split rows come last.
     pub(super) fn read(db: &Db, mut each: impl FnMut(Row) -> io::Result<()>) -> io::Result<Self> {
         for row in db.range(&[WHOLE], &[PARTS]) {
             let (key, value) = row?;
@@ -69,7 +69,7 @@ impl Table {
         self.parts.get(key).map_or(0, |parts| usize::from(*parts) * PART_BYTES)
     }
 
-    /// Adds the changes that update or remove a row to `changes`. The caller must write them.
+    /// Appends to `changes` what is needed to update or remove a row. The caller must write `changes`.
     pub(super) fn stage(&mut self, changes: &mut Changes, key: &[u8], value: Option<&[u8]>) {
         let had = if self.parts.is_empty() { 0 } else { self.parts.remove(key).unwrap_or(0) };
         let whole_key = || [&[WHOLE], key].concat();
@@ -133,7 +133,7 @@ mod tests {
         let (temp, db) = made();
         let mut table = Table::default();
         for number in 0..6_000_u32 {
-            // Neighbours differ at the end, so that the index needs their whole keys.
+            // Neighbouring keys differ only at the end, so that sled's index must store the whole keys.
             let mut key = vec![(number % 3) as u8; KEY_BYTES_MAX - 4];
             key.extend(number.to_be_bytes());
             let mut changes = Changes::default();

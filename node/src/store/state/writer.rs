@@ -28,23 +28,22 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
 /// The delay before a failed rewrite of the state is retried.
 const REWRITE_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// How many bodies are removed between two checks of the queue.
+/// Maximum number of bodies removed between two checks of the queue.
 const REMOVALS_MAX: usize = 256;
 
-/// The state of the writer thread.
 pub(super) struct Writer {
     shared: Arc<Shared>,
     generation: Generation,
     pending: Pending,
     last_checkpoint: Instant,
     marked: Marked,
-    /// Oldest first.
+    /// The retired generations, oldest first.
     retired: VecDeque<Retired>,
     rewrite: Option<Rewrite>,
     rewrite_failed: Option<Instant>,
 }
 
-/// The bodies of an earlier generation that may still have readers.
+/// The bodies of an earlier generation, kept because that generation may still have readers.
 struct Retired {
     bodies: Arc<Bodies>,
     /// States from this index on do not need these bodies.
@@ -96,7 +95,7 @@ impl Writer {
         }
     }
 
-    /// The time until there is work to do, even if no job arrives.
+    /// How long the writer may sleep if no job arrives; `None` if nothing is pending.
     fn due(&self) -> Option<Duration> {
         if self.marked.order.front().is_some_and(|(at, _)| self.shared.pins.are_behind(*at)) {
             return Some(Duration::ZERO);
@@ -160,7 +159,7 @@ impl Writer {
         bodies.into_iter().map(put).collect()
     }
 
-    /// Refuses a lower index, which would mix the rows of two applied indexes.
+    /// Refuses an index below that of the last write, because the rows of two applied indexes would be mixed.
     fn check_order(&self, applied_index: u64) -> io::Result<()> {
         let last = self.last_index();
         if applied_index >= last {
@@ -272,7 +271,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Uses the new generation if it is ready.
+    /// Switches to the rewritten generation if it is ready.
     fn finish_rewrite(&mut self) -> io::Result<()> {
         if !self.rewrite.as_ref().is_some_and(Rewrite::is_ready) {
             return Ok(());
@@ -315,8 +314,8 @@ impl Writer {
     fn swap(&mut self, generation: Generation) -> io::Result<()> {
         self.end_rewrite();
         if !self.pending.bodies.is_empty() {
-            // The new state includes or supersedes the pending writes, but readers of the old state still need their
-            // bodies.
+            // The new state includes or supersedes the pending writes. But readers of the old state still need the
+            // bodies from those writes.
             self.checkpoint()?;
         }
         let index = generation.applied_index;

@@ -18,19 +18,21 @@ use crate::request::quota::{NoRoom, QuotaLevel, Space};
 use crate::runtime;
 use crate::store::DataDir;
 
-/// Check interval. In this time, a disk at 100 MB/s writes much less than the default minimum of free space.
+/// Interval between disk checks. In one interval, a disk at 100 MB/s writes much less than the default minimum of free
+/// space.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for a nearby peer to report on its disk.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
-/// Timeout for checking the local disk. The timeout mostly allows for a busy machine, because the kernel has the
-/// numbers in memory, except for network file systems.
+/// Timeout for checking the local disk. Except on network file systems, the kernel has the numbers in memory. So the
+/// timeout mostly allows for a busy machine.
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a leadership transfer between nearby nodes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
-/// Disk bytes that each unwritten byte of the state will take.
+/// Number of bytes on disk that each unwritten byte of the state will take.
 const STATE_COPIES: u64 = 2;
 
-/// Checks periodically, and immediately when the leader changes or many bytes were admitted since the last check.
+/// Checks the disk periodically. Also checks at once when the leader changes, or when many bytes were admitted since
+/// the last check.
 pub(crate) async fn watch(node: Arc<Node>) {
     node.tasks.spawn(stall::watch(Arc::clone(&node)));
     node.tasks.spawn(keep_ballast(node.dir.clone()));
@@ -89,7 +91,7 @@ impl Node {
     pub(crate) async fn look_at_disk(&self) -> io::Result<Space> {
         let deadline = runtime::now() + LOOK_MAX;
         let silent = || io::Error::new(io::ErrorKind::TimedOut, "the disk does not answer");
-        // A hung disk blocks at most one thread.
+        // The permit ensures that a hung disk blocks at most one thread.
         let looking = Arc::clone(self.quota.looking()).acquire_owned();
         let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
         let looking = looking.map_err(io::Error::other)?;

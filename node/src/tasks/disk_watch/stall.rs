@@ -34,19 +34,20 @@ const HANGS_AFTER: Duration = Duration::from_secs(1);
 /// make the disk look healthy.
 const SLOW_FOR: Duration = Duration::from_secs(10);
 /// A voter keeps up if its disk is idle or has completed something within this time. The other voters received the
-/// leader's stalled write at the same time as the leader. So if their disks are bad too, they will hang moments later.
+/// stalled write at the same time as the leader did. So if their disks are bad too, those disks will hang moments
+/// later.
 const KEEPS_UP_WITHIN: Duration = Duration::from_millis(500);
-/// How long a write may take on a busy disk, which needs several syncs for this write and for earlier ones. If a write
-/// takes longer, the disk counts as hanging, even if it occasionally completes something.
+/// Maximum duration of a write on a busy disk. Such a disk needs several syncs to finish this write and earlier ones.
+/// If a write takes longer, the disk counts as hanging, even if the disk occasionally completes something.
 const WRITE_MAX: Duration = Duration::from_secs(3);
-/// How long apply may wait for a checkpoint on a healthy disk: 64 MiB of rows at 16 MB/s.
+/// How long the apply step may wait for a checkpoint on a healthy disk: the time to write 64 MiB of rows at 16 MB/s.
 const CHECKPOINT_MAX: Duration = Duration::from_secs(4);
-/// How often a node checks its disk. The next constant applies while the disk hangs.
+/// How often a node checks its disk. While the disk hangs, `LOOK_AGAIN_EVERY` applies instead.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(250);
-/// Timer resolution. A check that must run after a given time is scheduled this much later.
+/// Timer resolution. A check that must run after a given time is scheduled for that time plus this margin.
 const FINEST: Duration = Duration::from_millis(1);
-/// If a check is this late, the process was paused, and so were its writes.
+/// A check that is this late means that the process was paused, along with its writes.
 const LATE_MAX: Duration = Duration::from_millis(500);
 /// How long to wait to hear from a nearby successor. An election takes a few milliseconds, or two timeouts if the
 /// successor was missing an entry.
@@ -85,7 +86,7 @@ impl Node {
     }
 }
 
-/// Checks periodically, and immediately when the leader changes.
+/// Checks for a stalled disk periodically, and immediately when the leader changes.
 pub(super) async fn watch(node: Arc<Node>) {
     let mut lead = node.lead.clone();
     let mut disk = Disk::new(runtime::now());
@@ -242,7 +243,7 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// Simulates consecutive writes that each take `took`, and runs each disk check when it is due. Returns the time at
+    /// Simulates consecutive writes of duration `took`, and runs each disk check when it is due. Returns the time at
     /// which the disk became slow, and whether a write hangs at the end.
     fn watched(took: Duration, watched_for: Duration) -> Option<(Duration, bool)> {
         let begin = runtime::now();

@@ -10,7 +10,7 @@ use crate::request::node::Node;
 use crate::request::quota::Space;
 use crate::store::{Contents, EachRow, Hash};
 
-/// Less waste than this is not worth a rewrite.
+/// Minimum wasted disk space, in bytes, that justifies a rewrite.
 const WASTE_MIN: u64 = 32 << 20;
 
 /// Starts a rewrite if the state uses much more space than it needs and the disk has space for the rewrite.

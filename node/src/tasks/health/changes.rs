@@ -7,7 +7,7 @@ use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, Verdict};
 
 use crate::runtime::{self, Instant};
 
-/// How long a change must last before it is logged. An election and its reports take less.
+/// How long a change must last before it is logged. An election and the reports about it take less time.
 pub(super) const LASTING: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ enum Trouble {
     NoQuorum,
 }
 
-/// The troubles that were logged, and those that are about to begin or end.
+/// The problems that were logged, and those whose beginning or end is about to be logged.
 #[derive(Default)]
 pub(super) struct Changes(BTreeMap<Trouble, Seen>);
 
@@ -45,7 +45,7 @@ impl Changes {
         }
     }
 
-    /// Returns the troubles that begin now, with their causes, and those that end.
+    /// Returns the problems that begin now, each with its cause, and the problems that end now.
     fn look(
         &mut self,
         now: Instant,
@@ -60,7 +60,7 @@ impl Changes {
         self.0.retain(|trouble, seen| {
             let cause = present.remove(trouble);
             if cause.is_none() && !has_ended(*trouble, own, health) {
-                // Another trouble hides this trouble, or the node was removed.
+                // Either another problem hides this problem, or the node was removed.
                 seen.differs = None;
                 return seen.is_logged && is_about_a_member(*trouble, health);
             }
@@ -94,7 +94,7 @@ fn troubles(own: u64, health: &ClusterHealth) -> BTreeMap<Trouble, String> {
     lost.chain(broken).chain(quorum).collect()
 }
 
-/// Whether a trouble that is no longer seen is known to be over.
+/// Whether a problem that is no longer observed is known to be over.
 fn has_ended(trouble: Trouble, own: u64, health: &ClusterHealth) -> bool {
     let member = |id| health.members.iter().find(|member| member.node_id == id);
     match trouble {

@@ -32,7 +32,7 @@ impl Node {
         self.judge(self.report())
     }
 
-    /// The verdict based on fresh reports. Falls back to the stored report of a node that is late.
+    /// The verdict based on fresh reports. If a node does not answer in time, its stored report is used.
     pub(crate) async fn fresh_health(&self) -> v1::ClusterHealth {
         let distances = &self.peers.roster().distances;
         let ask = async |id| {
@@ -51,7 +51,7 @@ impl Node {
                 (link.failing, link.since_ms) = (true, millis(waited));
                 link.last_error.clone_from(&error);
             }
-            // If a follower has not answered appends either, it is hung, so do not report it as sound.
+            // A follower that has not answered appends either is hung, so do not report that follower as sound.
             for follower in own.followers.iter_mut().filter(|follower| follower.node_id == id) {
                 let is_unheard = follower.matched_index.is_none();
                 if follower.error.is_empty() && (is_unheard || follower.silent_ms >= millis(waited))

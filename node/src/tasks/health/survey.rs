@@ -12,10 +12,10 @@ use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::request::node::Node;
 use crate::runtime;
 
-/// The pause between two calls to a member. The next constant applies after a failed call.
+/// The pause between two calls to a member. After a failed call, `ASK_AGAIN_EVERY` applies instead.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_AGAIN_EVERY: Duration = Duration::from_millis(250);
-/// Timeout for a nearby member. It is long enough for a link whose latency has just increased.
+/// Timeout for a nearby member's answer, long enough for a link whose latency has just increased.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// Runs until the node stops. A hung member does not delay the calls to the others.

@@ -6,8 +6,9 @@ use holdfast_proto::v1::{
     BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Verdict,
 };
 
-/// A link is broken if it has failed for this many milliseconds while the leader has reached both ends for
-/// `REACHED_MS_MIN`. After a shorter time, the calling node may just not have noticed that the other end is back.
+/// A link counts as broken once it has failed for this many milliseconds. The leader must also have reached both ends
+/// of the link for `REACHED_MS_MIN`. Before then, the calling node may just not have noticed that the other end is
+/// back.
 const FAILING_MS_MIN: u64 = 2000;
 const REACHED_MS_MIN: u64 = 5000;
 
@@ -40,7 +41,7 @@ impl Facts<'_> {
     }
 
     /// False if this node does not know the members yet, or cannot have the current leader's report. That report is
-    /// unavailable if the leader runs an older release, or was elected after it last reported.
+    /// unavailable if the leader runs an older release, or has not reported since its election.
     fn can_judge(&self) -> bool {
         let Some(own) = self.reports.get(&self.own) else { return false };
         let is_reached = self.link(self.own, own.leader_id).is_none_or(|link| !link.failing);
@@ -156,8 +157,8 @@ impl Facts<'_> {
         pairs.filter_map(broken).collect()
     }
 
-    /// How many voters may fail. `n` voters may fail if `n + 1` sound voters could each lead with `n` votes to spare,
-    /// because at least one of those `n + 1` voters survives.
+    /// Number of voters that may fail. `n` voters may fail if there are `n + 1` sound voters that could each win an
+    /// election with `n` spare votes. The reason is that at least one of those `n + 1` voters survives.
     fn can_lose(&self, sound: &BTreeSet<u64>, broken: &[BrokenLink]) -> u32 {
         let is_broken =
             |from, to| broken.iter().any(|it| (it.from_node_id, it.to_node_id) == (from, to));
@@ -168,7 +169,7 @@ impl Facts<'_> {
         u32::try_from((1..).take_while(may_fail).count()).unwrap_or(u32::MAX)
     }
 
-    /// How many more voters satisfy `counts` than a quorum needs; `None` if too few do for a quorum.
+    /// The number of voters that satisfy `counts`, minus the size of a quorum; `None` if that would be negative.
     fn spare(&self, counts: impl Fn(u64) -> bool) -> Option<usize> {
         let spare = |voters: &BTreeSet<u64>| {
             voters.iter().filter(|id| counts(**id)).count().checked_sub(voters.len() / 2 + 1)
@@ -189,7 +190,7 @@ fn follower(leader: &NodeReport, id: u64) -> Option<&Follower> {
 mod tests {
     use super::*;
 
-    /// Voters 1 to `size` that all follow n1, as seen by n2.
+    /// A cluster of voters 1 to `size`, as seen by n2. The leader is n1.
     struct Cluster(BTreeMap<u64, NodeReport>, u64);
 
     impl Cluster {

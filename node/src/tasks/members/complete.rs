@@ -17,13 +17,13 @@ use crate::runtime::{self, watch};
 /// How often the leader checks whether a learner has caught up or a change can be completed.
 const COMPLETE_EVERY: Duration = Duration::from_millis(50);
 
-/// Completes pending membership work. Promotes learners that want to vote and have caught up, and finishes a change or
+/// Completes pending membership work. Promotes learners that want to vote and have caught up. Also finishes a change or
 /// removal that an earlier leader left incomplete. Until such a change is finished, the old voters count too, and one
-/// more failure could leave them without a majority.
+/// more failure could leave the old voters without a majority.
 ///
-/// Runs until the node stops. Idle unless this node is the leader.
+/// Runs until the node stops. Does nothing unless this node is the leader.
 pub(crate) async fn complete(node: Arc<Node>, mut lead: watch::Receiver<Lead>) {
-    // Signals membership changes, including one that happens during a check.
+    // This receiver signals every membership change, including one that happens during a check.
     let mut metrics = node.raft.server_metrics();
     loop {
         let leads = matches!(lead.borrow_and_update().leader, Leader::Me(_));
@@ -71,7 +71,7 @@ enum Left {
     Change,
     /// This learner has caught up.
     Learner(u64),
-    /// This node has lost its vote and must be removed.
+    /// The node with this id is no longer a voter, and must be removed.
     Removal(u64),
 }
 
@@ -133,8 +133,9 @@ mod tests {
         matched.iter().map(|(id, index)| (*id, index.map(log_id))).collect()
     }
 
-    // Regression test: a new learner was never promoted if the leader checked too early, when only the membership
-    // listed the learner. The leader's other views of the nodes showed no learner, so the leader did not check again.
+    // Regression test: a new learner was never promoted if the leader checked too early. At that moment only the
+    // membership listed the learner. The leader's other views of the nodes showed no learner, so the leader did not
+    // check again.
     #[test]
     fn learner_of_which_only_the_membership_tells_yet_is_looked_at_again() {
         let joined = membership(&[(2, true)]);

@@ -24,7 +24,7 @@ pub(crate) struct Joiner {
     pub(crate) node_id: Option<u64>,
     /// The joining node's row for the membership.
     pub(crate) member: Member,
-    /// The hash of the secret that the node presented. The secret may be that of the seed.
+    /// The hash of the secret that the node presented. The secret may come from the seed.
     pub(crate) secret: Option<SecretHash>,
 }
 
@@ -104,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Verifies a node's advertised address by dialling it. Returns the nonce of its process.
+    /// Verifies a node's advertised address by dialling it. Returns the nonce of the process that answers.
     async fn must_be_there(&self, member: &Member, deadline: Instant) -> Result<u64, Refused> {
         let endpoint = member.peer_endpoint.clone();
         let deadline = deadline.min(runtime::now() + DIAL_BACK_MAX);
@@ -159,7 +159,8 @@ fn same_place(old: &Member, new: &Member) -> bool {
     old.peer_endpoint == new.peer_endpoint && old.client_endpoint == new.client_endpoint
 }
 
-/// Refuses a new node at a member's address, even if that member is down. One process would count as both nodes.
+/// Refuses a new node at a member's address, even if that member is down. Otherwise, one process would count as both
+/// nodes.
 fn must_be_free(members: &BTreeMap<u64, Member>, endpoint: &str) -> Result<(), Refused> {
     match members.iter().find(|(_, member)| member.peer_endpoint == endpoint) {
         Some((node, _)) => {

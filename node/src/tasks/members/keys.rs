@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - A key enters the membership once: by an invitation, by the seed, or when the cluster is secured.
-//! - The seed admits only a listed name that no member has.
-//! - A node's invitation and name are revoked before the node is removed, so neither can bring it back.
+//! - The seed admits a node only if the seed lists the node's name and no member has that name.
+//! - A node's invitation and name are revoked before the node is removed, so the node cannot use either to rejoin.
 
 use holdfast_machine::{Command, Request, trust};
 use openraft::ChangeMembers;
@@ -50,7 +50,8 @@ impl Node {
         )))
     }
 
-    /// Checks the key of a node that joins, or that reports a new address for its `recorded` row.
+    /// Checks the key of a joining node, or of a member that reports a new address. `recorded` is the member's existing
+    /// row.
     pub(super) fn must_be_invited(
         &self,
         Joiner { member: joiner, secret, .. }: &Joiner,

@@ -15,13 +15,14 @@ use crate::request::leadership::{Epoch, Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
-/// A nearby member is silent if it has not answered for this long plus a heartbeat interval. Even a member with a busy
-/// disk answers sooner.
+/// A nearby member counts as silent if it has not answered for this long plus a heartbeat interval. Even a member with
+/// a busy disk answers sooner.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
 /// How long a nearby successor may take to show that it is fit to lead. The successor may have just started.
 const FIT_WITHIN: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// The transfer request, the successor's election and its first heartbeat take two round trips; one is spare.
+/// Round trips allowed for a leadership transfer. The request, the successor's election and its first heartbeat take
+/// two round trips together, and the third is a margin.
 const HAND_OVER_TRIPS: u32 = 3;
 
 /// The time since each other member last answered. For a member that has never answered, the time since it was first
@@ -79,7 +80,7 @@ impl Node {
         }
     }
 
-    /// The deadline for a leadership transfer. `near` is the time limit between nearby nodes.
+    /// The deadline for a leadership transfer. `near` is the time limit if the nodes are close to each other.
     pub(crate) fn hand_over_deadline(&self, near: Duration) -> Instant {
         runtime::now() + self.peers.roster().distances.patience_for_any(near, HAND_OVER_TRIPS)
     }
@@ -116,7 +117,7 @@ impl Node {
     pub(crate) async fn transfer_lead(&self, term: u64, heir: u64) {
         let patience = Duration::from_millis(2 * self.config.election_max_ms);
         let (deadline, raft) = (self.hand_over_deadline(patience), self.raft.clone());
-        // This task continues if the caller disconnects, and ends by itself.
+        // The spawned task continues even if the caller disconnects, and ends by itself.
         runtime::spawn(async move {
             runtime::sleep(deadline.saturating_duration_since(runtime::now())).await;
             step_down(&raft, term, heir).await;
@@ -152,8 +153,9 @@ impl Node {
 
 /// Ends a term after a failed leadership transfer, to force an election.
 ///
-/// openraft 0.10.0-alpha.37 would refuse proposals and send heartbeats forever, and has no API to step down. So this
-/// node votes for the successor in the next term, as if the successor had requested it.
+/// After a failed transfer, openraft 0.10.0-alpha.37 would keep refusing proposals and sending heartbeats forever. It
+/// also has no API to step down. So this node votes for the successor in the next term, as if the successor had
+/// requested the vote.
 async fn step_down(raft: &Raft, term: u64, heir: u64) {
     let still_leads = {
         let metrics = raft.server_metrics();
@@ -162,8 +164,8 @@ async fn step_down(raft: &Raft, term: u64, heir: u64) {
     };
     if still_leads {
         tracing::warn!(term, "n{heir} did not take over; stepping down for an election");
-        // This vote is never delivered, so it elects no leader. The successor's real request is checked against the log
-        // again.
+        // This vote is never delivered, so it elects no leader. The successor's real vote request is still checked
+        // against this node's log.
         let longest = Some(LogId::new_term_index(term + 1, 0));
         let mut request = VoteRequest::new(Vote::new(term + 1, heir), longest);
         request.leadership_transfer = true;

@@ -70,7 +70,7 @@ pub(crate) enum Refused {
 }
 
 impl Node {
-    /// Removes a node: first its vote, then the node itself.
+    /// Removes a node: first from the voters, then from the membership.
     pub(crate) async fn remove(&self, node_id: u64, deadline: Instant) -> Result<(), Refused> {
         let _change = self.changing.lock().await;
         self.must_lead()?;
@@ -177,8 +177,8 @@ fn refused(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Refuse
     }
 }
 
-/// The ids of removed nodes, which are never reused. A new node with a reused id would vote and count towards quorums
-/// with an empty log, although the old node had acknowledged writes.
+/// The ids of removed nodes. These ids are never reused. A new node with a reused id would vote and count towards
+/// quorums, but would lack the writes that the old node had acknowledged.
 fn removed_ids<'a>(members: impl IntoIterator<Item = (&'a u64, &'a Member)>) -> BTreeSet<u64> {
     members.into_iter().flat_map(|(_, member)| member.removed.iter().copied()).collect()
 }

@@ -4,9 +4,9 @@
 //! voter with the most up-to-date log decides on a *fork*. That voter announces the fork in each greeting, and the
 //! other voters follow. `serve::fork` then applies the fork to the directory.
 //!
-//! Safety does not depend on agreement. Each decision has its own cluster id and names one directory per voter, and
-//! only the fork's founder has the initial state. The delays in this module only keep a fork from losing data, or from
-//! needlessly taking a node away from its old cluster.
+//! Safety does not depend on the voters agreeing. Each decision has its own cluster id and names one directory per
+//! voter, and only the fork's founder has the initial state. The delays in this module have only two purposes: a fork
+//! should not lose data, and should not needlessly take a node away from its old cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,8 @@ use crate::store::boot_count::{Fork, Guest};
 
 /// Pause between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long all voters must be present before a fork, if all are copies. Their originals may still be starting.
+/// How long all voters must be present before a fork, if all voters are copies. The original nodes may still be
+/// starting.
 const STEADY_COPIES: Duration = Duration::from_secs(1);
 /// How long all voters must be present before a fork that includes an unmoved node. The old cluster loses that node.
 const STEADY_UNMOVED: Duration = Duration::from_secs(5);
@@ -41,13 +42,13 @@ struct Present {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Plan {
-    /// No voter is in doubt, or the other voters can vouch for those in doubt.
+    /// No fork is needed: either no voter is in doubt, or the other voters can vouch for those in doubt.
     Nothing,
     Wait(String),
     Found,
 }
 
-/// Waits until this node is to take part in a fork.
+/// Waits until a fork that includes this node has been decided.
 pub(crate) async fn decided(node: &Node) -> Fork {
     let roster = node.peers.roster();
     // The current plan, the time of its last change, and whether the plan was logged.
@@ -77,7 +78,8 @@ pub(crate) async fn decided(node: &Node) -> Fork {
     }
 }
 
-/// A copy that was absent may join the fork too. The copy stays in doubt until the new cluster vouches for it.
+/// A copy that was absent when the fork was decided may join too. The copy stays in doubt until the new cluster vouches
+/// for it.
 fn accepts(node: &Node, fork: &Fork) -> bool {
     let (own, standing) = (node.peers.own(), describe(node));
     let term = standing.progress.map_or(0, |progress| progress.term);
@@ -167,7 +169,7 @@ fn has_leader(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.values().any(|it| it.leader_id != 0 && !is_powerless(it.leader_id))
 }
 
-/// Whether an unmoved node can win an election among the unmoved nodes, according to its own log.
+/// Whether some unmoved node, judging by its own log, can win an election with the votes of unmoved nodes only.
 fn can_elect(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.iter().any(|(id, candidate)| {
         let grants = |voter: &&u64| {
@@ -225,7 +227,7 @@ fn names(ids: &[u64]) -> String {
 mod tests {
     use super::*;
 
-    /// Voters from n1 on, with equal logs: `c` is a copy, `u` is unmoved, and `-` is absent.
+    /// Builds voters with equal logs, from n1 on, one per letter: `c` is a copy, `u` is unmoved, and `-` is absent.
     fn voters(kinds: &str) -> Vec<Present> {
         let node_ids: Vec<u64> = (1..).take(kinds.len()).collect();
         let present = |(id, kind)| {

@@ -3,14 +3,15 @@
 //! A quorum keeps its promises only if each member remembers its own promises. So before a node votes or acknowledges
 //! anything, it asks the other nodes what they have heard from it:
 //! - A node that has lost data, or was removed, stops permanently and must join again as a new node.
-//! - A node that runs on a copy is *in doubt*, even with the operator's assurance that no other node runs on that
-//!   directory. The node may have lost data that no reachable node knows about. It neither votes nor stores anything
-//!   until a quorum without it has confirmed a leader. Even then, the node does not vote until it has everything that
-//!   was committed by that time. Those entries cover all its earlier promises, because a quorum without this node
+//! - A node that runs on a copy is *in doubt*, even if the operator asserts that no other node runs on that directory.
+//!   The node may have lost data that no reachable node knows about. The node neither votes nor stores anything until a
+//!   quorum of other nodes has confirmed a leader. Even then, the node does not vote until it has every entry that was
+//!   committed by that time. Those entries cover all the node's earlier promises, because a quorum without this node
 //!   overlaps every quorum that included this node.
-//! - If too many voters are in doubt for the rest to form a quorum, the voters continue as a new cluster (`fork`).
+//! - If so many voters are in doubt that the rest cannot form a quorum, the voters continue as a new cluster (`fork`).
 //!
-//! Not covered: a disk that was rolled back in place, if all nodes that heard from that disk's node are down.
+//! One case is not detected: a node's disk was rolled back in place, and all nodes that had heard from that node are
+//! down.
 
 #[cfg(not(feature = "sim"))]
 pub(crate) mod fork;
@@ -28,14 +29,14 @@ use crate::raft::roster::{Roster, Start, Trust};
 use crate::request::node::Node;
 use crate::runtime;
 
-/// Timeout for a nearby node to report what it has heard. No distances are known at startup, so a node that neither
-/// answers nor refuses the connection delays the start by 1.65 s.
+/// Timeout for a nearby node to report what it has heard. No round-trip times are known at startup. So a node that
+/// neither answers nor refuses the connection delays the start by 1.65 s.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
 /// Timeout for a quorum to confirm a leader.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 /// Pause between two rounds of asking for the leader.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// How often the log ends of the other nodes are persisted, if they have changed. Each write costs two syncs.
+/// How often the other nodes' last log positions are saved, if they have changed. Each write costs two syncs.
 const REMEMBER_EVERY: Duration = Duration::from_secs(2);
 
 /// Why a node may not rejoin.
@@ -52,7 +53,7 @@ pub(crate) enum Unfit {
 }
 
 /// Warns if several members are recorded at one address. Releases before level 2 counted one answer from that address
-/// once for each of those members. So they acknowledged writes that have only one copy.
+/// as an answer from each of those members. So those releases acknowledged writes that have only one copy.
 pub(crate) fn warn_of_shared_address(peers: &Peers) {
     let own = peers.own().node_id;
     let members = peers.roster().members();
@@ -69,7 +70,8 @@ pub(crate) fn warn_of_shared_address(peers: &Peers) {
     }
 }
 
-/// Asks all reachable members. Tries the known addresses of all members, because two may have swapped addresses.
+/// Asks all reachable members whether this node may rejoin. Tries the known addresses of all members, because two
+/// members may have swapped addresses.
 pub(crate) async fn ask(peers: &Peers) -> Result<(), Unfit> {
     for (endpoint, answer) in greet_all(peers).await {
         judge(peers, &endpoint, &answer)?;
@@ -143,7 +145,7 @@ pub(crate) fn describe(node: &Node) -> peer::Standing {
     }
 }
 
-/// Periodically persists the log ends of the other members. Runs until the node stops.
+/// Periodically saves the last log positions of the other members. Runs until the node stops.
 pub(crate) async fn remember(roster: Arc<Roster>) {
     let mut has_failed = false;
     loop {
@@ -200,12 +202,12 @@ async fn resolve_doubt(node: &Node) {
         }
         runtime::sleep(ASK_EVERY).await;
     };
-    // The members that other nodes reported are no longer needed, because the leader sends the real membership.
+    // Forget the members that other nodes reported, because the leader now sends the real membership.
     let membership = Arc::clone(&node.raft.server_metrics().borrow_watched().membership_config);
     roster.set_members(membership.nodes());
     roster.set_trust(Trust::Follows);
     let is_alone = node.raft.voter_ids().eq([roster.own().node_id]);
-    // A sole voter may be an old copy. It has no leader to tell it so, but its learners can.
+    // A sole voter may be an old copy. No leader exists to detect that, so ask the learners.
     if is_alone
         && roster.members().len() > 1
         && let Err(Unfit::Forgot(lost)) = ask(&node.peers).await
@@ -237,7 +239,7 @@ async fn confirmed(node: &Node) -> Option<u64> {
     let (own, roster) = (node.peers.own().node_id, node.peers.roster());
     let term = node.raft.server_metrics().borrow_watched().vote.leader_id.term;
     if node.raft.voter_ids().eq([own]) {
-        // According to its log, this node alone is the quorum.
+        // This node's log says that this node is the only voter, so it is a quorum by itself.
         return Some(0);
     }
     let others = || roster.others().into_iter();

@@ -1,4 +1,4 @@
-//! Metrics for this node's verdict on the cluster, and for its own links.
+//! Metrics for this node's verdict on the cluster, and for this node's links.
 //!
 //! Every node reports on every member, so that a leader's time series continue after the leader dies.
 

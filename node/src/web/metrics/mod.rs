@@ -269,7 +269,7 @@ impl Now {
     fn quota(&self, page: &mut Page<'_>) -> fmt::Result {
         let node = &self.0;
         page.bytes("quota", "Size limit of the state", node.quota.quota_bytes())?;
-        // No samples before the first disk check.
+        // Emit no samples before the first disk check.
         let space = node.quota.space();
         page.bytes_by(
             "disk_free",
@@ -360,7 +360,7 @@ impl Now {
     }
 }
 
-/// `None` without `/proc`; see proc_pid_status(5).
+/// The resident memory of this process in bytes; `None` without `/proc`. See proc_pid_status(5).
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;

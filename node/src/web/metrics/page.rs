@@ -46,7 +46,7 @@ impl Page<'_> {
         lines_of(self.begin(name, help, None, MetricType::Gauge)?, lines)
     }
 
-    /// Like [`Page::gauge_by`], in bytes.
+    /// Like [`Page::gauge_by`], but for values in bytes.
     pub(super) fn bytes_by<const N: usize>(
         &mut self,
         name: &str,
@@ -70,7 +70,7 @@ impl Page<'_> {
         Ok(())
     }
 
-    /// As [`Page::gauge_by`], in seconds.
+    /// Like [`Page::gauge_by`], but for values in seconds.
     pub(super) fn seconds_by<const N: usize>(
         &mut self,
         name: &str,

@@ -27,7 +27,7 @@ pub(super) enum Part {
 }
 use Part::{Name, Text};
 
-/// One line per event. Events outside the chosen namespace include their namespace.
+/// Formats one line per event. The line names the event's namespace if that is not the chosen namespace.
 pub(super) fn lines(events: &[Event], chosen: &str, now: Duration) -> Vec<Line> {
     let line = |event: &Event| {
         let mut parts = sentence(event.what.as_ref()?);

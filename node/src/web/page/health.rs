@@ -20,7 +20,7 @@ pub(super) struct Facts {
     pub(super) members: BTreeMap<u64, types::Member>,
     /// The time since the node heard from a leader or led a quorum; `None` if it has done neither since startup.
     pub(super) last_contact: Option<Duration>,
-    /// 0 if no backup was taken.
+    /// Time of the last backup, in milliseconds since 1970; 0 if no backup was taken.
     pub(super) backup_unix_ms: u64,
     pub(super) security: Security,
     pub(super) now_ms: u64,
@@ -87,7 +87,7 @@ impl Health {
         let backup_ms = Some(facts.backup_unix_ms).filter(|unix_ms| *unix_ms != 0);
         let age = |unix_ms| Backup::Age(now.saturating_sub(Duration::from_millis(unix_ms)));
         let backup = backup_ms.map_or(Backup::Never, age);
-        // Without a leader no voter is sound, so count those that answer.
+        // Without a leader no voter is sound, so count the voters that answer.
         let counts = |node: &&Member| match cluster.leader {
             Some(_) => node.state == State::Sound,
             None => node.state != State::Silent,
@@ -122,8 +122,8 @@ impl Headline {
             Verdict::Healthy => (spare, None, None),
             Verdict::Degraded => (spare, Some(cluster.troubles() + ". Writes work."), None),
             Verdict::NoQuorum => {
-                // Unlike the command line, a single node cannot tell its own isolation from a failure of the other
-                // nodes.
+                // The command line can tell whether one node is cut off or the other nodes have failed. A single node
+                // cannot.
                 let outage = cluster.outage(Some(format!("{own} may only be cut off")));
                 let (cause, help) = outage.map(|it| (it.cause + ".", it.help)).unzip();
                 ("The cluster cannot commit writes.".to_owned(), cause, help)

@@ -14,15 +14,15 @@ use holdfast_machine::{Fault, State, locks, masters, values};
 use crate::monitoring::plugin::{self, Layout, MasterReport, Poll, Polls, Recorded, SourceReport};
 use crate::runtime::{self, Instant};
 
-/// An inventory is cached for this multiple of its read time, so that reading takes 2% of one core.
+/// An inventory is cached for this multiple of the time it took to read. So reading uses 2% of one core.
 const KEPT_FACTOR: u32 = 50;
 /// Maximum cache time. The limit is needed because a stall of the machine also counts as read time.
 const KEPT_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of namespaces offered per kind of row. The viewer can type in other namespaces.
 const NAMESPACES_MAX: usize = 1000;
-/// How many pages of 1,000 objects are searched for polls, as in `holdfast changesource list`.
+/// Maximum number of pages (1,000 objects each) searched for polls, as in `holdfast changesource list`.
 const OBJECT_PAGES_MAX: usize = 20;
-/// Maximum number of holders, and of waiters, named in one row.
+/// Maximum number of holders named in one row. The same limit applies to waiters.
 pub(super) const PARTIES_MAX: usize = 5;
 
 /// The cached inventories by namespace, each with its expiry time.
@@ -44,7 +44,7 @@ pub(super) struct Source {
     pub(super) report: SourceReport,
     pub(super) fence: Option<u64>,
     pub(super) group: Option<String>,
-    /// The first masters that wait for this source. The next field is the total number of waiters.
+    /// The first masters that wait for this source. `waiting` is the total number of waiters.
     pub(super) waiters: Vec<String>,
     pub(super) waiting: usize,
     /// The searchable text, in lower case.
@@ -54,7 +54,7 @@ pub(super) struct Source {
 pub(super) struct Lock {
     /// The lock, with its first holders and waiters.
     pub(super) held: locks::Held,
-    /// The total numbers of holders and waiters.
+    /// The total number of holders. `waiting` is the total number of waiters.
     pub(super) holding: usize,
     pub(super) waiting: usize,
     /// The searchable text, in lower case.

@@ -15,7 +15,7 @@ use crate::monitoring::words::{ago, human};
 
 /// Maximum number of namespaces shown as links. Any others can be typed in.
 pub(super) const NAMESPACE_LINKS_MAX: usize = 12;
-/// Maximum number of search words used, since each is looked up in every row.
+/// Maximum number of search words used. The limit exists because each word is looked up in every row.
 pub(super) const SEARCH_WORDS_MAX: usize = 8;
 /// The page shows an inventory's age once the age exceeds this time, which is one refresh interval.
 const UNTOLD_AGE_MAX: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ pub(super) struct Lists<'a> {
     pub(super) sources: Paged<SourceRow<'a>>,
     pub(super) locks: Paged<LockRow<'a>>,
     pub(super) masters_alive: usize,
-    /// "13 of 14"
+    /// How many change sources have an owner, for example "13 of 14".
     pub(super) owned: String,
     pub(super) has_unowned: bool,
     pub(super) has_sources: bool,
@@ -42,11 +42,11 @@ pub(super) struct Lists<'a> {
     pub(super) has_layouts: bool,
     pub(super) has_polls: bool,
     pub(super) has_fences: bool,
-    /// The oldest overdue polls. The next field is their total number.
+    /// The oldest overdue polls. `overdue_count` is the number of all overdue polls.
     pub(super) overdue: Vec<Overdue<'a>>,
     pub(super) overdue_count: usize,
     pub(super) overdue_help: String,
-    /// How long ago the lists were read, if that matters.
+    /// How long ago the lists were read; `None` unless that age exceeds `UNTOLD_AGE_MAX`.
     pub(super) age: Option<String>,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct MasterRow<'a> {
     /// How long the master's lease lasts, or when the master was last active.
     pub(super) lease: String,
     pub(super) idle: Option<&'a str>,
-    /// The number of the master's change sources. If there are any, the next field links to them.
+    /// The number of the master's change sources. If the master has any, `link` leads to them.
     pub(super) owns: String,
     pub(super) link: Option<String>,
     pub(super) layout: &'static str,
@@ -121,7 +121,7 @@ impl Namespaces {
         Namespaces { links: links.collect(), has_more: all.len() > NAMESPACE_LINKS_MAX, chosen }
     }
 
-    /// Whether to show namespaces at all. False for a site that uses only the default one.
+    /// Whether to show namespaces at all. False for a site that uses only the default namespace.
     pub(super) fn matter(&self) -> bool {
         self.links.len() > 1 || self.chosen != NAMESPACE_DEFAULT
     }

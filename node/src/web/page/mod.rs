@@ -77,7 +77,7 @@ pub(crate) fn refusal(request: &Request) -> Option<Response> {
 #[derive(Clone)]
 struct Page {
     node: Arc<Node>,
-    /// Locked while a page is rendered, even after its caller has disconnected.
+    /// The cached inventories. Locked while a page is rendered, even after the page's caller has disconnected.
     inventories: Arc<Mutex<Inventories>>,
 }
 
@@ -141,7 +141,7 @@ impl Viewer {
         ))
     }
 
-    /// Whether the caller may see a namespace. The caller must be allowed every call that returns the same data.
+    /// Whether the caller may see a namespace. The caller needs permission for every call that returns the data shown.
     fn may_list(&self, name: &str) -> bool {
         macro_rules! may {
             ($($request:ident),+) => {$(guard::may_read(

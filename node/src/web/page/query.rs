@@ -2,7 +2,7 @@
 
 use holdfast_machine::grouped;
 
-/// Rows per page of a list, few enough that the sections below it are easy to find.
+/// Maximum rows per page of a list. The number is small, so that the sections below the list are easy to find.
 pub(super) const ROWS_MAX: usize = 25;
 
 /// A list with pages.
@@ -17,7 +17,7 @@ pub(super) enum List {
 #[derive(Clone, Default)]
 pub(super) struct Query {
     pub(super) namespace: String,
-    /// Search words, all of which a change source or a lock must contain.
+    /// The search words. A change source or a lock is shown only if it contains all of them.
     pub(super) search: String,
     /// The master whose change sources are shown.
     pub(super) owner: String,
@@ -36,7 +36,7 @@ pub(super) struct Pager {
     pub(super) list: &'static str,
     /// For example, "26–50 of 10,000".
     pub(super) place: String,
-    /// The first, previous, next and last page, each with a link unless it is the current page. Empty for a short list.
+    /// Links to the first, previous, next and last page. The current page gets no link. Empty for a short list.
     pub(super) steps: Vec<(&'static str, Option<String>)>,
 }
 

@@ -104,7 +104,7 @@ impl Site {
         lease
     }
 
-    /// Adds a change source that the first lease owns and the others wait for.
+    /// Adds a change source. The first lease owns the source, and the other leases wait for it.
     fn source(&mut self, name: &str, leases: &[u64]) {
         let find = changesources::Command::FindId { namespace: namespace(), name: name.to_owned() };
         let Reply::ChangeSources(changesources::Reply::Id(changesource)) =

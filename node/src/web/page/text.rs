@@ -6,10 +6,10 @@ use askama::filters::{Escaper as _, Html, HtmlSafe};
 use holdfast_proto::text::is_control;
 use time::OffsetDateTime;
 
-/// Words that end a command inside a remedy.
+/// Words that mark the end of a command in a remedy's text.
 const AFTER_COMMAND: [&str; 7] = ["again", "and", "for", "on", "says", "shows", "where"];
 
-/// The ways to show a text.
+/// Methods that format a text for the page.
 pub(super) trait Shown {
     /// Shows a user-chosen name in isolation, so that its writing direction does not affect the surrounding text.
     fn isolated(&self) -> Name<'_>;

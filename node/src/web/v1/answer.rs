@@ -1,4 +1,4 @@
-//! Builds responses. Their JSON matches the command line's: it has a `schema`, and 64-bit numbers are strings.
+//! Builds responses. Their JSON follows the command line's format: it has a `schema`, and 64-bit numbers are strings.
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -26,7 +26,7 @@ pub(super) fn line(body: &Value) -> Response {
     typed(JSON, format!("{body}\n").into())
 }
 
-/// A JSON object that reflects a revision.
+/// Builds a JSON object response, and adds its schema and the revision that it reflects.
 pub(super) fn object(schema: &str, revision: u64, mut members: Value) -> Response {
     members["schema"] = schema.into();
     members["revision"] = number(revision);
@@ -40,7 +40,7 @@ pub(super) fn number(number: impl std::fmt::Display) -> Value {
     number.to_string().into()
 }
 
-/// Bytes as text, if they are UTF-8.
+/// Bytes as a JSON string if they are UTF-8, and otherwise as an object with a `base64` member.
 pub(super) fn bytes(bytes: &[u8]) -> Value {
     str::from_utf8(bytes).map_or_else(|_| json!({ "base64": STANDARD.encode(bytes) }), Value::from)
 }

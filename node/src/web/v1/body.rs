@@ -15,7 +15,7 @@ use serde::de::IgnoredAny;
 use super::error::{Error, Result};
 use crate::runtime::{self, Instant};
 
-/// Timeout for receiving a body. Enough for the largest body at 1 Mbit/s.
+/// Timeout for receiving a body, long enough for the largest body at 1 Mbit/s.
 pub(super) const READ_MAX: Duration = Duration::from_secs(10);
 /// How many bytes of an oversized body are read and discarded. Most clients read the refusal only after they have sent
 /// everything.

@@ -25,7 +25,7 @@ use crate::grpc::connector::{ConnectorCommand as _, ConnectorReply as _};
 use crate::request::node::Node;
 use crate::runtime::{self, Instant, locked};
 
-/// Default time that a read or write may wait for a quorum, in milliseconds. Enough for several elections.
+/// Default time that a read or write may wait for a quorum, in milliseconds. Several elections fit in this time.
 const TIMEOUT_MS_DEFAULT: u64 = 5000;
 const TIMEOUT_MS_MIN: u64 = 10;
 const TIMEOUT_MS_MAX: u64 = 60_000;
@@ -33,9 +33,9 @@ const TIMEOUT_MS_MAX: u64 = 60_000;
 /// What all requests to one node share.
 pub(super) struct Api {
     pub(super) node: Arc<Node>,
-    /// One permit for each further request that may wait.
+    /// Limits the number of waiting requests. Each waiting request holds one permit.
     pub(super) waiting: Semaphore,
-    /// The idle senders, each with its last seq. There are as many senders as there were concurrent writes at the peak.
+    /// The idle senders, each with its last seq. The number of senders equals the peak number of concurrent writes.
     senders: Mutex<Vec<(u64, u64)>>,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Call {
     pub(super) query: Query,
     pub(super) body: Vec<u8>,
     pub(super) namespace: String,
-    /// `None` if the node is not secured.
+    /// The authenticated caller; `None` if the node is not secured.
     pub(super) caller: Option<Arc<Caller>>,
     pub(super) remote: IpAddr,
     /// The timeout for each read or write.
@@ -143,7 +143,7 @@ impl Call {
         Ok(())
     }
 
-    /// The state that the caller may see: linearizable, unless the request says `local`.
+    /// Returns the state if the caller may see it. The read is linearizable unless the request says `local`.
     pub(super) async fn read(&self, rule: Option<&Check>) -> Result<State> {
         self.pass(rule).await?;
         let read = self.node().read(self.query.flag("local")?, self.deadline()).await;
@@ -207,7 +207,7 @@ impl Call {
 }
 
 impl Written {
-    /// The response for this outcome. The response also says whether it repeats an earlier request's outcome.
+    /// Builds the response. A header tells the client if the response repeats an earlier request's outcome.
     pub(super) fn respond(&self, answer: Result<Response>) -> Response {
         let mut response = answer.into_response();
         if self.has_key && self.is_repeat {

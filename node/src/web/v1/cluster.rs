@@ -11,7 +11,7 @@ use super::error::Result;
 use crate::grpc::header::set_timeout;
 use crate::grpc::services::Services;
 
-/// Needs no quorum.
+/// Returns the cluster's status. Needs no quorum.
 pub(super) async fn status(call: Call) -> Result<Response> {
     let service = Services(call.api.node.clone());
     let health = service.get_health(request(&call, v1::GetHealthRequest {})).await?.into_inner();

@@ -77,7 +77,7 @@ impl Error {
         Error::new(StatusCode::SERVICE_UNAVAILABLE, names, cause, help).header(RETRY_AFTER, "1")
     }
 
-    /// An error for something that should be impossible.
+    /// An error for a situation that should be impossible.
     pub(super) fn bug(cause: String) -> Error {
         let help = "please report this with the request and the node's log";
         Error::new(StatusCode::INTERNAL_SERVER_ERROR, ("bug", "BUG"), cause, help)
@@ -157,7 +157,7 @@ impl From<Status> for Error {
         let (status, code, help) = translate(reason, status.code());
         let cause = match reason {
             "TLS_REQUIRED" => "this cluster is secured, and refuses plain text",
-            // Drop the end of the message, which is advice for gRPC clients.
+            // Drop the end of the message, because that part is advice for gRPC clients.
             "OUTCOME_UNKNOWN" | "UNAUTHENTICATED" | "UPGRADE_PENDING" | "LEASE_LOST"
             | "COMPACTED" => message.rsplit_once("; ").map_or(message, |(cause, _)| cause),
             _ => message,

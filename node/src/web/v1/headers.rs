@@ -31,7 +31,7 @@ pub(super) fn conditions(headers: &HeaderMap) -> Result<Conditions> {
     Ok(conditions)
 }
 
-/// The revisions that a header can match.
+/// Parses a conditional header into the revisions that it matches.
 fn revisions(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Revisions>> {
     let lines: Vec<&[u8]> = headers.get_all(name).iter().map(|line| line.as_bytes()).collect();
     if lines.is_empty() {

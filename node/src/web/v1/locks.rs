@@ -41,7 +41,7 @@ struct Target {
     timeout_ms: u64,
 }
 
-/// Ends a waiter's lease if its request ends without reporting the lock's state.
+/// Ends a waiter's lease if the waiter's request ends without reporting the lock's state.
 struct Cleanup(Option<(Target, u64)>);
 
 pub(super) async fn list(call: Call) -> Result<Response> {
@@ -149,7 +149,7 @@ impl Target {
         Ok((of_lock(reply.outcome)?, revision))
     }
 
-    /// The current outcome of taking or renewing a lock. If the write was a repeat, renews the lease first.
+    /// The current outcome of taking or renewing a lock. If the write repeated an earlier one, renews the lease first.
     async fn present(
         &self,
         call: &Call,
@@ -223,8 +223,8 @@ impl Target {
 impl Drop for Cleanup {
     fn drop(&mut self) {
         let Some((target, lease)) = self.0.take() else { return };
-        // If these writes fail, the lease expires. The writes carry no owner, because the request may have ended when
-        // its owner was removed.
+        // If these writes fail, the lease expires anyway. The writes carry no owner, because the removal of the owner
+        // may be what ended the request.
         runtime::spawn(async move {
             let left = target.send(None, LockWrite::GiveUp { lease }).await;
             if let Ok((LockOutcome::Held { token, .. }, _)) = left {

@@ -53,9 +53,9 @@ use call::{Api, Call};
 pub(super) use error::Error;
 use routes::Route;
 
-/// How long an idle HTTP/1 connection stays open. Most connection pools keep theirs for a minute or two.
+/// How long an idle HTTP/1 connection stays open. Most connection pools keep idle connections for a minute or two.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Longer than any request takes, including its wait.
+/// Time limit for a busy connection, longer than any request takes including its wait.
 const BUSY_MAX: Duration = wait::WAIT_MAX.saturating_mul(2);
 /// The patterns that together match every path of this API.
 const EVERYWHERE: [&str; 3] = ["/v1", "/v1/", "/v1/{*rest}"];

@@ -1,6 +1,6 @@
 //! Parses query parameters (URL Standard, "application/x-www-form-urlencoded").
 //!
-//! Unlike that standard, this refuses ambiguous input: a stray `%`, and bytes that are not UTF-8.
+//! Unlike that standard, this parser refuses ambiguous input: a stray `%`, and bytes that are not UTF-8.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -76,7 +76,7 @@ impl Query {
         number.map(Some).ok_or_else(|| wrong(name, text, &help()))
     }
 
-    /// A revision, a fence, or a number whose bounds the state machine checks.
+    /// Parses a number without checking bounds: a revision, a fence, or a number that the state machine checks.
     pub(super) fn any_number(&self, name: &str) -> Result<Option<u64>> {
         self.number(name, 0..=u64::MAX)
     }
@@ -86,7 +86,7 @@ impl Query {
         text.parse().map_err(|_| wrong(name, text, "use true or false"))
     }
 
-    /// A duration with its unit, in milliseconds.
+    /// Parses a duration that has a unit, and returns it in milliseconds.
     pub(super) fn millis(&self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
         let Some(text) = self.text(name) else { return Ok(None) };
         let read = |(unit, ms): (&str, u64)| digits(text.strip_suffix(unit)?)?.checked_mul(ms);

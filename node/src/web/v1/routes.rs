@@ -45,7 +45,7 @@ pub(super) static ALL: &[Route] = routes! {
     GET "/v1/masters" [&["name"], PAGE, READ] => owners::masters;
     GET "/v1/changesources" [&["name"], PAGE, READ] => owners::changesources;
     GET "/v1/holder" [HOLDER, SCOPE] => owners::holder;
-    // The default method of HAProxy's health checks.
+    // OPTIONS is the default method of HAProxy's health checks.
     OPTIONS "/v1/holder" [HOLDER, SCOPE] => owners::holder;
     GET "/v1/locks" [PAGE, READ] => locks::list;
     GET "/v1/lock" [&["name"], READ] => locks::get;
@@ -60,14 +60,12 @@ pub(super) static ALL: &[Route] = routes! {
     GET "/v1/openapi.json" [] => openapi;
 };
 
-/// All paths.
 pub(super) fn paths() -> Vec<&'static str> {
     let mut paths: Vec<_> = ALL.iter().map(|route| route.path).collect();
     paths.dedup();
     paths
 }
 
-/// The methods of a path.
 pub(super) fn methods(path: &str) -> Vec<&'static str> {
     let routes = ALL.iter().filter(|route| route.path == path);
     let mut methods: Vec<_> = routes.map(|route| route.method.as_str()).collect();

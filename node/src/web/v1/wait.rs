@@ -27,9 +27,9 @@ use crate::runtime::{self, Instant};
 
 /// Maximum wait of one request. Proxies end idle requests much sooner.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(3600);
-/// The wait of a request that gives only `after`. This default is below the timeout of most proxies.
+/// Default wait of a request that has `after` but no `wait`. The default is below the timeout of most proxies.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
-/// Maximum number of waiting requests per node. Each has a watch, and most have their own connection.
+/// Maximum number of waiting requests per node. Each such request has a watch, and most have their own connection.
 pub(super) const WAITING_MAX: usize = 4096;
 /// How often a waiting request checks that its node is in contact with a leader.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ pub(super) enum Subject<'a> {
 /// Builds the response from a state.
 pub(super) type Render<'a> = &'a (dyn Fn(&State) -> Result<Response> + Sync);
 
-/// Answers a GET, after waiting if the request asks for that.
+/// Answers a GET. First waits for a change if the request asks to wait.
 pub(super) async fn view(
     call: &Call,
     rule: Option<Check>,
@@ -80,7 +80,7 @@ pub(super) async fn view(
     };
     let mut has_changed = true;
     if let Some(mut cursor) = cursor {
-        // An old state would keep memory for as long as the request waits.
+        // Drop the state, because it would hold memory for as long as the request waits.
         drop(state);
         let (_place, end) =
             (place(&call.api.waiting)?, runtime::now() + wait.unwrap_or(WAIT_DEFAULT));
@@ -135,7 +135,7 @@ impl Subject<'_> {
     pub(super) async fn changes(self, call: &Call, cursor: &mut u64, end: Instant) -> Result<bool> {
         let (node, mut object) = (call.node(), self.object(call)?);
         let mut watch = Watch::new(&node.applied, vec![self.filter(call, object)], *cursor);
-        // This node's revision when the time ran out.
+        // This node's revision when the wait timed out.
         let mut last = None;
         loop {
             let left = end.saturating_duration_since(runtime::now());
@@ -176,7 +176,7 @@ impl Subject<'_> {
             if left.is_zero() && run.through >= *last.get_or_insert_with(newest) {
                 return Ok(false);
             }
-            // Yield, because the steps through a long history never wait.
+            // Yield to other tasks, because stepping through a long history never waits.
             tokio::task::yield_now().await;
         }
     }

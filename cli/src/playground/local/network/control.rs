@@ -20,7 +20,7 @@ use crate::output::{Code, Failure, Outcome};
 
 /// Timeout of a request, which normally takes about a millisecond.
 const OBEY_WITHIN: Duration = Duration::from_secs(2);
-/// Maximum line length. The routes of a hundred nodes take 10 KiB.
+/// Maximum line length in bytes. The routes of a hundred nodes take 10 KiB.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 /// The socket's name in its directory.
 const SOCKET: &str = "network.sock";
@@ -35,7 +35,7 @@ pub(crate) enum Order {
     Partition(Vec<BTreeSet<u64>>),
     /// Cut the links from the first group of nodes to the second.
     Cut(BTreeSet<u64>, BTreeSet<u64>),
-    /// Delay everything that a node sends and receives, in milliseconds. 0 removes the delay.
+    /// Delay everything that a node sends and receives. The delay is in milliseconds, and 0 removes the delay.
     Slow(u64, u64),
     /// Remove all cuts and delays.
     Heal,

@@ -2,15 +2,15 @@
 //!
 //! The network uses the model of [`holdfast_network`]. Each node has its own address, on which it listens for peers and
 //! from which it dials them. The network process listens on the nodes' advertised addresses. With `up --direct` there
-//! is no such process, and the nodes connect directly.
+//! is no network process, and the nodes connect directly.
 //!
 //! `control` has the control protocol, and `process` has the process itself. `verbs` has the partition, heal and slow
 //! commands, and `text` describes the rules.
 //!
 //! Invariants:
-//! - The process starts before any node, and stops after all of them.
-//! - The process stores no state. If it was killed, `up` starts a new one that has no cuts or delays.
-//! - A request is in force by the time it is answered.
+//! - The network process starts before any node, and stops after all nodes have stopped.
+//! - The network process stores no state. If it was killed, `up` starts a new process that has no cuts or delays.
+//! - A request has taken effect by the time it is answered.
 
 pub(crate) mod control;
 pub(crate) mod process;
@@ -29,7 +29,7 @@ use crate::cluster::local::{
 use crate::output::{Code, Failure, Outcome};
 use control::Order;
 
-/// How long the process may take to answer for the first time.
+/// How long a newly started network process may take to give its first answer.
 const START_WITHIN: Duration = Duration::from_secs(5);
 /// How long the network process may take to exit.
 const END_WITHIN: Duration = Duration::from_secs(2);
@@ -85,8 +85,8 @@ pub(crate) async fn rules(places: &Places, cluster: &LocalCluster) -> Option<Rul
 /// Ends the network, once the nodes are down.
 pub(crate) async fn stop(cluster: &LocalCluster) {
     let Some(process) = &cluster.network else { return };
-    // A process that cannot be signalled has exited, or is no longer the network. A frozen process handles the signal
-    // only after it resumes.
+    // If the signal cannot be sent, the process has exited or the pid no longer belongs to the network. A frozen
+    // process handles the signal only after it resumes.
     let _gone = process.signal(Signal::TERM);
     let _gone = process.signal(Signal::CONT);
     if !process.wait_gone(END_WITHIN).await {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::words::{millis, node_name};
 
 /// Summarises all rules in one line: `cut: n1 | n2, n1 -> n3 · slow: n2 50 ms`. Returns `None` if there are no rules.
-/// `n1 | n2` is cut in both directions, and `n1 -> n3` means that n3 does not hear n1.
+/// `n1 | n2` means a cut in both directions, and `n1 -> n3` means that n3 does not hear n1.
 pub(crate) fn condition(rules: &Rules) -> Option<String> {
     let mut cuts = Vec::new();
     for (from, to) in rules.cuts() {
@@ -27,7 +27,7 @@ pub(crate) fn condition(rules: &Rules) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(" · "))
 }
 
-/// Describes one node's links for a list of nodes, as in `hears n2, n3 no more · is not heard by n2`.
+/// Describes one node's links for `holdfast ps`, as in `cut off from n2, not heard by n3`.
 pub(crate) fn of_node(rules: &Rules, node: u64, all: &[u64]) -> String {
     let (to, from) = cut_off(rules, node, all);
     let both: Vec<String> = to.iter().filter(|n| from.contains(n)).cloned().collect();
@@ -60,7 +60,7 @@ fn cut_off(rules: &Rules, node: u64, all: &[u64]) -> (Vec<String>, Vec<String>) 
     (to, from)
 }
 
-/// One node's view as JSON.
+/// Returns the state of one node's links as JSON.
 pub(crate) fn node_json(rules: &Rules, node: u64, all: &[u64]) -> Value {
     let (to, from) = cut_off(rules, node, all);
     let delay_ms = millis(rules.delay_of(node));

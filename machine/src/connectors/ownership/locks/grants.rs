@@ -26,7 +26,7 @@ pub(super) struct Asked<'a> {
     pub(super) lease: u64,
     pub(super) waits: bool,
     pub(super) first_lease: u64,
-    /// `None` if the request may only write rows that older nodes understand.
+    /// `None` if the request is restricted to writing rows that older nodes understand.
     pub(super) party: Option<Party>,
 }
 
@@ -80,7 +80,8 @@ pub(super) fn acquire(txn: &mut Txn<'_>, key: Key<'_>, asked: Asked<'_>) -> Resu
     // A lease id is a revision, so `first_lease` shows when a returning waiter first joined the queue.
     let since = if first_lease == 0 { txn.revision } else { first_lease };
     let ahead = queue_length::join(txn, key, lease, since)?;
-    // A returning waiter may now be first, and may fit where the previous first waiter did not.
+    // A returning waiter may now be first. The lock may have room for it, even if there was none for the previous first
+    // waiter.
     settle(txn, key)?;
     Ok(Outcome::Waiting { ahead })
 }
@@ -107,16 +108,16 @@ fn check_size(
     Err(Refusal::OtherSlots { lock: name.to_owned(), present, asked })
 }
 
-/// Refuses a lease that has reached its lock limit. Places in queues count too, so that no waiter is refused when its
-/// turn comes.
+/// Refuses a lease that has reached its lock limit. Locks that the lease waits for count too, so that no waiter is
+/// refused when its turn comes.
 fn check_lock_count(view: View<'_>, lease: u64) -> Result<(), Refusal> {
     let actual = HELD.keys(view, lease).count() + QUEUES.tickets.keys(view, lease).count();
     let (actual, allowed) = (actual as u64, LOCKS_PER_LEASE_MAX);
     if actual < allowed { Ok(()) } else { Err(Refusal::TooManyLocks { lease, actual, allowed }) }
 }
 
-/// Refuses a repeated request that has a different weight. Otherwise the caller would assume that it holds units that
-/// it was never granted.
+/// Refuses a repeated request whose weight differs from the original. Without this check, the caller would assume that
+/// it holds units that were never granted.
 fn check_weight(view: View<'_>, lease: u64, name: &String, want: &Want) -> Result<(), Stop> {
     let weight = rows::weight(view, lease, name)?;
     if weight == want.weight() {
@@ -156,7 +157,7 @@ fn first_free_slot(view: View<'_>, key: Key<'_>, held: u64) -> Result<u64, Fault
     Ok(slot)
 }
 
-/// Finds a lapsed lease that is in the way: the lease still has its rows, and either holds the lock or keeps later
+/// Finds a lapsed lease that still has its rows and blocks the lock. Such a lease either holds the lock or keeps later
 /// waiters from taking free units.
 pub(super) fn lapsed_in_the_way(view: View<'_>, key: Key<'_>) -> Result<Option<u64>, Fault> {
     if leases::first_deadline(view)?.is_none_or(|(deadline_ms, _)| deadline_ms > view.clock_ms) {
@@ -197,7 +198,7 @@ pub(super) fn serve(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
             QUEUES.remove(txn, key, ticket, lease);
             queue_length::shorten(txn, key)?;
             if leases::is_live(txn.view(), namespace, lease)? {
-                // Grant only once. The next grant needs its own step, to get its own token.
+                // Grant only once. Each grant needs a separate step so that it gets a unique token.
                 grant(txn, key, lock, lease)?;
                 break;
             }
@@ -207,8 +208,8 @@ pub(super) fn serve(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
     settle(txn, key)
 }
 
-/// Updates a lock after a change. Removes the lock if it is unused. Otherwise records whether the lock is freed, which
-/// means that it has room for the first waiter.
+/// Updates a lock after a change. Removes the lock if it is unused. Otherwise records whether the lock is freed, that
+/// is, whether the lock has room for the first waiter.
 fn settle(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
     let (namespace, name) = key;
     QUEUES.note_served(txn, namespace, name);

@@ -74,11 +74,11 @@ pub enum Command {
         namespace: String,
         /// How long the lease lives without a renewal.
         ttl_ms: u64,
-        /// The most time that the lease has left once its holder's connection breaks; 0 for no such limit.
+        /// Upper limit on the lease's remaining time after its holder's connection breaks; 0 for no limit.
         grace_ms: u64,
     },
-    /// Takes a free slot of a lock. Used instead of [`Command::Ask`] below [`level::WEIGHTS`], and writes only rows
-    /// that older nodes understand.
+    /// Takes a free slot of a lock. This command replaces [`Command::Ask`] while the feature level is below
+    /// [`level::WEIGHTS`]. It writes only rows that older nodes understand.
     Acquire {
         namespace: String,
         name: String,
@@ -86,7 +86,7 @@ pub enum Command {
         lease: u64,
         /// Whether the lease joins the queue if no slot is free.
         waits: bool,
-        /// The first lease under which the caller waited for this grant; 0 for a new waiter.
+        /// The id of the lease with which the caller first joined the queue for this grant; 0 for a new waiter.
         first_lease: u64,
     },
     /// Releases a slot, if it is held under this token.
@@ -110,7 +110,7 @@ pub enum Command {
 pub enum Reply {
     /// The lease is open.
     Lease {
-        /// Its id: the revision that opened it.
+        /// The lease's id, which is the revision that opened the lease.
         lease: u64,
     },
     /// The lease holds the lock.
@@ -122,13 +122,13 @@ pub enum Reply {
     },
     /// The lease waits for the lock.
     Waiting {
-        /// How many leases are ahead in the queue. The number is exact if the lease is last or among the first
-        /// [`AHEAD_EXACT_MAX`], and may be too high otherwise.
+        /// Number of leases ahead in the queue. The number is exact if this lease is last in the queue or among the
+        /// first [`AHEAD_EXACT_MAX`] waiters. Otherwise the number may be too high.
         ahead: u64,
     },
     /// The lock cannot be granted now; nothing changed.
     Taken,
-    /// Whether the lock was held under that token.
+    /// Whether the lock was held under the given token.
     Released(bool),
     /// Whether the lease was waiting.
     Stopped(bool),
@@ -145,7 +145,6 @@ impl Command {
         }
     }
 
-    /// The lock that the command refers to.
     fn lock(&self) -> Option<rows::Key<'_>> {
         match self {
             Command::OpenLease { .. } => None,
@@ -202,7 +201,8 @@ impl Operation for Command {
             {
                 table::of_rows(6, 5 * self.text_bytes())
             }
-            // Unlike masters' leases, lock leases are not limited in number. The extra row covers the lease's secret.
+            // Unlike masters' leases, lock leases are not limited in number. The extra row accounts for the lease's
+            // secret.
             Command::OpenLease { .. } => table::of_rows(3, self.text_bytes()),
             Command::Acquire { .. }
             | Command::Release { .. }
@@ -239,8 +239,8 @@ impl Operation for Command {
                 Ok(Reply::Released(grants::release(txn, (namespace, name), *token)?))
             }
             Command::StopWaiting { namespace, name, lease } => {
-                // Places in two namespaces can have equal tickets. Older nodes compare only the tickets, not the
-                // namespaces.
+                // Queue places in different namespaces can have equal tickets. Older nodes compare only the tickets,
+                // not the namespaces.
                 let may_wait = context.level < level::WEIGHTS
                     || QUEUES.has_place(txn.view(), namespace, name, *lease)?;
                 Ok(Reply::Stopped(

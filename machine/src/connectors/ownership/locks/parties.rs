@@ -23,7 +23,7 @@ pub(super) fn enter(
     PARTIES.put(txn, (lease, key.1), party)
 }
 
-/// The party with its requester replaced; `None` if nothing would change.
+/// Returns a copy of the party with the new requester; `None` if nothing would change.
 pub(super) fn renamed(
     view: View<'_>,
     name: &String,
@@ -36,7 +36,7 @@ pub(super) fn renamed(
     Ok(other.map(|party| Party { requester: Some(requester.clone()), ..party }))
 }
 
-/// Notes that a party holds the lock from now on.
+/// Records that a party holds the lock from now on.
 pub(super) fn hold(txn: &mut Txn<'_>, key: Key<'_>, lease: u64) -> Result<(), Fault> {
     let Some(party) = PARTIES.get(txn.view(), (lease, key.1))? else { return Ok(()) };
     if let Some(weight) = party.weight {

@@ -7,8 +7,8 @@ use super::rows::{Key, LENGTHS, QUEUES};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::table::Txn;
 
-/// The most leases ahead of a waiter that are counted exactly. A waiter that is further back is told the number of all
-/// other waiters instead.
+/// Maximum number of leases that are counted to find a waiter's exact position. A waiter that is further back is told
+/// the total number of other waiters instead.
 pub const AHEAD_EXACT_MAX: u64 = 64;
 
 /// Stores the length of a queue, unless it is stored already. The caller joins the queue in the same step.
@@ -38,7 +38,7 @@ pub(super) fn join(txn: &mut Txn<'_>, key: Key<'_>, lease: u64, since: u64) -> R
     Ok(ahead.filter(|ahead| *ahead < AHEAD_EXACT_MAX).unwrap_or(length.saturating_sub(1)))
 }
 
-/// Notes that a place was removed from the queue.
+/// Updates the stored length after a waiter was removed from the queue.
 pub(super) fn shorten(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
     match LENGTHS.get(txn.view(), key)? {
         Some(length) => set_length(txn, key, length.saturating_sub(1)),

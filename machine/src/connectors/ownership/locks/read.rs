@@ -11,14 +11,15 @@ use crate::ground::table::View;
 /// A lock as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Its name.
+    /// The master's name.
     pub name: String,
-    /// How many leases may hold the lock. For a lock with a capacity: the capacity, capped at [`SLOTS_MAX`].
+    /// Number of leases that may hold the lock. If the lock has a capacity, this number is the capacity, capped at
+    /// [`SLOTS_MAX`].
     pub slots: Slots,
     /// The lock's capacity in units, if a current holder or waiter has specified one. In a lock with a capacity, a
     /// party without a weight takes all units.
     pub capacity: Option<u64>,
-    /// Its holders, in slot order.
+    /// The lock's holders, in slot order.
     pub holders: Vec<Holder>,
     /// The waiters, in the order in which they will get the lock.
     pub waiters: Vec<Waiter>,
@@ -80,7 +81,7 @@ pub(crate) fn lease_of(
     Ok(None)
 }
 
-/// The token and the slot under which a lease of this namespace holds a lock.
+/// Returns the token and the slot of a lease's grant on a lock in this namespace.
 pub(crate) fn grant_of(
     view: View<'_>,
     namespace: &str,
@@ -96,8 +97,8 @@ pub(crate) fn awaits(view: View<'_>, name: &String, lease: u64) -> bool {
     QUEUES.tickets.contains(view, (lease, name))
 }
 
-/// Lists a namespace's locks by name, starting after `after` (empty for the first page). Also returns whether there are
-/// more. A page ends at [`PAGE_MAX`] locks, or once its size reaches [`PAGE_BYTES_MAX`].
+/// Lists a namespace's locks by name, starting after `after` (empty for the first page). Also returns whether more
+/// locks follow. A page ends at [`PAGE_MAX`] locks, or once its size reaches [`PAGE_BYTES_MAX`].
 pub fn list(state: &State, namespace: &str, after: &str) -> Result<(Vec<Held>, bool), Fault> {
     let (view, mut locks, mut bytes) = (state.view(), Vec::new(), 0);
     for row in LOCKS.scan_after(view, namespace, (namespace, after)) {
@@ -120,11 +121,11 @@ pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
 /// Lock usage in all namespaces. Leases that have just lapsed still count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counts {
-    /// Locks that have holders or waiters.
+    /// Number of locks that have holders or waiters.
     pub locks: u64,
-    /// Slots that are held.
+    /// Number of slots that are held.
     pub held: u64,
-    /// Waiters in all queues.
+    /// Number of waiters in all queues.
     pub places: u64,
 }
 

@@ -1,7 +1,7 @@
 //! The rows of locks, their events, and their audit.
 //!
-//! The tables from 0x76 on were added with [`level::WEIGHTS`](crate::level::WEIGHTS). Only
-//! [`Command::Ask`](super::Command::Ask) creates rows in them, but all commands keep those rows up to date.
+//! The tables with prefix 0x76 and above were added with [`level::WEIGHTS`](crate::level::WEIGHTS). Only
+//! [`Command::Ask`](super::Command::Ask) creates rows in those tables, but all commands keep the rows up to date.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,7 @@ pub(super) type Key<'a> = (&'a str, &'a String);
 pub(super) struct Lock {
     /// Never changes while this row exists. `Count(1)` if the lock has a capacity.
     pub(super) slots: Slots,
-    /// How many leases hold it.
+    /// Number of leases that hold the lock.
     pub(super) held: u64,
 }
 
@@ -63,9 +63,9 @@ pub(super) struct Grant {
 pub(super) struct Capacity {
     /// Never changes while this row exists.
     pub(super) units: u64,
-    /// The sum of the holders' weights; 0 if the holder has no weight. Grants depend on this.
+    /// The sum of the holders' weights; 0 if the lock's only holder has no weight. Grants depend on this sum.
     pub(super) used: u64,
-    /// How many holders and waiters have specified the capacity. The row is removed when the last one leaves.
+    /// Number of holders and waiters that have specified the capacity. The row is removed when the last one leaves.
     pub(super) named_by: u64,
 }
 
@@ -73,9 +73,9 @@ pub(super) struct Capacity {
 /// [`level::WEIGHTS`](crate::level::WEIGHTS).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
-    /// The party's units; `None` if it asked for a slot. The weight never changes, and grants depend on it.
+    /// The party's units; `None` if the party asked for a slot. The weight never changes, and grants depend on it.
     pub weight: Option<u64>,
-    /// The party's self-reported identity. A repeated request replaces it. For display only.
+    /// The party's self-reported identity, for display only. A repeated request replaces the identity.
     pub requester: Option<Requester>,
     /// When a holder got the lock, or when a waiter began to wait; 0 if unknown. The time is the leader's wall clock in
     /// milliseconds since 1970, for display only.
@@ -103,7 +103,7 @@ impl Value for Party {
 }
 
 impl Lock {
-    /// Whether one more holder with this weight fits.
+    /// Whether the lock has room for one more holder with this weight.
     pub(super) fn has_room(&self, capacity: Option<Capacity>, weight: Option<u64>) -> bool {
         let (Some(Capacity { units, used, .. }), Some(weight)) = (capacity, weight) else {
             let count = self.slots.count();
@@ -128,7 +128,7 @@ pub(super) fn fits(view: View<'_>, key: Key<'_>, lock: &Lock, lease: u64) -> Res
     Ok(lock.has_room(CAPACITIES.get(view, key)?, weight(view, lease, key.1)?))
 }
 
-/// The watch event for a slot: its holder from this revision on.
+/// The watch event for a slot. It reports who holds the slot from this revision on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The lock's namespace.
@@ -152,7 +152,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     GRANTS.has(key)
 }
 
-/// The event for a changed row; `None` if it is not one of this connector's events.
+/// The event for a changed row; `None` if the change is not an event of this connector.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     GRANTS.row(key, value).map(|row| {
         let ((namespace, name, slot), grant) = row?;

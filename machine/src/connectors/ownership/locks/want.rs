@@ -1,26 +1,28 @@
-//! What a lease asks of a lock, how its requester describes itself, and the limits of both.
+//! Lock requests: what a lease asks for, how the requester identifies itself, and the limits on both.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
 
-/// Maximum number of slots of a lock, and of holders of a lock with a capacity. A release scans all holders.
+/// Maximum number of slots per lock. A lock with a capacity has the same limit on its number of holders. The limit
+/// exists because a release scans all holders.
 pub const SLOTS_MAX: u64 = 1024;
 /// Maximum total size of a lock's slot names (8 KiB). Every request for the lock compares these names.
 pub const SLOTS_BYTES_MAX: u64 = 8 << 10;
-/// Maximum capacity (2^63). Clients use it for a shared lock without a limit.
+/// Maximum capacity (2^63). Clients use this capacity for a shared lock that has no limit.
 pub const CAPACITY_MAX: u64 = 1 << 63;
-/// Longest host name of a requester, in bytes: the longest name in DNS (RFC 1035, 2.3.4).
+/// Maximum length of a requester's host name, in bytes. This is the DNS limit (RFC 1035, 2.3.4).
 pub const HOST_BYTES_MAX: u64 = 255;
-/// Longest label of a requester, in bytes. At this length, a lock with all its holders and waiters takes about 1 MiB.
+/// Maximum length of a requester's label, in bytes. With labels of this length, a lock with all its holders and waiters
+/// takes about 1 MiB.
 pub const LABEL_BYTES_MAX: u64 = 256;
 
 /// What a lease asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Want {
-    /// One of these slots. `Count(1)` asks for the whole lock, even if other leases share the lock by units.
+    /// Asks for one of these slots. `Count(1)` asks for the whole lock, even if other leases share it by units.
     Slots(Slots),
-    /// A part of a capacity.
+    /// Asks for some units of the lock's capacity.
     Units {
         /// How many units the lock has: 1 to [`CAPACITY_MAX`].
         capacity: u64,
@@ -32,18 +34,18 @@ pub enum Want {
 /// The self-reported identity of a caller that asks for a lock. For display only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requester {
-    /// Its host name.
+    /// The caller's host name.
     pub host: String,
-    /// Its process id; 0 if unknown.
+    /// The caller's process id; 0 if unknown.
     pub pid: u32,
-    /// Any text.
+    /// A free-form label.
     pub label: String,
 }
 
 /// How many leases may hold a lock at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Slots {
-    /// This many slots, identified by number.
+    /// The given number of slots, each identified by its number.
     Count(u64),
     /// One slot for each name.
     Named(Vec<String>),
@@ -59,7 +61,7 @@ impl Slots {
     }
 
     pub(super) fn text_bytes(&self) -> usize {
-        /// Maximum size of a name's encoded length.
+        /// Maximum size of a name's length prefix, in bytes.
         const LENGTH_BYTES: usize = 3;
         match self {
             Slots::Count(_) => 0,
@@ -82,7 +84,7 @@ impl Slots {
 }
 
 impl std::fmt::Display for Slots {
-    /// A human-readable form. It is stored with refusals, so it must never change.
+    /// Writes a human-readable form. The text is stored with refusals, so it must never change.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Slots::Count(1) => f.write_str("1 slot"),
@@ -101,7 +103,6 @@ impl Want {
         }
     }
 
-    /// The capacity that the request specifies.
     pub(super) fn capacity(&self) -> Option<u64> {
         match self {
             Want::Slots(_) => None,
@@ -109,7 +110,6 @@ impl Want {
         }
     }
 
-    /// The weight that the request specifies.
     pub(super) fn weight(&self) -> Option<u64> {
         match self {
             Want::Slots(_) => None,
@@ -148,7 +148,7 @@ impl Requester {
     }
 }
 
-/// A lock's size in human-readable form. It is stored with refusals, so it must never change.
+/// Formats a lock's size for humans. The text is stored with refusals, so it must never change.
 pub(super) fn spell_size(slots: &Slots, capacity: Option<u64>) -> String {
     match capacity {
         None => slots.to_string(),
@@ -157,7 +157,7 @@ pub(super) fn spell_size(slots: &Slots, capacity: Option<u64>) -> String {
     }
 }
 
-/// A weight in human-readable form. It is stored with refusals, so it must never change.
+/// Formats a weight for humans. The text is stored with refusals, so it must never change.
 pub(super) fn spell_weight(weight: Option<u64>) -> String {
     weight.map_or("exclusively".to_owned(), |weight| format!("with weight {weight}"))
 }

@@ -19,7 +19,8 @@ use crate::grpc::status::to_stranger;
 
 /// Maximum number of running calls per connection. Further calls wait.
 pub(crate) const CALLS_MAX: u32 = 256;
-/// Maximum request bytes of the waiting calls on one connection. Fits over a hundred values of maximum size.
+/// Maximum total size of the waiting requests on one connection, in bytes. Over a hundred values of maximum size fit
+/// within this limit.
 const WAITING_BYTES_MAX: usize = 128 << 20;
 
 /// The running and waiting calls of one connection.
@@ -49,8 +50,8 @@ impl Calls {
         next.run(request).await
     }
 
-    /// Runs a health probe under the connection's call limit. Probe requests are tiny, and an unauthenticated caller
-    /// gets no memory for a larger request.
+    /// Runs a health probe under the connection's call limit. The request is not buffered while it waits, because
+    /// probes are tiny and an unauthenticated caller must not use up memory.
     pub(crate) async fn run_probe(&self, request: Request, next: Next) -> Response {
         let _place = self.place().await;
         next.run(request).await

@@ -36,13 +36,14 @@ pub(crate) struct Link {
     since: Instant,
     /// The deadline for closing a connection that does not use HTTP/2. `None` until a request sets a deadline.
     until: Mutex<Option<Instant>>,
-    /// Why the connection's calls were admitted. A proxy sends the calls of several callers on one connection.
+    /// The reasons for which the connection's calls were admitted. There can be several, because a proxy sends the
+    /// calls of several callers on one connection.
     passes: Mutex<BTreeSet<Pass>>,
     is_cut: AtomicBool,
     task: AtomicWaker,
 }
 
-/// What the TLS handshake proved.
+/// What the TLS handshake proved about the caller.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Proof {
     /// There was no handshake.
@@ -58,7 +59,7 @@ pub(crate) enum Proof {
 pub(super) enum Pass {
     /// The node was not secured.
     Unsecured,
-    /// The connection has the key of a member.
+    /// The caller authenticated the connection with a member's key.
     Member,
     /// The call presented token `id`, which belongs to the credential `of`.
     Token { id: u64, of: u64 },
@@ -87,15 +88,15 @@ impl Link {
         locked(&self.passes).insert(pass);
     }
 
-    /// Whether the connection must be closed. If it may stay open for now, `task` is woken once it must close.
+    /// Whether the connection must be closed now. If not, `task` is woken when the connection must be closed.
     pub(crate) fn is_cut(&self, task: &Waker) -> bool {
         self.task.register(task);
         self.is_cut.load(Ordering::Acquire)
     }
 
-    /// Closes the connection if it used a token that is now retired, without waiting for the next sweep. The client
-    /// then reconnects with its new credential file and retries the call. A refusal, in contrast, would reach the
-    /// application.
+    /// Closes the connection at once if it used a token that is now retired, instead of waiting for the next sweep. The
+    /// client then reconnects with its new credential file and retries the call. If the node refused the call instead,
+    /// the application would see the error.
     pub(super) fn cut_if_retired(&self, state: &State, token: u64) {
         let is_retired = |pass: &Pass| match *pass {
             Pass::Token { id, of } => {

@@ -1,8 +1,8 @@
-//! Runs an init on the empty node that received the request: checks all nodes, has them accept the founder, and founds
-//! the cluster.
+//! Runs an init on the empty node that received the request. An init checks all nodes, asks them to accept the founder,
+//! and founds the cluster.
 //!
-//! The runner keeps no state, and every runner derives the same founder. So inits may overlap, and any init completes
-//! an interrupted one.
+//! The node that runs an init keeps no state about it, and every node derives the same founder. Inits may therefore
+//! overlap, and any init completes an interrupted init.
 //!
 //! Invariant: the admin's token is sent only to a node that has authenticated with the seed's CA.
 
@@ -23,7 +23,7 @@ use crate::runtime;
 
 /// Timeout for one step on one node, including the time to connect.
 const STEP_MAX: Duration = Duration::from_secs(5);
-/// Maximum number of nodes described in one refusal, which must fit in a header.
+/// Maximum number of nodes that one refusal describes. The refusal must fit in a header.
 const CAUSES_MAX: usize = 5;
 
 /// The answers to one step, with the name of each node.

@@ -54,7 +54,7 @@ pub(crate) struct Waiting {
     dir: DataDir,
     gate: Gate,
     since: Instant,
-    /// The node's identity while it is empty. Locked while an init step writes to disk.
+    /// The node's identity while the node is empty. Locked while an init step writes to disk.
     empty: Mutex<Option<Identity>>,
     founded: Notify,
     /// Why the node is waiting, as told to callers. Only locked briefly.
@@ -67,8 +67,8 @@ impl Waiting {
         Arc::new(Waiting { seed, dir, gate, since: runtime::now(), empty, founded, why })
     }
 
-    /// Takes part in inits until one makes this node the founder, or `joining` completes. `pending` must already be
-    /// durable.
+    /// Takes part in inits until an init makes this node the founder, or until `joining` completes. `pending` must
+    /// already be durable.
     pub(crate) async fn until<E>(
         self: &Arc<Self>,
         pending: Identity,
@@ -115,8 +115,8 @@ async fn answer(State(waiting): State<Arc<Waiting>>, request: Request, next: Nex
             Ok(()) => next.run(request).await,
             Err(status) => status.into_http(),
         },
-        // Keep this text short. The caller quotes it in its own explanation, which would otherwise grow with each
-        // round.
+        // Keep this text short. The caller quotes the text in its own explanation, so a full explanation here would
+        // grow with each round.
         JOIN => unavailable("it has no cluster either").into_http(),
         _ if is_grpc(request.headers()) => waiting.unavailable().into_http(),
         _ => {

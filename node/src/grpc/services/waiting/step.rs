@@ -18,8 +18,8 @@ use crate::runtime::{self, locked};
 use crate::security::audit;
 use crate::store::{DirError, Identity};
 
-/// A cluster that mistook this node for a member counts as gone after this long without a call. The nodes of a live
-/// cluster call several times a second.
+/// If a cluster mistook this node for a member, the cluster counts as gone once it has not called for this long. The
+/// nodes of a live cluster call several times a second.
 const CALLED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(
@@ -37,7 +37,7 @@ pub(super) async fn run(
             "its list is {own:.400}, but another node's is {theirs:.400}; start all with the same --join"
         )));
     }
-    // The cluster may still exist on nodes that are not listed.
+    // An earlier cluster may still exist on nodes that are not listed, so listen for its calls.
     runtime::sleep(LISTEN.saturating_sub(waiting.since.elapsed())).await;
     if let Some((caller, at)) = waiting.gate.last_mistaken()
         && at.elapsed() < CALLED_WITHIN

@@ -38,9 +38,9 @@ pub(crate) struct Remains {
     pub(crate) entries: Vec<Bytes>,
     /// One past the last index that the log had; `None` if that is unknown.
     pub(crate) end: Option<u64>,
-    /// Whether there was no gap since `entries` began.
+    /// Whether no gap has occurred since the start of `entries`.
     is_chained: bool,
-    /// `None` if a later vote may be lost.
+    /// The last vote. The outer `Option` is `None` if a later vote may have been lost.
     vote: Option<Option<Vec<u8>>>,
     /// The commit position. It is allowed to be out of date.
     committed: Option<Vec<u8>>,
@@ -61,8 +61,9 @@ impl LogStore {
         read(&path, from, older).map_err(StoreError::io("read", &path))
     }
 
-    /// Replaces a log that cannot be opened. The new log is purged up to the stored state, as by
-    /// [`LogStore::purge_to`]. If the replacement would lose anything, returns `false` and changes nothing. Blocks.
+    /// Replaces a log that cannot be opened. The new log is purged up to the stored state's applied index, as
+    /// [`LogStore::purge_to`] would do. If the replacement would lose anything, returns `false` and changes nothing.
+    /// Blocks.
     pub(crate) fn repair(
         dir: &DataDir,
         applied_index: u64,
@@ -186,7 +187,7 @@ fn read(path: &Path, from: u64, mut older: impl FnMut(u64, &[u8])) -> io::Result
     Ok(remains)
 }
 
-/// The header at `at`. If that position was synced but its header is invalid, tries to correct the header. If the
+/// Reads the header at `at`. If that position was synced but the header is invalid, tries to correct the header. If the
 /// correction fails, returns the next intact header.
 fn next_header(bytes: &[u8], at: Spot, before: u32, was_synced: bool) -> Option<(Spot, Header)> {
     let found = bytes.get(at.offset as usize..)?.first_chunk::<HEADER_BYTES>()?;

@@ -1,4 +1,4 @@
-//! Tests that a damaged log is repaired with everything after the stored state, or not at all.
+//! Tests that a repair of a damaged log either keeps everything after the stored state, or changes nothing.
 
 use std::path::PathBuf;
 use std::sync::Arc;

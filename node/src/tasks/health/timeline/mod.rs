@@ -20,7 +20,7 @@ use crate::request::node::Node;
 use crate::runtime::{self, locked};
 use observer::{Observer, Sight};
 
-/// The pause between two observations, exchanges or writes. It limits the cost of a flood of events.
+/// The pause between two observations, exchanges or writes. The pause limits the cost of a flood of events.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for an exchange with a nearby member.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -29,7 +29,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct Timeline {
     node: Arc<Node>,
-    /// The version in the file. Locked during a write, so that the final write at shutdown waits for the previous one.
+    /// The version of the events in the file. Locked during a write, so that the final write at shutdown waits for the
+    /// previous write.
     stored: Arc<Mutex<u64>>,
 }
 

@@ -38,7 +38,7 @@ pub(super) struct Observer {
     looked: Option<Instant>,
     /// The last term with a leader, and that leader.
     led: Option<(u64, u64)>,
-    /// The time since which the last leader has been gone, or has had no quorum.
+    /// The time at which the last leader disappeared or lost its quorum.
     leaderless: Option<Instant>,
     /// The last term in which the node saw no leader.
     open_term: u64,
@@ -170,7 +170,7 @@ mod tests {
             Story { observer: Observer::default(), events: Events::default(), start, sight }
         }
 
-        /// Observes once a second, and at `ms`.
+        /// Advances the time to `ms`, observing once a second and once more at `ms`.
         fn wait(&mut self, ms: u64) {
             while self.sight.unix_ms < ms {
                 self.look(ms.min(self.sight.unix_ms + 1000));
