@@ -38,8 +38,8 @@ pub struct Header {
     pub applied: Option<LogPosition>,
     /// The position of the entry that set the cluster's members, and those members in the caller's encoding.
     pub membership: Option<(Option<LogPosition>, Bytes)>,
-    /// The current revision. It increases by one with each request that changed rows, and with each ended lease that
-    /// changed rows.
+    /// The current revision. It increases by one with each step that changed rows, such as a request, a grant or
+    /// an ended lease.
     pub revision: u64,
     /// The cluster clock, in milliseconds. Never decreases.
     pub clock_ms: u64,
