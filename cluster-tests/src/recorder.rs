@@ -13,7 +13,7 @@ use holdfast_history::{
 /// Everything recorded in a run.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
-    /// Calls on the keys of one object.
+    /// The calls that access one object's keys.
     pub calls: Vec<Call>,
     /// Grants of change sources, as their owners saw them.
     pub tenures: Vec<Tenure>,

@@ -62,7 +62,7 @@ impl Source {
     }
 }
 
-/// Reads a path or a tree of paths, each with the name that it brings into scope.
+/// Parses a path or a `use` tree. Returns each path with the name that it imports.
 fn tree(tokens: &[&str], at: &mut usize, mut path: Name) -> Vec<(String, Name)> {
     let token = |at: usize| tokens.get(at).copied().unwrap_or("}");
     if token(*at) == "{" && !path.is_empty() {

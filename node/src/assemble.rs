@@ -235,7 +235,7 @@ fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, U
         // A follower gets a snapshot only if the entries that it needs were purged.
         replication_lag_threshold: u64::MAX,
         max_payload_entries: ENTRIES_PER_MESSAGE_MAX,
-        // Use a constant backoff. The default grows to a second, which would delay a node that comes back.
+        // Use a constant backoff. The default backoff grows to a second, which would delay a node that comes back.
         backoff: format!("{0}ms {0}ms {0}ms", REDIAL_AFTER.as_millis()),
         ..openraft::Config::default()
     };

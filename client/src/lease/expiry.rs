@@ -52,7 +52,7 @@ pub(super) struct Expiry {
 pub(super) struct Status {
     /// The renewal deadline.
     until: BootTime,
-    /// The connection deadline, set while a node can shorten the lease.
+    /// The connection deadline; present only while a node can shorten the lease.
     graced: Option<BootTime>,
     /// Why the lease was lost. Never changes once set.
     loss: Option<Loss>,

@@ -33,7 +33,7 @@ pub(crate) struct Contention(Arc<Mutex<Values>>);
 #[derive(Default)]
 struct Values {
     values: BTreeMap<Vec<u8>, Value>,
-    /// When the values without recent contention were last dropped.
+    /// The time of the last sweep, which drops values without recent contention.
     swept: Option<Instant>,
     kept: u64,
 }

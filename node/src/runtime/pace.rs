@@ -9,7 +9,7 @@
 //! openraft takes its runtime as a type and passes no configuration to the runtime, so a node's [`Pace`] is attached to
 //! the tasks that openraft spawns. The ticker is the only task that sleeps until an instant more than a moment away.
 //!
-//! openraft's core blocks on the disk while it saves a vote, and reports nothing in the meantime. So the pace also
+//! openraft's core blocks for disk IO while it saves a vote, and reports nothing in the meantime. So the pace also
 //! tracks what the core may not know yet: the last leader heard from, and the term in which this node has resigned
 //! ([`Aside`]).
 

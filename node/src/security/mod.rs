@@ -92,7 +92,7 @@ impl Security {
         with(&mut locked(&self.present).trust)
     }
 
-    /// Persists any changes. Blocks on the disk if anything has changed.
+    /// Persists any changes. Blocks for disk IO if anything has changed.
     pub(crate) fn save(&self, dir: &DataDir) -> Result<(), DirError> {
         let mut saved = locked(&self.saved);
         let trust = locked(&self.present).trust.clone();

@@ -43,7 +43,7 @@ pub(crate) fn behind(last_client_port: u16) -> Outcome<Pair> {
     from_base(last_client_port, 2).map(|pairs| pairs[1])
 }
 
-/// Free ports for `count` nodes.
+/// Finds unused ports for `count` nodes.
 pub(crate) fn pick_free(count: u8) -> Outcome<Vec<Pair>> {
     let ceiling = ephemeral_min().max(FREE_MIN + BLOCK);
     let blocks = (ceiling - FREE_MIN) / BLOCK;

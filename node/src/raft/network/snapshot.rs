@@ -195,7 +195,7 @@ impl Received {
         })
     }
 
-    /// Stores a received body. Blocks on the disk, so do not call it on a runtime thread.
+    /// Stores a received body. Blocks for disk IO, so do not call it on a runtime thread.
     pub(crate) fn body(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.store.check_room(bytes.len() as u64, self.spare_bytes)?;
         let building = match &mut self.building {

@@ -86,7 +86,7 @@ impl Roster {
     }
 
     /// Checks whether an answer from an endpoint came from the intended member, and records the answer's content.
-    /// Blocks on the disk if the member has restarted.
+    /// Blocks for disk IO if the member has restarted.
     pub(crate) fn recognise(
         &self,
         meant: u64,

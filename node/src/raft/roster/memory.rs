@@ -65,7 +65,7 @@ impl Roster {
         }
     }
 
-    /// Persists the members' known log ends. Blocks on the disk if a log end has changed.
+    /// Persists the members' known log ends. Blocks for disk IO if a log end has changed.
     pub(crate) fn save_logs(&self) -> io::Result<()> {
         let heard = self.members().into_keys().filter_map(|id| Some((id, self.memory(id)?)));
         self.dir.hear_all(&heard.collect::<Vec<_>>())
@@ -111,7 +111,7 @@ impl Roster {
         }
     }
 
-    /// Durably records a member's new start. Blocks on the disk.
+    /// Durably records a member's new start. Blocks for disk IO.
     pub(crate) fn hear(&self, id: u64, incarnation: u64, start: Start) {
         let Start { starts, nonce } = start;
         let known = self.dir.heard(id).filter(|known| known.incarnation == incarnation);

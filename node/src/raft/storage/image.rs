@@ -72,7 +72,7 @@ impl Image {
         &self.state
     }
 
-    /// Calls `each` with every body that the state refers to, in hash order. Blocks on the disk.
+    /// Calls `each` with every body that the state refers to, in hash order. Blocks for disk IO.
     pub(crate) fn for_each_body<E: From<io::Error>>(
         &self,
         mut each: impl FnMut(Arc<[u8]>) -> Result<(), E>,
@@ -87,7 +87,7 @@ impl Image {
         Ok(())
     }
 
-    /// Returns the state, and the `Building` that holds the state's bodies. Blocks on the disk.
+    /// Returns the state, and the `Building` that holds the state's bodies. Blocks for disk IO.
     pub(crate) fn into_building(self, own: &StateStore) -> io::Result<(State, Building)> {
         if let Bodies::Arrived(building) = &self.bodies {
             let building =

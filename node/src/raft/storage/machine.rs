@@ -167,7 +167,7 @@ pub(crate) fn load_state(rows: Vec<Row>) -> Result<State, Fault> {
     if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows) }
 }
 
-/// Replaces the stored state by `state`, whose bodies are in `building`. Blocks on the disk.
+/// Replaces the stored state by `state`, whose bodies are in `building`. Blocks for disk IO.
 pub(crate) fn install_state(
     store: &StateStore,
     building: Building,

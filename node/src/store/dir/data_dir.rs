@@ -188,7 +188,7 @@ impl DataDir {
     }
 
     /// Allocates the missing ballast files, but leaves enough free space for two starts. Returns whether the ballast is
-    /// complete. Blocks on the disk.
+    /// complete. Blocks for disk IO.
     ///
     /// # Errors
     /// `Unsupported` if the file system cannot allocate space without writing it.

@@ -22,7 +22,7 @@ impl DataDir {
         hex::decode(record.text("list").map_err(io::Error::other)?).map_err(io::Error::other)
     }
 
-    /// Replaces the stored events. Blocks on the disk.
+    /// Replaces the stored events. Blocks for disk IO.
     pub(crate) fn write_events(&self, cluster_id: &str, list: &[u8]) -> io::Result<()> {
         let fields = [("cluster", cluster_id.to_owned()), ("list", hex::encode(list))];
         Record::new(FORMAT, &fields).write_unsynced(&self.path().join(FILE), NAME)

@@ -86,7 +86,7 @@ impl Files {
         }
     }
 
-    /// Durably creates a zero-filled file. Blocks on the disk.
+    /// Durably creates a zero-filled file. Blocks for disk IO.
     pub(super) fn create(&self, number: u64, bytes: u32) -> io::Result<Arc<File>> {
         let path = file_path(&self.path, number);
         let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
@@ -101,7 +101,7 @@ impl Files {
         Ok(file)
     }
 
-    /// Makes the writes to `file` durable. Blocks on the disk.
+    /// Makes the writes to `file` durable. Blocks for disk IO.
     pub(super) fn sync(&self, file: &File) -> io::Result<()> {
         sync::data(file)?;
         self.syncs.fetch_add(1, Ordering::Relaxed);

@@ -100,14 +100,14 @@ impl Bodies {
         Ok(())
     }
 
-    /// Writes a body. Blocks on the disk if the body goes into a file.
+    /// Writes a body. Blocks for disk IO if the body goes into a file.
     pub(crate) fn put(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
         let mut changes = Changes::default();
         self.stage_put(&mut changes, hash, bytes)?;
         self.db.write(changes)
     }
 
-    /// Writes a body of any size to a file. The file takes precedence over the body's rows. Blocks on the disk.
+    /// Writes a body of any size to a file. The file takes precedence over the body's rows. Blocks for disk IO.
     pub(crate) fn put_file(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
         self.files.write(&name(hash), bytes)
     }

@@ -44,7 +44,7 @@ impl Building {
         Ok(Building { generation, rows: Tally::default(), bodies: BTreeSet::new(), steps })
     }
 
-    /// Adds a body and returns its hash. Blocks on the disk.
+    /// Adds a body and returns its hash. Blocks for disk IO.
     pub fn put_body(&mut self, bytes: &[u8]) -> io::Result<Hash> {
         let hash = *blake3::hash(bytes).as_bytes();
         if self.bodies.insert(hash) {

@@ -215,7 +215,7 @@ impl Db {
         (0..changes + 4 * 128).try_for_each(|_| self.get(MARK).map(drop))
     }
 
-    /// Makes all earlier writes durable. Blocks on the disk.
+    /// Makes all earlier writes durable. Blocks for disk IO.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.fault.check()?;
         self.tree.flush().map_err(|error| self.fail("flush", &error))?;

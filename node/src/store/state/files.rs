@@ -109,7 +109,7 @@ impl Files {
         }
     }
 
-    /// Makes all earlier additions and removals of names durable. Blocks on the disk.
+    /// Makes all earlier additions and removals of names durable. Blocks for disk IO.
     pub(crate) fn sync(&self) -> io::Result<()> {
         if self.is_changed.swap(false, Ordering::AcqRel) {
             sync::all(&self.dir).map_err(|error| self.fail("sync", "", &error))?;

@@ -202,7 +202,7 @@ impl StateStore {
         &self.0.shared.pins
     }
 
-    /// Reads a body that a pinned state refers to, and verifies its hash. Blocks on the disk.
+    /// Reads a body that a pinned state refers to, and verifies its hash. Blocks for disk IO.
     ///
     /// An `InvalidData` error means that this node's copy of the body is damaged or missing. Everything else stays
     /// readable.

@@ -61,7 +61,7 @@ impl Timeline {
         timeline
     }
 
-    /// Writes the events unless the file is up to date. Blocks on the disk.
+    /// Writes the events unless the file is up to date. Blocks for disk IO.
     pub(crate) fn store(&self) {
         let mut stored = locked(&self.stored);
         let (events, version) = self.node.applied.events.all();
