@@ -178,7 +178,8 @@ def test_owner_stands_still_between_seen_and_added(both, places):
     places.forge.asked_files.clear()
     places.forge.may_answer.clear()
     places.forge.pulls = {1: 1, 2: 2}
-    first.ask("for s in master.change_svc: getattr(s, 'force', lambda: None)()")
+    # Only this poller: another one could freeze just after adding a change, and repeat it.
+    first.ask("[s.force() for s in master.change_svc if 'GitHub' in type(s).__name__]")
     assert places.forge.asked_files.wait(HANG)
     first.signal(signal.SIGSTOP)
     places.forge.may_answer.set()
@@ -186,7 +187,7 @@ def test_owner_stands_still_between_seen_and_added(both, places):
     first.forget_log()
     first.signal(signal.SIGCONT)
     first.wait_log("is not owned by this master any more")
-    assert added(both)["github-2"] == 1
+    assert added(both)["github-2"] == added(both)["bitbucket-2"] == 1
 
 
 # B8: revisions mean the same to the next owner, which adds each new one exactly once.
