@@ -42,7 +42,8 @@ fn calls_macro(api: &FileDescriptorSet) -> String {
 fn services_macro(api: &FileDescriptorSet) -> String {
     let mut lines = String::new();
     for service in api.file.iter().flat_map(|file| &file.service) {
-        lines += &format!("$each!({}_server::{}", snake_case(service.name()), service.name());
+        let module = format!("{}_server", snake_case(service.name()));
+        lines += &format!("$each!({module}::{}", service.name());
         for method in &service.method {
             let [mut request, mut response] = [method.input_type(), method.output_type()]
                 .map(|name| name.replace(".holdfast.v1.", "$crate::v1::"));
@@ -51,7 +52,7 @@ fn services_macro(api: &FileDescriptorSet) -> String {
             }
             let name = method.name();
             if method.server_streaming() {
-                response = format!("Self::{name}Stream, {name}Stream");
+                response = format!("{module}::{name}Stream, {name}Stream");
             }
             lines += &format!(" \"{name}\" {}({request}) -> {response};", snake_case(name));
         }

@@ -15,10 +15,11 @@
 //! The first word is `piped` or `single` for a unary call, `parts` for one answer in several messages, and `stream` for
 //! any other stream. `context` marks a write in a session.
 //!
-//! [`for_each_service!`] lists the same calls by service, with the types of the server's trait:
+//! [`for_each_service!`] lists the same calls by service. The caller defines the type of each response stream, in a
+//! module that is named after the generated module:
 //!
 //! ```text
-//! watch_server::Watch "Watch" watch(WatchRequest) -> Self::WatchStream, WatchStream;
+//! watch_server::Watch "Watch" watch(WatchRequest) -> watch_server::WatchStream, WatchStream;
 //! ```
 //!
 //! [`secrets`] and [`tls`] hold what both ends of a secured connection must agree on. [`text`] decodes and quotes

@@ -36,6 +36,7 @@ pub(crate) mod watch;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use holdfast_proto::v1;
 use tonic::{Request, Response};
 
@@ -53,16 +54,23 @@ use crate::request::node::Node;
 /// Implements the generated trait of every service.
 pub(crate) struct Services(pub(crate) Arc<Node>);
 
+type Answer<A> = BoxFuture<'static, Result<Response<A>>>;
+
 macro_rules! implement {
     ($module:ident::$service:ident
         $($name:literal $method:ident($request:ty) -> $response:ty $(, $stream:ident)?;)*) => {
-        #[tonic::async_trait]
         impl v1::$module::$service for Services {$(
             $(type $stream = $module::$stream;)?
 
-            async fn $method(&self, request: Request<$request>) -> Result<Response<$response>> {
-                let (call, request) = Call::of(&self.0, request);
-                guarded($name, call, request, $module::$method).await.map(Into::into)
+            fn $method<'s: 'f, 'f>(&'s self, request: Request<$request>) -> Answer<$response> {
+                // The future is boxed in a function without lifetime bounds. With the bounds of `#[async_trait]`,
+                // the compiler checks `Send` anew for every method, which nearly doubles the time of `cargo check`.
+                fn start((call, request): (Call, $request)) -> Answer<$response> {
+                    Box::pin(async move {
+                        guarded($name, call, request, $module::$method).await.map(Into::into)
+                    })
+                }
+                start(Call::of(&self.0, request))
             }
         )*}
     };
