@@ -13,8 +13,16 @@ fi
 
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
 
+# The unit tests of the node compile four times as fast without optimisation. A profile cannot treat them differently
+# from the library, so they need a separate call of cargo. holdfast-sim has no unit tests, and would build that library.
+library_tests=(--lib --exclude holdfast-sim --config profile.dev.package.holdfast-node.opt-level=0)
+other_tests=(--bin holdfast --test it)
+
 build_programs() { cargo build --locked --profile "$profile" --workspace --bins "$@"; }
-build() { build_programs --tests; }
+build_tests() { cargo test --no-run --locked --profile "$profile" --workspace "$@"; }
+build() {
+  build_programs --test it --test cluster && build_tests "${library_tests[@]}" && build_tests "${other_tests[@]}"
+}
 
 # run_tests ARGUMENTS...
 run_tests() {
@@ -27,5 +35,7 @@ run_tests() {
 
 # All tests that start no cluster.
 run_unit_tests() {
-  if has_nextest; then run_tests --tests -E 'not binary(=cluster)'; else run_tests --lib --bin holdfast --test it; fi
+  local status=0
+  run_tests "${library_tests[@]}" || status=$?
+  run_tests "${other_tests[@]}" && return "$status"
 }

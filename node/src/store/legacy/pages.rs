@@ -234,7 +234,8 @@ mod tests {
     fn torn(before: &[u8], after: &[u8], random: &mut StdRng) -> Vec<u8> {
         let mut file = before.to_vec();
         file.resize(after.len(), 0);
-        for (old, new) in file.chunks_mut(SEGMENT).zip(after.chunks(SEGMENT)) {
+        let segments = file.chunks_mut(SEGMENT).zip(after.chunks(SEGMENT));
+        for (old, new) in segments.filter(|(old, new)| old != new) {
             let changed: Vec<usize> = (0..new.len()).filter(|at| old[*at] != new[*at]).collect();
             if let [first, .., last] = changed[..] {
                 let end = new.len().min(random.random_range(first / PAGE..=last / PAGE + 1) * PAGE);
