@@ -20,7 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(Path::new(&out).join("calls.rs"), calls_macro(&api) + &services_macro(&api))?;
     let peer = protox::compile(PEER, ["proto"])?;
     std::fs::write(Path::new(&out).join("holdfast.peer.v1.bin"), peer.encode_to_vec())?;
-    // Compile the peer API first, because that step also writes a file for the imported part of the client API.
+    // Compile the peer API first. That step also writes a file for the client API, which the next step must overwrite.
     tonic_prost_build::configure()
         .bytes(".holdfast.peer.v1")
         .extern_path(".holdfast.v1", "crate::v1")

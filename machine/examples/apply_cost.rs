@@ -1,4 +1,4 @@
-//! What one request costs to apply, with a million rows in the state, in processor time.
+//! Measures the CPU time needed to apply one request to a state with a million rows.
 //!
 //! `cargo run --release -p holdfast-machine --example apply_cost [ROWS]`
 
@@ -30,7 +30,7 @@ impl Cost {
         black_box((applied.changes.len() + header.1.len()) as u64)
     }
 
-    /// A command as the next write of one of the sessions.
+    /// Wraps a command in a request, as the next write of one of the sessions.
     fn request(&mut self, nth: u64, command: Command) -> Request {
         let session = nth % SESSIONS;
         let seq = self.seqs.get_mut(usize::try_from(session).unwrap()).unwrap();
@@ -55,7 +55,7 @@ impl Cost {
     }
 }
 
-/// How long this thread has been running on a processor; the rest of the machine does not count.
+/// The CPU time that this thread has used, excluding all other threads and processes.
 fn processor_ns() -> u64 {
     let times = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     times.split(' ').next().unwrap().parse().unwrap()

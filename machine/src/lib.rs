@@ -6,8 +6,8 @@
 //! [`Response`] per request, and the list of rows that changed. Every node of a cluster applies the same entries in the
 //! same order, so every node holds the same rows.
 //!
-//! A request names its session, so that a retry finds the outcome of the first attempt ([`sessions`]). Each kind of
-//! request is implemented by a *connector*: [`values`] (object state) with [`creators`] (who may create a value),
+//! A request carries its session id, so that a retry finds the outcome of the first attempt ([`sessions`]). Each kind
+//! of request is implemented by a *connector*: [`values`] (object state) with [`creators`] (who may create a value),
 //! [`masters`] (masters and their leases), [`changesources`] (who owns a change source), [`locks`], [`objects`] (stored
 //! objects) and [`stm`] (variables that transactions share).
 //!

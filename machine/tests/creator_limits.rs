@@ -81,7 +81,7 @@ fn places_that_are_over_together_go_in_bounded_steps_and_count_for_nothing() {
     let mut cluster = Cluster::with_object();
     let lines = names.map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
-    // One entry removes only two queues.
+    // Each queue is half as long as the per-entry limit, so this entry removes only two of the four queues.
     cluster.apply(vec![]);
     cluster.is_sound();
     assert_eq!(cluster.state.next_deadline_ms(), Some(TTL_MS), "there is more to clear away");

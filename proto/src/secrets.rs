@@ -154,7 +154,7 @@ pub struct SeedFile {
     /// The secret that admits the nodes with the listed names. It is sent only to a node whose certificate is from the
     /// cluster's CA.
     pub secret: Token,
-    /// The hash of the token that may found the cluster. That token becomes the cluster's first admin.
+    /// The hash of the token that may create the cluster. That token becomes the cluster's first admin.
     #[serde(with = "in_hex")]
     pub admin_hash: [u8; 32],
 }

@@ -13,7 +13,7 @@ pub fn decode(bytes: &[u8]) -> Result<&str, String> {
         [0x1f, 0x8b, ..] => return Err("it is compressed; unpack it: gunzip".to_owned()),
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(convert("UTF-32")),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => return Err(convert("UTF-16")),
-        // An ASCII character encoded in two bytes. Without a byte-order mark, iconv must be told the byte order.
+        // UTF-16 that starts with an ASCII character. Without a byte-order mark, iconv must be told the byte order.
         [0, 1..=0x7f, ..] => return Err(convert("UTF-16BE")),
         [1..=0x7f, 0, ..] => return Err(convert("UTF-16LE")),
         _ => {}
@@ -53,15 +53,15 @@ fn quoted(bytes: &[u8]) -> String {
     let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains(is_control));
     let Some(text) = text else { return dollar_quoted(bytes) };
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+:,@%=".contains(c);
-    // zsh expands `=name`.
+    // Quote a leading `=`, because zsh expands `=name` to the path of a command.
     match text.chars().all(is_plain) && !text.is_empty() && !text.starts_with('=') {
         true => text.to_owned(),
         false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 
-/// Quotes with `$'…'` from POSIX.1-2024. The result contains no inner quote character. So an older shell misreads the
-/// word, but executes nothing.
+/// Quotes with `$'…'` from POSIX.1-2024. Single quotes in the text are escaped in octal, so they cannot end the
+/// quoting. A shell without this syntax therefore misreads the word, but executes nothing.
 fn dollar_quoted(bytes: &[u8]) -> String {
     let spell = |&byte: &u8| match byte {
         b'\n' => r"\n".to_owned(),

@@ -7,9 +7,9 @@
 //! revision is unknown until a later answer reveals it.
 //!
 //! # What it leaves out
-//! A `Set` may lose a race against another session's write. Whether the check accepts a lost race depends on which
-//! session wrote the current value. If the losing call's own session wrote the current value, the check only requires
-//! that another session wrote at about the same time.
+//! A `Set` may lose a race against another session's write. The model keeps only the last writer, so it cannot always
+//! identify the winner. If the losing call's own session wrote the current value, the check only requires that another
+//! session's write overlaps the call.
 
 use crate::call::{Answer, Call, Held, Op, Value};
 

@@ -3,13 +3,13 @@
 //!
 //! # The model
 //! The algorithm is from Wing and Gong, *Testing and verifying concurrent objects* (1993), with the cache of dead ends
-//! from Lowe, *Testing for linearizability* (2017). Each step takes a call that began before the earliest return among
-//! the remaining calls. A state that led nowhere is never tried again.
+//! from Lowe, *Testing for linearizability* (2017). Each step *takes* a call, that is, appends it to the order. A call
+//! can be taken only if no remaining call returned before it began. A state that led nowhere is never tried again.
 //!
 //! An unanswered call may be taken at any time after it began, or never. The search takes such a call only if it is
-//! *needed*, meaning that it changes the result of the next call. No order is missed, because skipping an unneeded call
-//! leads to the same state with more calls to choose from. This keeps the search cheap even with hundreds of unanswered
-//! calls.
+//! *needed*, meaning that it changes the result of the next call. No valid order is missed: without an unneeded call,
+//! the search reaches the same state and can still take that call later. This keeps the search cheap even with hundreds
+//! of unanswered calls.
 //!
 //! # Invariants
 //! - Equal timestamps count as overlapping.
@@ -117,7 +117,7 @@ struct DeadEnd {
 }
 
 impl DeadEnd {
-    /// The approximate size of this dead end in memory. Values are shared.
+    /// The approximate size of this dead end in memory. Values are excluded, because they are shared.
     fn bytes(&self) -> usize {
         let places = self.answered.len() + self.unanswered.len();
         size_of::<DeadEnd>() + places * size_of::<usize>()
@@ -213,8 +213,8 @@ impl<'a> Search<'a> {
         Frame { key, before, step, options, is_widened: false }
     }
 
-    /// Returns the state after a step, or `None` if the step is impossible or redundant. Also returns the previous
-    /// state if it is not yet known whether the step is needed.
+    /// Returns the state after a step, or `None` if the step is impossible or redundant. For an unanswered call, also
+    /// returns the previous state, so that the next step can check whether the call was needed.
     fn take(&self, frame: &Frame, step: Step) -> Option<(Key, Option<Key>)> {
         let after = |key: &Key| match step {
             Step::Answered(index) => {

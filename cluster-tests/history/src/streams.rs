@@ -2,11 +2,11 @@
 //!
 //! # The model
 //! A *stream* is what one watcher received, across any number of connections. Each stream also states the range of
-//! revisions that it covers. Together the streams give the *changes*: what was written to each key at each revision.
+//! revisions that it covers. Merging the streams yields the *changes*: what was written to each key at each revision.
 //! The answers to all calls are checked against these changes.
 //!
 //! # What it leaves out
-//! A delete's answer has no revision, so deletes are only counted per key.
+//! A delete's answer has no revision, so the check compares only the number of deletes per key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -145,8 +145,8 @@ fn check_answers(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that every watched value was written by a call that was answered with the value's revision, or by an
-/// unanswered call.
+/// Checks that some call wrote each watched value. The call must either be unanswered or have been answered with the
+/// value's revision.
 fn check_origins(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     let mut acknowledged: BTreeMap<(&str, u64), &[u8]> = BTreeMap::new();
     let mut open: BTreeMap<(&str, &[u8]), usize> = BTreeMap::new();

@@ -116,8 +116,7 @@ fn by_source(tenures: &[Tenure]) -> BTreeMap<i64, Vec<&Tenure>> {
     by_source
 }
 
-/// Checks that tokens are unique. If one grant was known before another was requested, the first grant must have the
-/// lower token.
+/// Checks that tokens are unique. If grant A was answered before grant B was requested, A must have the lower token.
 fn check_rise(tenures: &[&Tenure]) -> Result<(), Error> {
     let mut by_token = tenures.to_vec();
     by_token.sort_by_key(|tenure| std::cmp::Reverse(tenure.token));

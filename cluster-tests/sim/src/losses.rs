@@ -96,7 +96,7 @@ impl<'a> Losses<'a> {
             world: Arc::clone(world),
             random: SmallRng::seed_from_u64(random.random()),
         };
-        // An empty disk may mean that the right disk was not mounted.
+        // In half of the cases with an empty disk, the real disk was just not mounted, and the operator puts it back.
         let found_again = (is_wiped && random.random_bool(0.5)).then_some(before);
         self.is_whole.store(false, Ordering::Relaxed);
         self.busy.fetch_add(1, Ordering::Relaxed);
@@ -149,7 +149,8 @@ impl Repair {
             if let Some(leader) = world.leader() {
                 goal = goal.or_else(|| applied(leader));
                 let has_caught_up = !world.is_in_doubt(id) && goal.is_some() && applied(id) >= goal;
-                // A new node can lead while the membership change still needs the previous voters.
+                // Wait until the membership change is complete. Until then the previous voters are still needed, even
+                // if the new node already leads.
                 if has_caught_up && world.settled_voters(leader).contains(&id) {
                     return true;
                 }
@@ -168,8 +169,8 @@ impl Repair {
     }
 
     /// Restarts a node until the cluster admits it. Admission can fail, for example if the node has a wrong address.
-    /// Returns false if the node's disk lacks data. The missing data may have been detected only after the disk was
-    /// taken out.
+    /// Returns false if the node's disk lacks data. This can happen even with the original disk, if an earlier data
+    /// loss was not detected before that disk was taken out.
     async fn comes_back(&self, id: u64) -> bool {
         while !self.takes_part(id).await {
             if matches!(self.world.away(id), Some(Away::Forgot(_))) {

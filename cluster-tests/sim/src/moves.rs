@@ -1,8 +1,8 @@
 //! Address faults: nodes restart at new addresses, at each other's addresses, or at a shared address.
 //!
 //! A restarted node advertises an address that may or may not route to that node. Before the next move, an operator
-//! corrects wrong addresses, and a leader must know where all nodes are. A node that cannot know the address of any
-//! peer is given one peer's address.
+//! corrects wrong addresses, and a leader must know where all nodes are. If a node has no way to find any peer, it is
+//! given one peer's address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -139,7 +139,7 @@ impl Nemesis<'_> {
 
     fn later(&self, lasts: Duration, undo: impl FnOnce(&World) + Send + 'static) {
         let world = Arc::clone(self.world);
-        // Everything is healed at the end anyway.
+        // It does not matter if this task runs too late, because everything is healed at the end of the run.
         sim::spawn(async move {
             sim::sleep(lasts).await;
             undo(&world);
@@ -147,7 +147,7 @@ impl Nemesis<'_> {
     }
 
     /// Forces an election, then kills the nodes that voted for the winner, and partitions the winner. A node that
-    /// forgets its vote could then elect a second leader in that term.
+    /// forgot its vote in the crash could then help to elect a second leader in that term.
     async fn take_voters(&self, leader: u64, random: &mut SmallRng) {
         self.isolate(leader, ELECTION_MAX / 2);
         let before = self.world.led_term(leader).unwrap_or_default();

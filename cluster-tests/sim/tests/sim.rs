@@ -19,7 +19,7 @@ const LASTS: Duration = Duration::from_secs(60);
 const MOVES_LAST: Duration = Duration::from_secs(40);
 /// How many violations of one invariant are printed.
 const NAMED_MAX: usize = 3;
-/// One simulation uses one thread.
+/// How many simulations run in parallel, each on one thread.
 const THREADS: usize = 2;
 
 /// A single seed to run, from the environment.
@@ -154,7 +154,7 @@ const PLANTED: [(Plant, &str, u64); 18] = [
     (Plant::LightOvertakes, "locks_are_fair", 1),
     (Plant::LockNotChecked, "locks_have_their_slots", 1),
     (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 6),
-    // Reads miss the lost data early in a run. With this defect, few runs reach their end.
+    // Few runs with this defect reach their end, so detect it through stale reads, which occur early.
     (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 6),
 ];
 /// Each defect must be found within this many seeds.

@@ -9,8 +9,8 @@
 //! - Only the first transmission of a request is answered from the state. A resent request goes through the log,
 //!   because its first copy may be in flight. The exception is a request whose outcome is already stored, because a
 //!   stored outcome is final.
-//! - If more than half of a session's idle time has passed, the session's request goes through the log to keep the
-//!   session alive.
+//! - If a session has been unused for more than half of its idle time, its request goes through the log, because only a
+//!   log entry keeps the session alive.
 //! - Admission refuses a request only if every later state would also refuse the request.
 //! - Admission does not answer a request that depends on a pending write of the same session. Pending writes of other
 //!   sessions do not matter, because those writes are not ordered yet.
@@ -18,19 +18,19 @@
 //! # Commits of variables
 //!
 //! A commit is answered without a log entry in two cases: a comparison fails in the applied state, or all comparisons
-//! hold and the commit writes nothing. After the read barrier, such a commit is linearized at the state that gave the
-//! answer. That state includes every write acknowledged before the commit arrived, and no pending write. Other sessions
-//! cannot distinguish this order from any other, because their pending writes are concurrent with the commit. So when
-//! commits race for a variable, a commit that conflicts is answered even while later successful commits are in flight.
-//! Only successful commits reach the log and the disk.
+//! hold and the commit writes nothing. After the read barrier, such a commit is linearized at the state that admission
+//! read. That state includes every write acknowledged before the commit arrived, and no pending write. Pending writes
+//! of other sessions are concurrent with the commit, so it is valid to order them after the commit. When commits race
+//! for a variable, a loser can therefore be answered even while later successful commits are in flight. Only successful
+//! commits reach the log and the disk.
 //!
-//! The commit's own session could notice the order. A client may send a second commit before the first is answered, and
-//! the second must take effect after the first. For example, a pending delete makes a "does not exist" comparison hold,
-//! and any pending write makes a comparison with an earlier version fail. So a commit goes through the log while its
-//! session has a pending write to *any* compared variable, no matter which comparison failed. This rule is simple, and
-//! costs an entry only when a client races with itself.
+//! Writes of the same session must not be reordered. A client may send a second commit before the first is answered,
+//! and the second must take effect after the first. For example, a pending delete makes a "does not exist" comparison
+//! hold, and any pending write makes a comparison with an earlier version fail. So a commit goes through the log while
+//! its session has a pending write to *any* compared variable, no matter which comparison failed. This rule is simple,
+//! and costs an entry only when a client races with itself.
 //!
-//! Only apply refuses a comparison with a future version, because the state that admission reads may just be behind.
+//! A comparison with a future version is refused only by apply, because admission may be reading an older state.
 
 use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Request, Response};
@@ -99,7 +99,7 @@ impl State {
         let view = self.view();
         let session = match sessions::live(view, origin.session) {
             Ok(session) => session,
-            // A session that is unknown in this state may have been opened by another leader.
+            // The id is newer than this state, so another leader may have opened the session.
             Err(Stop::Refused(_))
                 if origin.session > sessions::id_at(view, self.header().revision)? =>
             {

@@ -1,7 +1,7 @@
 //! The list of connectors, and the code that is generated for all of them.
 //!
-//! A connector is a module with two types: a `Command` that implements [`Operation`], and a `Reply`. The words on a
-//! connector's line in the list say what else the module has:
+//! A connector is a module with two types: a `Command` that implements [`Operation`], and a `Reply`. In the list below,
+//! keywords after a connector's name declare what else its module provides:
 //!
 //! | words | items of the module |
 //! |---|---|
@@ -67,7 +67,7 @@ pub(crate) struct Rows {
 pub(crate) struct Queues {
     /// Whether any free resource has a lease waiting for it.
     pub(crate) has_freed: fn(View<'_>) -> Result<bool, Fault>,
-    /// Grants the first free resource that has a waiter. Returns the number of grants that count toward the limit.
+    /// Grants the first free resource that has a waiter. Returns the number of grants to charge to the entry's limit.
     pub(crate) serve_freed: fn(&mut Txn<'_>) -> Result<usize, Fault>,
 }
 

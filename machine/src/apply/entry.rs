@@ -115,8 +115,8 @@ impl Request {
         self.command.level()
     }
 
-    /// The keys that this write may change, so that a proposer can detect pending writes to them. Includes only keys
-    /// that an [`Admission::Answer`] can rely on.
+    /// The keys that this write may change, so that a proposer can detect pending writes to them. A key is included
+    /// only if an [`Admission::Answer`] can rely on it.
     ///
     /// [`Admission::Answer`]: crate::Admission::Answer
     pub fn touches(&self) -> Vec<Vec<u8>> {
@@ -129,7 +129,7 @@ impl Request {
         self.command.relies_on(self.session())
     }
 
-    /// The key of the row that this request replaces only if the row is unchanged since the caller read it.
+    /// If this request is a compare-and-swap, the key of the row that it tries to replace.
     pub fn contends_for(&self) -> Option<Vec<u8>> {
         self.command.contends_for()
     }

@@ -9,9 +9,9 @@
 //!
 //! # Invariants
 //!
-//! - For the request that is applied next, growth is at least the increase in stored client data. The exception is a
-//!   few bytes when the numbers stored with a replaced value get longer. Replacing a value has growth 0 unless the new
-//!   value is longer. An object that replaces another counts in full, because the new body is stored before the old
+//! - If a request is applied next, the stored client data increases by at most the request's growth. The exception is a
+//!   few bytes when a replaced value's numeric fields need longer varints. Replacing a value has growth 0 unless the
+//!   new value is longer. An object that replaces another counts in full, because the new body is stored before the old
 //!   body is removed.
 //! - Apply never checks growth, because the quota is not part of the replicated state machine.
 

@@ -3,8 +3,8 @@
 //! # Model
 //!
 //! An import is a list of rows: masters, change sources, objects and the objects' items. A row that already exists with
-//! identical content is skipped, and a missing row is written. Anything else is a conflict, and then none of the rows
-//! is written. So an import can be repeated, and an import that spans several requests can be resumed.
+//! identical content is skipped, and a missing row is written. A row that contradicts an existing row is a conflict,
+//! and then nothing is written. So an import can be repeated, and an import that spans several requests can be resumed.
 //!
 //! # Invariants
 //!

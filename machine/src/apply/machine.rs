@@ -11,7 +11,7 @@
 //! 4. It removes expired sessions, and the leftover rows of uploads (about [`LEFT_ROWS_PER_ENTRY_MAX`]).
 //! 5. It runs its requests in order.
 //!
-//! The limit on leases can leave a lapsed lease in the state. If a request touches such a lease, the lease is ended
+//! The limit in item 2 can leave a lapsed lease in the state. If a request touches such a lease, the lease is ended
 //! first. If a request touches objects of a committed upload, those objects are settled first. Whenever a claim ends,
 //! freed change sources are granted to their waiters, also up to a limit.
 //!
@@ -72,8 +72,8 @@ impl State {
     /// The next cluster time at which something may expire: a lease, a right to create, a session, an idempotency key,
     /// an upload or the last invitation. The leader proposes a tick at that time.
     ///
-    /// The returned time is already due if work is left over: a lapsed item to remove, a freed change source to grant,
-    /// or a committed upload to settle.
+    /// The returned time has already been reached if work is left over: a lapsed item to remove, a freed change source
+    /// to grant, or a committed upload to settle.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         // If a row is unreadable, a tick is due immediately, so that applying the tick reports the fault.
         if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false)) {

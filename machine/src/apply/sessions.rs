@@ -15,7 +15,7 @@
 //!
 //! - A session's id is a base number plus the revision that opened the session. At feature [`level`](crate::level) 1,
 //!   the base is 0. From level 2 on, each cluster has a different base, so no cluster mistakes another cluster's
-//!   session for its own. Sessions keep their ids when the level rises.
+//!   session for its own. Existing sessions keep their ids when the level rises.
 //! - An id is never reused, and a write never opens a session implicitly.
 //! - `first_incomplete` never decreases. Every request of a live session updates this number, even a refused request.
 //! - A write's outcome is kept if and only if the write has run and its number is not below `first_incomplete`. A
@@ -282,7 +282,6 @@ pub(crate) fn settle(
     SESSIONS.put(txn, session, &row)
 }
 
-/// Returns the seqs of a session's stored outcomes that are below a given seq.
 fn outcomes_below(
     view: View<'_>,
     session: u64,

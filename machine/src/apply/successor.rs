@@ -59,7 +59,7 @@ impl State {
         let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
         self.unrefused_step(wall_ms, Kind::Bookkeeping, made, |txn| {
             for counter in IDS {
-                // An import may have raised the counter above the floor.
+                // If an import has already raised the counter above the floor, the floor is added to the counter.
                 counter.set(txn, above(counter.get(txn.view())?))?;
             }
             trust::revoke(txn, |_| true)?;
@@ -91,8 +91,8 @@ impl State {
         Ok(responses.iter().all(|it| it.outcome == Ok(Reply::Trust(Ok(())))).then_some(state))
     }
 
-    /// Advances the applied position to at least the given term and index. A successor cluster's log then starts beyond
-    /// any log of the old cluster that ends before that position.
+    /// Advances the applied position to at least the given term and index. The successor's log then starts after the
+    /// old cluster's logs, provided that they end before `to`.
     pub fn skip_to(&mut self, to: LogPosition) {
         let at = self.header.applied.unwrap_or(to);
         self.header.applied =

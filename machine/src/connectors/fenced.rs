@@ -2,9 +2,9 @@
 //!
 //! # Model
 //!
-//! A write names a lock, and the token under which the writer was granted the lock. If that grant still holds a slot
-//! when the write is applied, the write runs as usual. Otherwise the write is refused and changes nothing. So a holder
-//! that was presumed dead cannot overwrite the next holder's work.
+//! A write carries the name of a lock and the token of the writer's grant. If that grant still holds a slot when the
+//! write is applied, the write runs as usual. Otherwise the write is refused and changes nothing. So a holder that was
+//! presumed dead cannot overwrite the next holder's work.
 
 use serde::{Deserialize, Serialize};
 

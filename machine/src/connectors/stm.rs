@@ -313,7 +313,7 @@ fn conflict(view: View<'_>, revision: u64, command: &Command) -> Result<Option<R
 
 impl Comparison {
     /// Whether the comparison holds for a variable with this version and modification revision. `revision` is the
-    /// state's revision. Refuses a comparison that expects a state that the variable never had.
+    /// state's revision. Refuses the comparison if the variable never had the expected state.
     fn holds(
         &self,
         nth: u32,

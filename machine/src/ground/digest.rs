@@ -102,8 +102,8 @@ mod tests {
 
     #[test]
     fn small_and_large_rows_hash_alike() {
-        // Both hashing paths must agree at the threshold. Otherwise changing the constant would make nodes' digests
-        // differ.
+        // Small and large rows are hashed by different code, which must give the same result. Otherwise changing
+        // `SMALL_ROW_BYTES` would make nodes' digests differ.
         for value_len in [SMALL_ROW_BYTES - 10, SMALL_ROW_BYTES - 9, SMALL_ROW_BYTES - 8] {
             let value = vec![5; value_len];
             let mut hasher = blake3::Hasher::new();

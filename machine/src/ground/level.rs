@@ -120,8 +120,8 @@ impl Operation for Command {
 
 impl Command {
     /// Refuses a level that this build does not support. Only the leader runs this check, before proposing. During
-    /// apply, a node that does not support the level must stop rather than refuse, because the other nodes accept the
-    /// level.
+    /// apply, an unsupported level is a fault instead. A refusal would make this node diverge from the nodes that
+    /// accept the level.
     pub(crate) fn check_known(&self) -> Result<(), Refusal> {
         let Command::Raise { level, .. } = *self;
         check_bounds(Field::Level, level.into(), FIRST.into()..=KNOWN.into())

@@ -11,7 +11,7 @@ pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// longest name, a reply that has a value of this size stays below [`OUTCOME_BYTES_MAX`].
 pub const REPLY_VALUE_BYTES_MAX: usize = 2048;
 
-/// Shortest lease, in milliseconds. One lost packet would end a shorter lease.
+/// Shortest lease, in milliseconds. A shorter lease could lapse because of one lost packet.
 pub const LEASE_TTL_MS_MIN: u64 = 500;
 /// Longest lease, in milliseconds (24 h). A dead holder must not keep its claims for more than a day.
 pub const LEASE_TTL_MS_MAX: u64 = 86_400_000;
@@ -68,7 +68,7 @@ pub const METADATA_BYTES_MAX: u64 = 8 << 10;
 /// Longest chunk of a body, in bytes (512 KiB). A few chunks in flight use little memory, and an entry with one chunk
 /// does not delay later entries.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;
-/// Maximum number of chunks per object. The largest object needs half as many if its chunks are full.
+/// Maximum number of chunks per object. This is twice the number of full chunks in the largest object.
 pub const CHUNKS_PER_OBJECT_MAX: u64 = 256;
 /// Longest body of an object, in bytes (64 MiB).
 pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
@@ -93,8 +93,8 @@ pub const SESSION_IDLE_MS_MIN: u64 = 10_000;
 pub const SESSION_IDLE_MS_MAX: u64 = 86_400_000;
 /// Maximum number of concurrent sessions, so that a client cannot fill the memory by opening a session per call.
 pub const SESSIONS_MAX: u64 = 100_000;
-/// Lowest base for session ids at feature level 2 and above (2^40). Below level 2, session ids are revisions. At a
-/// thousand writes per second, revisions take 34 years to reach this number.
+/// Lowest base for session ids at feature level 2 and above (2^40). Below level 2, session ids are revisions. The
+/// ranges do not collide: at a thousand writes per second, revisions take 34 years to reach this number.
 pub const SESSIONS_FROM_MIN: u64 = 1 << 40;
 /// Highest base for session ids (2^62). Ids then stay below 2^63 for 2^62 revisions, so they fit in signed integers.
 pub const SESSIONS_FROM_MAX: u64 = 1 << 62;

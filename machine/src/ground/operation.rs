@@ -38,7 +38,7 @@ pub(crate) trait Operation {
     /// An upper bound on the total size of the command's names and values, in bytes.
     fn text_bytes(&self) -> usize;
 
-    /// Whether the command counts as a change of the state, as opposed to bookkeeping.
+    /// Whether the command raises the revision when it changes rows. False for bookkeeping commands.
     fn raises_revision(&self) -> bool {
         true
     }
@@ -58,7 +58,7 @@ pub(crate) trait Operation {
         None
     }
 
-    /// The key of the row that this command replaces only if the row is unchanged since the caller read it.
+    /// If this command is a compare-and-swap, the key of the row that it tries to replace.
     fn contends_for(&self) -> Option<Vec<u8>> {
         None
     }
@@ -74,7 +74,7 @@ pub(crate) trait Operation {
         false
     }
 
-    /// A lapsed lease that still has its rows and that the command would touch.
+    /// If the command would touch a lapsed lease that has not been removed yet, returns that lease.
     fn lapsed_in_the_way(&self, _view: View<'_>) -> Result<Option<u64>, Fault> {
         Ok(None)
     }

@@ -84,7 +84,7 @@ pub(crate) fn with_digest(header: Header, computed: Digest) -> Header {
     if is(Plant::SnapshotWithoutOutcomes) { Header { digest: computed, ..header } } else { header }
 }
 
-/// The time at which the rows are removed for a lease that has this deadline.
+/// When a lease with this deadline is removed from the state.
 pub(crate) fn cleared_at(deadline_ms: u64) -> u64 {
     if is(Plant::ExpireByPresence) { deadline_ms + 1500 } else { deadline_ms }
 }

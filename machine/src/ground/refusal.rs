@@ -286,7 +286,7 @@ refusals! {
     CredentialRemoved => CREDENTIAL_REMOVED, FailedPrecondition, Copy;
 }
 
-/// What the refusal of one copy of a write implies for the other copies, whose answers the client may have missed.
+/// What the refusal of one copy (transmission) of a write implies for other copies, whose answers may have been lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// The refusal depends only on the request, so every copy is refused.
@@ -341,7 +341,7 @@ pub enum Field {
     RowsBytes,
     /// How many ids are leased.
     Count,
-    /// How many ids a request names.
+    /// How many ids a request lists.
     Ids,
     /// How many objects a request has.
     Objects,

@@ -192,7 +192,6 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         }
     }
 
-    /// Whether a row with this key exists.
     pub(crate) fn contains(&self, view: View<'_>, key: impl EncodeKey<Owned = K>) -> bool {
         view.rows.contains_key(self.bytes(&key).as_slice())
     }

@@ -27,7 +27,7 @@ impl Default for Model {
 }
 
 impl Model {
-    /// Only the first raise to a level counts.
+    /// Checks the reply to a raise. A repeated raise to the same level must change nothing.
     pub(crate) fn check(&mut self, command: &Command, reply: &Reply) {
         let Command::Raise { level, sessions_from } = *command;
         if level != self.level {

@@ -105,7 +105,7 @@ pub(crate) struct Model {
     ended: BTreeSet<(Lock, u64)>,
     /// The highest token of each lock.
     tokens: BTreeMap<Lock, u64>,
-    /// The capacity and the weight of each lease's last accepted request for a lock, if it specified them.
+    /// For each lock and lease, the capacity and weight in the last accepted request; `None` for a slot request.
     units: BTreeMap<(Lock, u64), Option<(u64, u64)>>,
     /// The queues after the last entry.
     queues: BTreeMap<Lock, Vec<u64>>,

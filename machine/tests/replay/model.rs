@@ -370,7 +370,7 @@ impl Model {
         self.items.get(item).and_then(|value| value.writes.last()).map_or(0, |write| write.1)
     }
 
-    /// Writing an equal value does not count as a write.
+    /// Records a write, unless the item already has this value.
     fn write(&mut self, item: &Item, value: &Bytes, write: (u64, u64)) {
         let new = || Value { value: value.clone(), writes: vec![] };
         let present = self.items.entry(item.clone()).or_insert_with(new);

@@ -63,7 +63,7 @@ impl Model {
         }
     }
 
-    /// T2: a comparison is refused for naming a future state only if that state never existed.
+    /// T2: `VersionFromFuture` is returned only if the variable never had the expected state.
     pub(crate) fn check_from_future(&self, request: &Request, refusal: &Refusal, revision: u64) {
         let Refusal::VersionFromFuture { nth, found, .. } = refusal else { return };
         let (Command::Stm(command)

@@ -72,7 +72,7 @@ impl Runner {
         Ok(out)
     }
 
-    /// The request that a command stands for.
+    /// Builds the request for a script command.
     fn request(&mut self, name: &str, args: &parse::Args, command: Command) -> Result<Request> {
         let is_in_session = args.flag("in_session")?.unwrap_or(false);
         if let Command::Level(_) = command

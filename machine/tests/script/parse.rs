@@ -85,7 +85,7 @@ fn expand(word: &str, nth: u64) -> String {
     }
 }
 
-/// The command that a line stands for.
+/// Parses a script line into a command.
 pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> {
     let namespace = args.namespace();
     if let Some(fence) = args.key("under") {

@@ -27,7 +27,7 @@ pub(super) fn bodies(bodies: &[BodyChange]) -> Result<String> {
     Ok(out)
 }
 
-/// Formats the changed rows. If there are very many, shows only the first and the last.
+/// Formats the changed rows. If there are very many, shows only the first few and the last few.
 pub(super) fn changes(changes: &[&Change]) -> Result<String> {
     const EDGE: usize = 10;
     let hidden = changes.len().saturating_sub(2 * EDGE + 5);

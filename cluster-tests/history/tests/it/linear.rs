@@ -72,7 +72,7 @@ fn call_without_an_answer_takes_effect_once_at_any_later_moment_or_never() {
     // The unanswered call cannot take effect twice.
     let again = [sees_b(30), set("c", (40, 50), written(12)), get((60, 70), found("b", 13, 13))];
     bad(&then(&again));
-    // But a second identical call can explain the second effect.
+    // With a second identical call, the value may be written twice.
     let second = unknown(by(3, set("b", (20, 0), written(0))));
     good(&[then(&again), vec![second]].concat());
 }

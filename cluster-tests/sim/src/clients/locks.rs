@@ -26,7 +26,7 @@ pub(super) async fn hold(mut client: Client) {
     }
 }
 
-/// Takes some units of one lock, or takes the whole lock without naming its capacity.
+/// Takes some units of one lock, or takes the whole lock without specifying its capacity.
 pub(super) async fn share(mut client: Client) {
     let (name, capacity) = SHARED;
     while client.goes_on() {
@@ -47,7 +47,7 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
     let open = Command::Locks(locks::Command::OpenLease { namespace, ttl_ms, grace_ms: 0 });
     let opened = client.write(open).await?;
     let Ok(Reply::Locks(locks::Reply::Lease { lease })) = opened else { return None };
-    // Ask until the lock is granted, so that a starved waiter prevents the run from finishing.
+    // Never give up, so that starvation shows up as a run that does not finish.
     let token = loop {
         let acquire = acquire(client, name, want.clone(), lease);
         match client.write(Command::Locks(acquire)).await?.ok()? {

@@ -50,7 +50,7 @@ fn record(id: u64, pair: u64, stamp: &str) -> Record {
     Record { id, class_name: "Simulated".to_owned(), metadata }
 }
 
-/// The body of an object with this stamp. Some bodies have several chunks, and some chunks are shared by all bodies.
+/// The chunks of a body with this stamp. A save uses only the first chunk. All uploads share the second chunk.
 fn chunks(stamp: &str) -> [Bytes; 2] {
     [stamp.as_bytes().into(), b"shared by all".as_slice().into()]
 }

@@ -40,7 +40,8 @@ pub(super) async fn watch(mut client: Client) {
         client.shared.recorder.lock().segments.push(segment);
         if let Some(oldest) = oldest_kept {
             client.pause(PAUSE).await;
-            // Another node may have more history. Sometimes skip the gap instead, like a client that rereads the state.
+            // The node has compacted the next events. Sometimes skip them, like a client that rereads the state.
+            // Otherwise retry, because another node may have more history.
             if client.random.random_bool(0.3) {
                 cursor = oldest - 1;
             }

@@ -1,4 +1,4 @@
-//! C4, M5: a change source has one owner at a time, even when each owner judges its lease by its own clock.
+//! C4, M5: a change source has one owner at a time, even when each owner times its lease with its own clock.
 //!
 //! An owner relies on its grant until its lease expires by its own clock. The owner measures the TTL from just before
 //! it sent the last renewal, and subtracts a margin of 1% and 10 ms. That margin suffices only if clocks are accurate

@@ -40,8 +40,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// Checks the fences in the clients' answers. If a grant was requested after another grant was known, the later grant
-/// never has a lower token. Grants to different leases never share a token.
+/// Checks the fences in the clients' answers. If grant A was answered before grant B was requested, B's token must not
+/// be lower than A's. Grants to different leases never share a token.
 fn as_told(history: &History) -> Vec<String> {
     struct Grant {
         began: Duration,

@@ -12,7 +12,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let mut last = 0;
     for (revision, events) in history.events() {
         if !(last + 1..=revision).all(|between| history.is_watched(between)) {
-            // No watcher saw the revisions in between.
+            // Some revisions since the last event were not watched, so the recorded owners may be out of date.
             members.clear();
         }
         last = revision;

@@ -29,7 +29,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
             (_, masters::Reply::Lease { lease, ttl_ms, .. }) => (*lease, *ttl_ms),
             _ => continue,
         };
-        // Clocks are accurate to half a percent.
+        // Add a margin of 1%, because each clock may be off by half a percent.
         let lasts = Duration::from_millis(ttl_ms + ttl_ms / 100 + 1);
         if let Some(before) = renewed.insert(lease, call.ended)
             && call.began > before + lasts

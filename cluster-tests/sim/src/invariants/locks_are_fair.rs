@@ -26,7 +26,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     }
     let mut broken = Vec::new();
     for (&(name, waiter), waited) in &waits {
-        // The id of a lease is the revision that opened it.
+        // A lease's id is the revision that opened it, so this range has the leases opened after the wait began.
         for ((_, later), token) in tokens.range((name, waited.start + 1)..=(name, u64::MAX)) {
             if waited.contains(token) {
                 broken.push(format!(

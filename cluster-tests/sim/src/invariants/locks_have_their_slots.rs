@@ -1,4 +1,4 @@
-//! L1, L2: a slot of a lock has one holder at a time, even when each holder judges its lease by its own clock. A write
+//! L1, L2: a slot of a lock has one holder at a time, even when each holder times its lease with its own clock. A write
 //! under a lock takes effect only while the write's grant is held.
 
 use std::collections::BTreeMap;

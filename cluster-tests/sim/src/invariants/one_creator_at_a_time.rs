@@ -1,5 +1,5 @@
-//! S5: only one caller at a time has the right to create a value, even when each caller judges by its own clock. A
-//! caller measures the right's duration from just before its last request, and subtracts a margin of 1% and 10 ms.
+//! S5: only one caller at a time has the right to create a value, even when each caller uses its own clock. A caller
+//! measures the right's duration from just before its last request, and subtracts a margin of 1% and 10 ms.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! T1, T2, G4: transactions are serializable.
 //!
 //! Amounts moved between variables are never lost or doubled. A transaction that reads two variables and writes one
-//! never misses a change to the other. Each successful commit counts once.
+//! never misses a change to the other. Each successful commit is applied once.
 
 use std::collections::BTreeMap;
 

@@ -123,7 +123,7 @@ fn a_far_node_learns_that_its_disk_is_outdated_before_it_takes_calls() {
     });
 }
 
-// Regression: after such a hand-over the leader refused all writes, while its heartbeats prevented an election.
+// Regression: after a failed hand-over the leader refused all writes, while its heartbeats prevented an election.
 #[test]
 fn a_hand_over_to_a_node_that_dies_ends_in_an_election() {
     story(3, async |world| {

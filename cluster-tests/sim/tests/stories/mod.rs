@@ -99,7 +99,7 @@ fn a_moved_disk_may_be_older_than_the_leader() {
             let leader = world.leader().unwrap_or(1);
             world.move_lead(leader).await;
         }
-        // Regression: n3 does not know n4, and used to wait for n1 or n2 to lead.
+        // Regression: n3's disk predates the leader n4, so n3 used to wait until n1 or n2 became the leader.
         world.start(3, false).await;
         until("n3 takes part", || !world.is_in_doubt(3) && are_together(world, &[1, 2, 3, 4]))
             .await;
@@ -117,7 +117,7 @@ fn a_change_that_its_leader_has_left_is_completed() {
         let has_heard = |id| id != leader && world.is_changing(id);
         until("another one has heard of the change", || (1..4).any(has_heard)).await;
         world.crash(leader);
-        // Regression: the three previous voters kept counting as a separate quorum.
+        // Regression: the change stayed unfinished, so a majority of the three previous voters was still required.
         let is_complete = |id| world.voters(id).contains(&4) && !world.is_changing(id);
         until("the change is complete", || world.leader().is_some_and(is_complete)).await;
     });
@@ -134,7 +134,7 @@ fn an_unfinished_change_needs_the_voters_of_before() {
         until("n1 begins the change", || world.is_changing(1)).await;
         world.crash(2);
         until("n3 has heard of the change", || world.is_changing(3)).await;
-        // Two of the three new voters answer, but they do not include a majority of the two previous voters.
+        // n1 and n3 are a majority of the new voters, but n1 alone is not a majority of the previous voters.
         assert_eq!(world.voters(1), [1, 2, 3]);
         sim::sleep(Duration::from_secs(5)).await;
         assert!([1, 3].iter().all(|id| !world.settled_voters(*id).contains(&3)));

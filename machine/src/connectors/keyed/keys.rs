@@ -75,7 +75,7 @@ pub enum Outcome {
 /// The revision of a write, and its outcome or refusal.
 pub(crate) type Stored = (u64, Result<Outcome, Refusal>);
 
-/// The record of the last write that used a key. Only the sender's next write ever replaces a record.
+/// The record of the last write that used a key. It is replaced only by the same sender's next write.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     key: Key,

@@ -19,8 +19,8 @@ use crate::ground::table::{Txn, View};
 /// Maximum time that a waiter's lease lives without a renewal, in milliseconds. Without this limit, a waiter whose node
 /// has died could be granted the lock and hold it for a long ttl.
 pub const WAITING_TTL_MS_MAX: u64 = 10_000;
-/// The instance value that identifies implicit leases. The instance of other lock leases is all zeros, and the instance
-/// of a master's lease is a hash.
+/// Marks implicit leases in their `instance` field. That field is all zeros for other lock leases, and a hash for a
+/// master's lease.
 const OWN: Instance = Instance([1; 32]);
 
 /// A write to a lock.

@@ -120,7 +120,7 @@ impl Operation for Command {
             Write::Value(value) => value.growth(view)?,
             Write::Lock(lock) => lock.growth(view)?,
         };
-        // Keys have their own limit, like session outcomes, so a key alone never counts as growth.
+        // Storing only the key is not growth, because keys have their own limit, as session outcomes do.
         Ok(if growth == 0 { 0 } else { growth + table::of_rows(3, FIXED_BYTES) })
     }
 

@@ -15,8 +15,8 @@
 //!
 //! # What it leaves out
 //!
-//! This module knows neither the meaning of bodies nor the references between objects. Reading bodies is up to the code
-//! that stores them.
+//! This module does not interpret bodies or track references between objects. Reading bodies is up to the code that
+//! stores them.
 
 pub(crate) mod stored;
 pub(crate) mod uploads;
@@ -455,7 +455,7 @@ pub fn get(state: &State, namespace: &str, id: u64) -> Result<Option<Found>, Fau
 }
 
 /// Lists a namespace's objects that match a filter, sorted by id. Starts after the id `after` (0 for the first page). A
-/// page scans [`PAGE_MAX`] ids.
+/// page scans up to [`PAGE_MAX`] ids, including those that the filter rejects.
 pub fn list(state: &State, namespace: &str, after: u64, filter: &Filter) -> Result<Page, Fault> {
     let run = stored::visible_behind(state.view(), namespace, after, PAGE_MAX)?;
     let passing = run.objects.into_iter().filter(|(_, object)| filter.passes(object));

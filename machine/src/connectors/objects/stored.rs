@@ -4,9 +4,9 @@
 //!
 //! An id can have several rows: one *settled* row under upload 0, and one *staged* row under each upload that has
 //! staged the id. A staged row takes effect at the revision that commits its upload, and is visible unless the same id
-//! has a newer row. So committing an upload touches none of its rows, however many there are. After the commit, each
-//! log entry turns a few of the staged rows into settled rows. Readers do not notice the move, because a row's content
-//! stays the same.
+//! has a newer row. Readers look up that revision in the upload's row, so a commit need not touch any staged row. After
+//! the commit, each log entry turns a few of the staged rows into settled rows. Readers do not notice the move, because
+//! a row's content stays the same.
 //!
 //! # Invariants
 //!

@@ -12,7 +12,7 @@
 //!
 //! - Staging needs no session, because repeating it only restarts the idle time. Staging is refused once the upload has
 //!   ended, so a late copy of a request changes nothing.
-//! - An upload commits only if its number of objects equals the number that the client gives.
+//! - An upload commits only if the commit request states the correct number of staged objects.
 //! - Committed uploads are settled in commit order.
 //! - An upload has ended once the clock reaches its deadline, even if its rows still exist.
 //! - Every staged object has a row here under its upload, and every open upload has a deadline.
@@ -215,8 +215,8 @@ pub(crate) fn first_over(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(first.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms).map(|(_, id)| id))
 }
 
-/// Settles or removes an ended upload's rows, using `rows` as the work limit. Once no rows are left, removes the upload
-/// itself.
+/// Settles or removes an ended upload's rows, and deducts the work from the budget `rows`. Once no rows are left,
+/// removes the upload itself.
 pub(crate) fn clear(txn: &mut Txn<'_>, id: u64, rows: &mut u64) -> Result<(), Fault> {
     let missing = Fault::Contradiction { what: "a deadline names missing upload", id };
     let upload = UPLOADS.get(txn.view(), id)?.ok_or(missing)?;

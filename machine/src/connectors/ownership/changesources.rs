@@ -430,9 +430,9 @@ fn release(
 /// A change source as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeSource {
-    /// The master's id.
+    /// The change source's id.
     pub id: i64,
-    /// The master's name.
+    /// The change source's name.
     pub name: String,
     /// The owner. Never a master whose lease has lapsed.
     pub claimant: Option<Claimant>,
@@ -526,11 +526,11 @@ pub fn counts(state: &State) -> Result<Counts, Fault> {
 /// The watch event for a change source. It reports who owns the source from this revision on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The variable's namespace.
+    /// The change source's namespace.
     pub namespace: String,
-    /// The master's id.
+    /// The change source's id.
     pub id: i64,
-    /// The master's name.
+    /// The change source's name.
     pub name: String,
     /// The owner's id and the token of the grant; `None` if the change source has no owner.
     pub owner: Option<(i64, u64)>,

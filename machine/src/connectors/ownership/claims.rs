@@ -108,7 +108,7 @@ pub(crate) fn store_group(
     SOURCES.put(txn, (namespace, changesource), &record)
 }
 
-/// The number of change sources that are granted together: the size of this source's group, or 1 if it has none.
+/// The number of change sources that are granted together: the size of this source's group, or 1 without a group.
 pub(crate) fn group_size(
     view: View<'_>,
     namespace: &str,

@@ -12,9 +12,9 @@
 //! - Each lease has exactly one row in the index, keyed by the lease's deadline.
 //! - A lease has lapsed once the clock reaches its deadline, even if its rows still exist.
 //! - Lease ids are revisions, so they increase and are never reused. A late renewal therefore cannot revive a lease.
-//! - Only a renewal extends a deadline. A request to shrink a lease does nothing if the lease has a later renewal than
-//!   the one that the request names. A renewal shortens the deadline only if the holder asks to renew for just the
-//!   grace period.
+//! - Only a renewal extends a deadline. A request to shrink a lease carries a renewal number, and does nothing if the
+//!   lease has been renewed since. A renewal shortens the deadline only if the holder asks to renew for just the grace
+//!   period.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,7 @@ pub(crate) struct Lease {
     pub(crate) ttl_ms: u64,
     /// Upper limit on the lease's remaining time after its holder's connection breaks; 0 for no limit.
     pub(crate) grace_ms: u64,
-    /// The number of the last renewal, initially 0. A request to shrink the lease must name this number.
+    /// The number of the last renewal, initially 0. A request to shrink the lease must carry this number.
     pub(crate) renewal: u64,
     /// The cluster time at which the lease lapses. Claims depend on this deadline.
     pub(crate) deadline_ms: u64,
@@ -150,7 +150,6 @@ fn put(txn: &mut Txn<'_>, id: u64, lease: &Lease) -> Result<(), Fault> {
     LEASES.put(txn, id, lease)
 }
 
-/// Removes a lease's rows.
 pub(crate) fn remove(txn: &mut Txn<'_>, id: u64, lease: &Lease) {
     DEADLINES.delete(txn, (lease.deadline_ms, id));
     LEASES.delete(txn, id);
@@ -186,7 +185,7 @@ pub(crate) fn master(view: View<'_>, namespace: &str, id: u64) -> Result<i64, St
     }
 }
 
-/// The earliest deadline among the leases that still have rows, and the id of the lease with that deadline.
+/// The deadline and id of the lease that lapses first. Includes lapsed leases that still have rows.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, ())| key))

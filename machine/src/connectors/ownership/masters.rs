@@ -448,7 +448,6 @@ pub(crate) fn record(
     MASTERS.get(view, (namespace, master))
 }
 
-/// Stores how many change sources a master owns.
 pub(crate) fn set_claims(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -545,7 +544,7 @@ fn present(view: View<'_>, id: i64, record: Record) -> Result<Master, Fault> {
 /// The watch event for a master. It reports the master's state from this revision on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The variable's namespace.
+    /// The master's namespace.
     pub namespace: String,
     /// The master's id.
     pub id: i64,

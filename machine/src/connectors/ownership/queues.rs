@@ -115,7 +115,6 @@ where
         Ok(ticket)
     }
 
-    /// Counts the places in a queue.
     pub(crate) fn length(&self, view: View<'_>, namespace: &str, thing: &K) -> u64 {
         self.places.keys(view, (namespace, thing)).count() as u64
     }
@@ -174,7 +173,7 @@ where
             return Ok(false);
         };
         if !self.places.contains(txn.view(), (namespace, thing, ticket)) {
-            // The lease waits for a resource in another namespace. An import can give the two resources the same id.
+            // The ticket is for a resource with the same id in another namespace. An import can create such ids.
             return Ok(false);
         }
         self.remove(txn, (namespace, thing), ticket, lease);

@@ -224,7 +224,7 @@ pub(crate) fn dismiss(txn: &mut Txn<'_>, item: Item<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Among the places that still have rows, returns the deadline and token of the one that expires first.
+/// The deadline and token of the place that expires first. Includes expired places that still have rows.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, _)| key))
@@ -396,7 +396,7 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
             if CREATORS.get(view, item)? != Some(token) {
                 broken.push(format!("token {token} is first, and somebody else creates {name}"));
             }
-            // A missing object has no items either.
+            // This also reports a queue whose object does not exist, because `current` then fails.
             if !matches!(values::current(view, item), Ok(None)) {
                 broken.push(format!("there is a queue to create {name}, which has a value"));
             }

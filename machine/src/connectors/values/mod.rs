@@ -420,7 +420,7 @@ pub(crate) fn judge(view: View<'_>, session: u64, command: &Command) -> Result<V
             let reply = item.is_none().then_some(Reply::Deleted(false));
             (item, reply)
         }
-        // An edit's result depends on the earlier entries in the log.
+        // An edit is never answered in advance, because its result depends on all earlier log entries.
         Command::Edit { namespace, object, name, fence, .. } => {
             (item_to_write(view, (namespace, *object, name), *fence)?, None)
         }
@@ -507,7 +507,7 @@ pub enum Event {
         object: i64,
         /// The item's name.
         name: String,
-        /// The caller's token.
+        /// The new creator's token; `None` if no caller has the right.
         token: Option<u64>,
     },
 }

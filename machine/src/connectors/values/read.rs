@@ -28,9 +28,9 @@ pub struct Listed<'a> {
 /// An object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// The master's id.
+    /// The object's id.
     pub id: i64,
-    /// The master's name.
+    /// The object's name.
     pub name: String,
     /// The object's class.
     pub class_name: String,

@@ -26,7 +26,7 @@ pub(super) struct Asked<'a> {
     pub(super) lease: u64,
     pub(super) waits: bool,
     pub(super) first_lease: u64,
-    /// `None` if the request is restricted to writing rows that older nodes understand.
+    /// `None` for `Command::Acquire`, which must not write a party row because older nodes cannot read it.
     pub(super) party: Option<Party>,
 }
 
@@ -77,11 +77,11 @@ pub(super) fn acquire(txn: &mut Txn<'_>, key: Key<'_>, asked: Asked<'_>) -> Resu
     if party.is_some() {
         queue_length::keep_length(txn, key)?;
     }
-    // A lease id is a revision, so `first_lease` shows when a returning waiter first joined the queue.
+    // A returning waiter keeps its turn: a lease id is a revision, so `first_lease` shows when its wait began.
     let since = if first_lease == 0 { txn.revision } else { first_lease };
     let ahead = queue_length::join(txn, key, lease, since)?;
-    // A returning waiter may now be first. The lock may have room for it, even if there was none for the previous first
-    // waiter.
+    // A returning waiter may now be first. Its weight may fit into the lock, even if the weight of the previous first
+    // waiter did not.
     settle(txn, key)?;
     Ok(Outcome::Waiting { ahead })
 }

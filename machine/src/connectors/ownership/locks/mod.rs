@@ -26,8 +26,8 @@
 //! - The weights of the holders never add up to more than the capacity. An exclusive holder is the only holder.
 //! - A token is the revision of its grant, so tokens increase with every grant, even if the lock was removed in
 //!   between.
-//! - A lock has rows only while it has holders or waiters, and its slots do not change in that time. The capacity does
-//!   not change as long as any current holder or waiter has specified a capacity.
+//! - A lock has rows only while it has holders or waiters, and its slots do not change in that time. The capacity is
+//!   fixed until all holders and waiters that specified it have left.
 //! - Only the first lease in the queue can get the lock, even if the lock has room for a later lease.
 //! - From [`level::WEIGHTS`] on, no command reads a whole queue. The exception is a queue from before that level, which
 //!   is counted once.
@@ -77,7 +77,7 @@ pub enum Command {
         /// Upper limit on the lease's remaining time after its holder's connection breaks; 0 for no limit.
         grace_ms: u64,
     },
-    /// Takes a free slot of a lock. This command replaces [`Command::Ask`] while the feature level is below
+    /// Takes a free slot of a lock. This command is used instead of [`Command::Ask`] while the feature level is below
     /// [`level::WEIGHTS`]. It writes only rows that older nodes understand.
     Acquire {
         namespace: String,
@@ -239,8 +239,8 @@ impl Operation for Command {
                 Ok(Reply::Released(grants::release(txn, (namespace, name), *token)?))
             }
             Command::StopWaiting { namespace, name, lease } => {
-                // Queue places in different namespaces can have equal tickets. Older nodes compare only the tickets,
-                // not the namespaces.
+                // Places in different namespaces can have equal tickets. Older nodes ignore this case, so it is checked
+                // only from `level::WEIGHTS` on. Otherwise the nodes would diverge.
                 let may_wait = context.level < level::WEIGHTS
                     || QUEUES.has_place(txn.view(), namespace, name, *lease)?;
                 Ok(Reply::Stopped(

@@ -11,7 +11,7 @@ use crate::ground::table::View;
 /// A lock as returned by a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// The master's name.
+    /// The lock's name.
     pub name: String,
     /// Number of leases that may hold the lock. If the lock has a capacity, this number is the capacity, capped at
     /// [`SLOTS_MAX`].

@@ -58,18 +58,18 @@ pub(super) struct Grant {
     pub(super) token: u64,
 }
 
-/// The capacity of a lock. Exists as long as a current holder or waiter has specified a capacity.
+/// The capacity of a lock. The row exists until all holders and waiters that specified the capacity have left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Capacity {
     /// Never changes while this row exists.
     pub(super) units: u64,
-    /// The sum of the holders' weights; 0 if the lock's only holder has no weight. Grants depend on this sum.
+    /// The sum of the holders' weights; 0 if the lock's only holder is exclusive. Grants depend on this sum.
     pub(super) used: u64,
     /// Number of holders and waiters that have specified the capacity. The row is removed when the last one leaves.
     pub(super) named_by: u64,
 }
 
-/// A holder or waiter. The default value stands for a party that asked for the lock before the cluster reached
+/// A holder or waiter. The default value represents a party that asked for the lock before the cluster reached
 /// [`level::WEIGHTS`](crate::level::WEIGHTS).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
