@@ -36,7 +36,7 @@ use crate::store::{DataDir, LogStore, StateStore, StoreError};
 use crate::tasks::rejoin::{self, Unfit};
 use crate::tasks::{divergence, feature_level, health, log_purge, members};
 
-/// How often the node checks whether Raft has failed. If Raft has failed, the node stops too.
+/// How often the node checks whether Raft has failed. A Raft failure stops the node.
 const FAILURE_WATCH_PAUSE: Duration = Duration::from_millis(250);
 /// Maximum number of entries per replication message. The log storage limits the size in bytes.
 const ENTRIES_PER_MESSAGE_MAX: u64 = 1024;
@@ -226,8 +226,8 @@ fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, U
         election_timeout_max: config.election_max_ms,
         enable_pre_vote: Some(true),
         enable_elect: elects,
-        // A restarted leader must win a new election like any other node. A leader's state and clock can serve calls
-        // only after the first entry of its term.
+        // A restarted leader must win a new election like any other node. Its state and clock are ready to serve calls
+        // only after it has applied the first entry of a new term.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every_entries),
         // Leave purging to `log_purge`, which also knows the log's size and the snapshots in transit.
@@ -266,7 +266,6 @@ fn follow_members(raft: &Raft, peers: &Peers, tasks: &runtime::Tasks) {
     });
 }
 
-/// Spawns the node's background tasks.
 fn background(node: &Arc<Node>) {
     let ticks = ticks::run(node.raft.clone(), Arc::clone(&node.applied), node.lead.clone());
     node.tasks.spawn(ticks);
@@ -280,7 +279,7 @@ fn background(node: &Arc<Node>) {
         Arc::clone(&node.quota),
         keep,
     ));
-    // The tasks hold the node, but do not keep it alive forever: the node owns the tasks and aborts them.
+    // Each task holds an `Arc` of the node. This cycle does not leak, because the node aborts its tasks.
     node.tasks.spawn(members::complete(Arc::clone(node), node.lead.clone()));
     node.tasks.spawn(health::run(Arc::clone(node)));
     node.tasks.spawn(rejoin::remember(Arc::clone(node.peers.roster())));

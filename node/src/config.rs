@@ -17,8 +17,7 @@ const QUOTA_BYTES_MIN: u64 = 1 << 20;
 /// Minimum disk floor in bytes. The store's files grow by 8 MiB at a time.
 const DISK_FLOOR_BYTES_MIN: u64 = 64 << 20;
 
-/// Maximum number of hosts in `allow_host`. The certificate lists all these hosts, and a TLS message is limited to 64
-/// KiB.
+/// Maximum number of hosts in `allow_host`. They all go into the certificate, which must fit in a 64 KiB TLS message.
 const ALLOWED_HOSTS_MAX: usize = 64;
 
 /// How a node finds its cluster on the first start. Ignored once the data directory belongs to a cluster.

@@ -18,7 +18,7 @@
 //! 11. `runtime`, `config`: tasks, timers and clocks; the settings of a node
 //!
 //! Only `store` uses sled, and only `raft` implements openraft's traits. Only `grpc`, `web`, `serve`, `sim` and
-//! `raft::network` use tonic, and only `runtime` names the async runtime.
+//! `raft::network` use tonic, and only `runtime` refers to the async runtime directly.
 //!
 //! With the cargo feature `sim`, the room `sim` replaces the runtime, the network and the disk.
 

@@ -75,7 +75,7 @@ impl Call {
         read.map_err(|failed| self.node.read_failed(failed))
     }
 
-    /// Carries out a command in the session that `context` names.
+    /// Executes a command in the session given by `context`.
     pub(super) async fn write<C: ConnectorCommand>(
         &self,
         context: Option<v1::WriteContext>,
@@ -93,7 +93,7 @@ impl Call {
         self.typed(self.carry_out(None, command.wrap()).await?)
     }
 
-    /// Executes a write. If the write's fence names a lock, the write runs under that lock.
+    /// Executes a write. If the write's fence refers to a lock, the write runs under that lock.
     pub(super) async fn write_fenced<R: ConnectorReply>(
         &self,
         context: Option<v1::WriteContext>,
@@ -196,7 +196,7 @@ pub(super) fn check_piped_response(bytes: usize) -> Result<()> {
     fits.then_some(()).ok_or_else(|| Status::resource_exhausted(message))
 }
 
-/// Resolves the namespace `name` that a request gives.
+/// Returns `name`, or the default namespace if `name` is empty.
 pub(super) fn namespace(name: String) -> String {
     if name.is_empty() { NAMESPACE_DEFAULT.to_owned() } else { name }
 }

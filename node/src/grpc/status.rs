@@ -138,7 +138,7 @@ impl Node {
         self.rejected(code, reason, denial.to_string())
     }
 
-    /// The status of a call that names a cluster other than this node's.
+    /// The status of a call that is addressed to another cluster.
     pub(super) fn other_cluster(&self, named: &str) -> Status {
         let own = &self.peers.own().cluster_id;
         let message = format!(
@@ -219,7 +219,7 @@ impl Node {
         };
         let mut failure = Failure::new(code, reason, refused.to_string());
         if matches!(refused, members::Refused::Failed(_)) {
-            // A membership change is safe to retry.
+            // The change may have been applied, but a retry is safe.
             failure.applied = Applied::Unknown;
         }
         self.status_here(failure)

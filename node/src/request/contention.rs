@@ -3,7 +3,7 @@
 //! A client reads a value and writes it back only if the value is unchanged. If many clients do this at once, one
 //! succeeds and the others waste their work. So the leader makes the clients take turns. If a client's comparison fails
 //! twice in a row, the client gets the newest value in the answer and keeps its turn. That client's next write then
-//! succeeds. No request waits for a caller that tries only once.
+//! succeeds. A client that tries only once never keeps its turn, so no request waits for its retry.
 //!
 //! The turns only decide the order of the writes. Every write is still compared with the stored value.
 
@@ -41,7 +41,7 @@ struct Values {
 struct Value {
     /// A single permit, granted to waiters in order.
     turn: Arc<Semaphore>,
-    /// The sessions whose comparison has failed, and that have not written the value since.
+    /// The sessions that have not written the value since their comparison failed.
     lost: BTreeSet<u64>,
     lost_at: Instant,
     kept: Option<Kept>,

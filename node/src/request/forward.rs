@@ -21,8 +21,8 @@ use crate::raft::peer::PeerError;
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::runtime::{self, Instant};
 
-/// Limits on the forwarded requests that have arrived and have no answer yet. Further requests are refused as
-/// overloaded. The byte limit is large enough for 256 values of maximum length.
+/// Limits on the forwarded requests that await an answer. Further requests are refused as overloaded. The byte limit is
+/// large enough for 256 values of maximum length.
 const IN_FLIGHT: Limits =
     Limits { waiting: "for the leader's answer", calls_max: 16_384, bytes_max: 256 << 20 };
 /// Maximum number of requests queued for the connection.
@@ -44,8 +44,7 @@ struct Outgoing {
     owed: Owed,
 }
 
-/// A pending answer. The request keeps its place in the admission queue until the answer is sent, even if the caller is
-/// gone.
+/// A pending answer. Holds the request's place in the admission queue until it is sent, even if the caller is gone.
 struct Owed {
     answer: oneshot::Sender<Attempt>,
     _place: Place,
@@ -231,8 +230,7 @@ fn not_proposed_to_wire(reason: NotProposed, message: String) -> peer::NotPropos
     not
 }
 
-/// Decodes why a request was not proposed. An unknown reason comes from a newer node. A retry is safe for every reason,
-/// including an unknown one.
+/// Decodes why a request was not proposed. A retry is always safe, even after an unknown reason from a newer node.
 fn reason_from_wire(not: &peer::NotProposed) -> NotProposed {
     let (actual, asked, allowed) = (not.actual_bytes, not.asked_bytes, not.allowed_bytes);
     match not.reason.as_str() {

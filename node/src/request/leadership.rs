@@ -7,10 +7,10 @@
 //! sent to that leader.
 //!
 //! openraft's core blocks while it saves a vote, so on a hung disk the core keeps reporting the previous leader.
-//! Therefore a leader heard in a later term overrides openraft's view. openraft's view is also ignored if it shows this
-//! node leading a term in which the node has resigned (see [`Aside`]).
+//! Therefore a message from the leader of a later term overrides openraft's view. That view is also ignored if it shows
+//! this node as the leader of a term in which the node has resigned (see [`Aside`]).
 //!
-//! Invariant: an epoch is used only for proposals of its own term, and each proposal names the term.
+//! Invariant: an epoch is used only for proposals of its own term, and each proposal carries that term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +21,7 @@ use crate::raft::replication::inbox::Inbox;
 use crate::raft::storage::machine::Applied;
 use crate::runtime::{self, Aside, Instant, watch};
 
-/// Number of round trips for which a distant leader may stay silent. If the election timeout is longer, the election
-/// timeout applies instead.
+/// A distant leader may stay silent for this many round trips or for the election timeout, whichever is longer.
 pub(crate) const SILENT_TRIPS: u32 = 3;
 /// How often a node checks whether its silent leader is back: one heartbeat interval.
 const SILENT_LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -37,7 +36,7 @@ pub(crate) struct Lead {
     pub(crate) leader: Leader,
     /// When the term or the leader last changed.
     pub(crate) since: Instant,
-    /// The number of terms in which this process has known a leader. The next field holds the last of those terms.
+    /// The number of terms in which this process has seen a leader. `led_term` is the last of those terms.
     pub(crate) changes: u64,
     led_term: u64,
 }
@@ -148,7 +147,7 @@ enum Learned {
     Me(Arc<Epoch>),
     /// This node has won the election, but has not applied the first entry of its term.
     NotReady,
-    /// Another node leads and was heard from. That leader counts as silent if it sends nothing in the remaining time.
+    /// Another node is the leader. It must be heard from again within the remaining time, or it is treated as silent.
     Other {
         leader: u64,
         left: Duration,

@@ -101,7 +101,7 @@ impl Node {
         });
     }
 
-    /// Stops the node permanently, because other nodes know that this node has lost data that it promised to keep.
+    /// Stops the node permanently, because other nodes report that it has lost data it promised to keep.
     pub(crate) fn has_forgotten(&self, what: String) {
         // Stopping takes a moment. In that time the node must not vote or acknowledge anything.
         self.raft.runtime_config().elect(false);
@@ -192,8 +192,7 @@ impl Node {
         state
     }
 
-    /// The term and index that a linearizable read on another node must see. The error says why this node cannot
-    /// provide the term and index.
+    /// The term and index that a linearizable read on another node must see, or why this node cannot provide them.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Result<(u64, u64), &'static str> {
         // The leader must be ready. A leader does not know what earlier leaders committed until it has applied its own
         // first entry.
@@ -225,8 +224,7 @@ impl Node {
         };
         match runtime::until(deadline, attempt).await {
             Some(attempt) => attempt,
-            // The request may be in flight, because a call that is still waiting for a leader gives up before the
-            // deadline.
+            // The request may be in flight. Had it still been waiting for a leader, `hold` would have failed earlier.
             None => Err(Failed::Unknown("no answer before the deadline".to_owned())),
         }
     }
@@ -292,7 +290,7 @@ impl Node {
             )),
         };
         if attempt.is_ok() {
-            // A client that wrote through the forwarding node may send its next read to that node.
+            // Announce the commit promptly, because the client may send its next read to the forwarding node.
             self.peers.roster().notices.hurry(applied_index(&self.applied.state()));
         }
         peer::ForwardResponse { id: request.id, outcome: Some(forward::outcome_to_wire(attempt)) }

@@ -5,8 +5,8 @@
 //! Later requests accumulate while a few entries are in flight, so entries grow with the load and no timer is needed.
 //!
 //! Invariants:
-//! - Nothing is admitted before the epoch exists (see [`crate::request::leadership`]). If Raft is in another term when
-//!   a proposal arrives, the proposal was not applied, and never will be.
+//! - Nothing is admitted before the epoch exists (see [`crate::request::leadership`]). A proposal that reaches Raft in
+//!   a different term is never applied.
 //! - A request that needs no entry (an unchanged value, a commit that conflicts) is answered only after a read barrier,
 //!   and only if no write that it depends on is in flight.
 //! - No acknowledgement is sent after a sync has failed on this node.
@@ -240,8 +240,8 @@ impl Worker {
             // The caller is gone, and may retry if it wants to.
             return;
         }
-        // A request is confirmed if two conditions hold. First, a quorum has followed this leader since the request
-        // arrived. Second, no write that the request depends on was in flight before the state was read.
+        // No read barrier is needed if two conditions hold. First, a quorum has committed an entry proposed after the
+        // request arrived. Second, no write that the request depends on is in flight just before the state is read.
         let is_confirmed = self.counters.committed.load(Ordering::Relaxed) > pending.entries_before
             && is_quiet(&self.keys_in_flight, &pending.request);
         let state = self.applied.state();
@@ -395,7 +395,7 @@ fn fail_all(answers: Vec<oneshot::Sender<Attempt>>, failed: &Failed) {
     }
 }
 
-/// Whether the writes in flight cannot affect an answer that the request gets without a log entry.
+/// Whether the request is independent of all writes in flight, as an answer without a log entry requires.
 fn is_quiet(keys_in_flight: &KeysInFlight, request: &Request) -> bool {
     let keys_in_flight = locked(keys_in_flight);
     let relies_on = request.relies_on();

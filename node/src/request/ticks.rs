@@ -1,10 +1,10 @@
 //! Ticks: entries without requests that advance the cluster clock when no client writes.
 //!
-//! The leader proposes a tick when the next deadline is due. The leader also ticks when too much of its time as leader
-//! is not yet recorded in an entry, because a new leader would lose that time. While anything has a deadline, the
-//! unrecorded time is limited to an eighth of the recorded time or 50 ms, whichever is more. While a lease exists, the
-//! unrecorded time never exceeds a second. So ticks are frequent after an election and rare later. Deadlines expire no
-//! matter how often the leader changes.
+//! The leader proposes a tick when the next deadline is due. It also ticks to record elapsed time, because a new leader
+//! resumes the clock from the last entry and loses any time after it. While any deadline exists, the unrecorded time is
+//! at most 50 ms or an eighth of the time that this leader has recorded, whichever is more. While a lease exists, the
+//! unrecorded time never exceeds a second. So ticks are frequent after an election and rare later, and deadlines expire
+//! no matter how often the leader changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +20,9 @@ const UNSTAMPED_MS_MAX: u64 = 1000;
 /// Maximum time without an entry right after an election. The value is one heartbeat interval, which is longer than
 /// most disks need to store an entry.
 const UNSTAMPED_MS_MIN: u64 = 50;
-/// A leader may leave unrecorded at most its recorded time divided by this number.
+/// A leader's unrecorded time is limited to 1/`STAMPED_PARTS` of its recorded time.
 const STAMPED_PARTS: u64 = 8;
-/// Minimum pause between two ticks. If more deadlines are due than one entry can handle, the deadlines expire over
-/// several ticks.
+/// Minimum pause between two ticks. Several ticks are needed if more deadlines are due than one entry can handle.
 const TICK_PAUSE: Duration = Duration::from_millis(2);
 /// The shortest pause between two searches for the next deadline, however fast entries arrive.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);

@@ -3,8 +3,7 @@
 //! Invariants:
 //! - A watch returns every relevant revision after its cursor: completely, in order and exactly once. The watch may
 //!   also return revisions that are not relevant. The cursor never moves back.
-//! - A watch blocks nothing and buffers nothing. If a reader falls behind the retained history, the watch tells the
-//!   reader.
+//! - A watch blocks nothing and buffers nothing. It reports when its reader has fallen behind the retained history.
 
 use std::sync::Arc;
 use std::time::Duration;

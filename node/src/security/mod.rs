@@ -73,7 +73,7 @@ impl Security {
         locked(&self.present).trust.network
     }
 
-    /// The effective security mode. An insecure node that listens only on loopback counts as a loopback node.
+    /// The effective security mode. An insecure node that listens only on loopback is treated as a loopback node.
     pub(crate) fn in_effect(&self) -> Network {
         match self.network() {
             Network::Secured => Network::Secured,

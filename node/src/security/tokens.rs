@@ -1,12 +1,12 @@
 //! Token rotation for credentials.
 //!
-//! Sessions and leases belong to the id of a credential's row, so that row never changes. Each later token gets its own
-//! row in the same table. The row is named `token-ID-NUMBER`, using the credential's id. The row with number 0 is not a
-//! token. Row 0 retires the first token, and holds the first token's hash with all bits inverted. The state machine
-//! treats the extra rows as credentials with the monitor role, so rotation needs no new command or feature level.
+//! Sessions and leases belong to the id of a credential's row, so a rotation must not change that row. Instead, each
+//! later token gets an extra row in the same table, named `token-ID-NUMBER`, where ID is the credential's id. Number 0
+//! is not a token, but marks the first token as retired: its row holds that token's hash with all bits inverted. The
+//! state machine sees the extra rows as monitor credentials, so rotation needs no new command or feature level.
 //!
 //! Invariants:
-//! - A later token is equivalent to its credential in every respect, and is invalid without the credential.
+//! - A later token has the same identity and rights as its credential, and is valid only while the credential exists.
 //! - Callers never see the extra rows.
 
 use holdfast_machine::trust::{self, Command, Credential, Role, SecretHash};
@@ -92,8 +92,7 @@ impl Tokens {
         self.later.iter().filter(|later| !exists(later.of)).map(remove).collect()
     }
 
-    /// Returns a random hash for each hidden row, because a renewal must replace every hash. No token matches these
-    /// hashes.
+    /// Returns a random hash for each extra row, because a renewal must replace every hash. No token matches them.
     pub(crate) fn void_hashes(&self) -> impl Iterator<Item = (String, SecretHash)> {
         self.later.iter().map(|later| (later.row.name.clone(), rand::random()))
     }

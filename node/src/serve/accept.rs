@@ -164,7 +164,7 @@ impl Opening {
         self.missing.is_some_and(<[u8]>::is_empty)
     }
 
-    /// Whether the connection's deadline has passed. If `until` is set, `until` is used as the deadline.
+    /// Whether the connection's deadline has passed. If `until` is set, it replaces the deadline.
     fn is_overdue(&mut self, cx: &mut Context<'_>, until: Option<Instant>) -> bool {
         if let Some(until) = until.filter(|until| *until != self.deadline) {
             (self.deadline, self.timer) = (until, timer(until));

@@ -40,7 +40,8 @@ pub(super) async fn run(
     ready: Ready,
 ) {
     if node.peers.security().trust(|trust| trust.owes_admin) {
-        // The user's next command needs the file, but a service manager must not wait long for a quorum.
+        // Wait for the file before reporting readiness, because the user's next command needs it. Limit the wait,
+        // because writing the file needs a quorum and a service manager must not wait long.
         let mut adding = pin!(add(&node, endpoint.clone(), on_formed));
         let added = runtime::until(runtime::now() + FORM_MAX, &mut adding).await;
         ready.tell();

@@ -16,7 +16,7 @@ pub(crate) const RECOVERED_AS: &str = "recovered as cluster ";
 /// The first thing to check when a directory is empty or new.
 pub(super) const MOUNTED: &str = "if this machine was a member before, is the disk mounted?";
 
-/// An error with a summary, a cause and a remedy. Its code names a section of the runbook.
+/// An error with a summary, a cause and a remedy. Its code is the name of a runbook section.
 #[derive(Debug)]
 pub struct ServeError {
     code: &'static str,
@@ -145,7 +145,7 @@ impl ServeError {
         }
     }
 
-    /// The error for a directory that lacks data that its node promised to keep.
+    /// The error for a directory that has lost data its node promised to keep.
     pub(super) fn outdated(lost: &str) -> ServeError {
         if let Some(by) = lost.strip_prefix(RECOVERED_AS) {
             return ServeError::replaced(by);

@@ -3,8 +3,8 @@
 //! The running node only writes the decision to the file LIFE and restarts. The next start performs these steps before
 //! Raft runs, and repeats them after a crash:
 //! 1. The node forgets what it has heard from other nodes, because those records may describe the original directories.
-//! 2. The directory of a guest (a member present at the fork) stops counting as a copy. IDENTITY gets the new cluster
-//!    id, and after that write the fork cannot be undone.
+//! 2. If the node is a guest (a member present at the fork), its directory is no longer treated as a copy. Every node
+//!    writes the new cluster id to IDENTITY, and after that write the fork cannot be undone.
 //! 3. The founder applies its whole log, and derives the first state of the new cluster from the result. The other
 //!    nodes receive that state as a snapshot.
 //!
@@ -80,7 +80,7 @@ pub(super) fn complete(dir: &DataDir, mut identity: Identity) -> Result<Identity
     Ok(identity)
 }
 
-/// Whether the fork is still ahead of this log. The log may have grown before Raft stopped.
+/// Whether this node's term and commit index are still below the fork's. They may have advanced before Raft stopped.
 fn is_followed(fork: &Fork, store: &StateStore, start: &LogStart) -> io::Result<bool> {
     let vote = start.vote.as_ref().map(|bytes| codec::decode::<Vote>("vote", bytes)).transpose()?;
     let committed =
@@ -114,8 +114,7 @@ fn found(
     durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))
 }
 
-/// Returns the fork's first state, which has new counters and no leases. The members are kept, with their current
-/// addresses.
+/// Returns the fork's first state, with new counters, no leases, and the same members at their current addresses.
 fn successor(mut state: State, fork: &Fork) -> io::Result<State> {
     let old = snapshot_meta(&state)?.last_membership;
     let mut members: BTreeMap<_, _> = old.nodes().map(|(id, it)| (*id, it.clone())).collect();

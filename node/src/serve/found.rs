@@ -51,7 +51,7 @@ pub fn form(data_dir: &Path, node_id: Option<u64>) -> Result<Formed, ServeError>
     Ok(Formed { cluster_id: cluster_id.to_string(), node_id, data_dir })
 }
 
-/// Notes that the cluster of this directory has begun.
+/// Records in the directory that its cluster has been started.
 pub(super) fn begun(dir: &DataDir) {
     // If this write fails, the next start tries to begin the cluster and finds that the cluster has already begun.
     if let Err(error) = dir.set_founded() {

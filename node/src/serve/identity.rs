@@ -114,7 +114,7 @@ impl Entry<'_> {
     }
 
     /// Forms or joins a cluster, unless the directory already belongs to one. TRUST is written before IDENTITY, because
-    /// a directory without TRUST but with IDENTITY looks like a directory from an older release.
+    /// a directory with only IDENTITY looks as if an older release had created it.
     async fn enter(&self, identity: Identity) -> Result<Identity, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
         let security = gate.security();
@@ -189,12 +189,12 @@ impl Entry<'_> {
             .filter(|member| **member != self.endpoints.client)
             .map(String::as_str)
             .collect();
-        // The first start writes TRUST before it begins the cluster.
+        // Without TRUST, the cluster has not begun yet, because the first start writes that file beforehand.
         if self.dir.founds() && self.dir.trust()?.is_none() {
             others::check_none(&plain, &own, &members).await
         } else if self.gate.security().is_secured() {
-            // Skip the check. The keys already separate secured clusters, and an unauthenticated answer must not stop a
-            // member.
+            // Skip the check: keys already separate secured clusters, and an unauthenticated answer must not stop this
+            // member from starting.
             Ok(())
         } else {
             others::check_same(&plain, &own, &members).await
@@ -215,7 +215,7 @@ fn dialer(security: Arc<Security>) -> Dialer {
 fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     match dir.check_place(false) {
         Ok(()) if !dir.has_lost_heard() => Ok(false),
-        // A directory that has lost one file may have lost more.
+        // HEARD is missing, and other files may be too, so treat the directory as a copy.
         Ok(()) if moved => Ok(true),
         Ok(()) => Err(ServeError::new(
             "bad-identity",
@@ -229,8 +229,7 @@ fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     }
 }
 
-/// Forms a new cluster. Refuses if other nodes treat this node as a member, which means that this node's disk is
-/// missing.
+/// Forms a new cluster. Refuses if other nodes treat this node as a member, because its disk must then be missing.
 async fn found(identity: Identity, config: &Config, gate: &Gate) -> Result<Identity, ServeError> {
     tracing::warn!(
         "--form creates a new cluster whenever the data directory is empty: remove it from now on, \

@@ -200,7 +200,7 @@ impl Asking<'_> {
                 ServeError::new("join-failed", "the cluster refuses this name", message, "")
             }
             "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
-            // For an existing member, these codes only mean that the other node is behind or ahead.
+            // An existing member retries, because these codes then only mean that one of the two nodes is lagging.
             "NOT_INVITED" | "UNAUTHENTICATED" | "TLS_REQUIRED" if self.roster.is_none() => {
                 not_invited("the cluster refuses this node", message)
             }

@@ -1,8 +1,8 @@
 //! Starts and stops a node.
 //!
 //! Startup order: settings, data directory and its lock, sockets, identity (forming or joining if new), a check that
-//! syncs are real, stores, Raft, services. Any obstacle ends the start with an error that says what to do, before
-//! anything is changed that would have to be undone.
+//! syncs are real, stores, Raft, services. Any obstacle ends the start with an error that says what to do. A failed
+//! start leaves no changes that need undoing.
 //!
 //! Shutdown order: transfer leadership, finish the calls in flight, close the services, stop Raft, close the stores.
 //! Shutdown takes bounded time, so a supervisor never has to kill the node.
@@ -57,8 +57,7 @@ use crate::tasks::health::timeline::Timeline;
 /// and does not retry.
 const HAND_OVER_MAX: Duration = Duration::from_millis(300);
 const HAND_OVERS_MAX: usize = 3;
-/// Time that calls in flight get to finish at shutdown. If nodes are far apart, the calls get as long as one read round
-/// may take.
+/// How long calls in flight may take to finish at shutdown. Extended to the read round timeout if nodes are far apart.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// A boxed future. With the box, the node's code is compiled only in this crate, not in each program that runs a node.
 pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -130,7 +129,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let (node, Endpoints { client, peer }) = (&running.node, &endpoints);
     tracing::info!("n{id} of cluster {cluster} serves clients at {client} and peers at {peer}");
     if identity.forms.is_some() {
-        // Wait, so that a new cluster's first sessions get numbers that no other cluster uses.
+        // Wait for the newest feature level, so that the first sessions get numbers that no other cluster uses.
         node.reach_newest_level(runtime::now() + found::FORM_MAX).await;
         found::begun(&node.dir);
     }

@@ -1,4 +1,4 @@
-//! Compares a directory's cluster with the cluster that the nodes listed in `--join` report.
+//! Checks a directory's cluster against the nodes listed in `--join`.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(super) async fn check_same(
 ) -> Result<(), ServeError> {
     let mut answers = ask(plain, endpoints, STATUS_MAX);
     while let Some((endpoint, found)) = answers.next().await {
-        // The node's own cluster may have been secured while the node was offline.
+        // Skip a secured endpoint, because this node's own cluster may have been secured while the node was offline.
         let Some(Found::Cluster(other)) = found else { continue };
         if succeeds(&other, own) {
             return Err(ServeError::replaced(&other));

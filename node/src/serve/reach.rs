@@ -27,8 +27,7 @@ pub(super) async fn check(
     runtime::blocking(move || look(&config, &members, &own)).await
 }
 
-/// Refuses to start a member that would listen on loopback because no address was given, if the other members are on
-/// other machines.
+/// Refuses to start a member that defaults to a loopback address while the other members are on other machines.
 ///
 /// If the address was explicit or the directory was moved, this function only warns. In those cases the other members
 /// may be about to move to this machine too.
@@ -100,7 +99,7 @@ fn flags(config: &Config, ip: Option<IpAddr>) -> String {
     if opens_client {
         flags.push(format!("--client-addr {}", at(client.port())));
     }
-    // Without a flag, the peer port uses the client port's address.
+    // Without `--peer-addr`, the peer port uses the IP address of the client port.
     let follows = opens_client && peer.ip() == client.ip() && peer.port() == PEER_PORT;
     if peer.ip().is_loopback() && !follows {
         flags.push(format!("--peer-addr {}", at(peer.port())));

@@ -10,8 +10,7 @@ use tokio::sync::Notify;
 
 use crate::runtime;
 
-/// After this long, the node reports that it has started even if it is not done, because systemd kills a start that
-/// takes 90 s.
+/// After this long, the node reports readiness even if it is still starting, because systemd kills it after 90 s.
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// The readiness notification, which is sent at most once. Dropping this value does not send the notification.

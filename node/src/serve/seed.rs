@@ -30,8 +30,7 @@ use crate::store::{DataDir, Identity, LogStore, StateStore};
 /// Pause between rounds of asking the other nodes. Each round resolves their names, and the wait may last days.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Loads the seed if this start needs it. The seed is needed if the node is empty, or if an init has just made the node
-/// the founder.
+/// Loads the seed if the node is empty, or if an init has just made it the founder.
 pub(super) fn load(config: &Config, dir: &DataDir) -> Result<Option<Seed>, ServeError> {
     let is_founder = dir.founds() && dir.accepted_founder()?.is_some();
     match &config.seed {
@@ -131,8 +130,7 @@ fn read(path: &Path, config: &Config) -> Result<Seed, ServeError> {
 }
 
 fn read_file(path: &Path) -> io::Result<(SeedFile, Authority)> {
-    // Keep the path out of errors. If the variable was set to the file's content by mistake, the path contains the CA's
-    // key.
+    // Keep the path out of errors. A user may pass the file's content by mistake, which includes the CA's key.
     if path.to_string_lossy().contains("ca_key") && !path.exists() {
         return Err(io::Error::other("--seed takes the path of a file, not its content"));
     }

@@ -47,7 +47,7 @@ pub(crate) async fn news(node: &Node, client: &str, peer: &str) -> Result<News, 
         }
         let mut members = node.peers.roster().members();
         let recorded = members.remove(&own);
-        // A node that has just joined hears from the leader before the node's copy of the membership lists the node.
+        // Treat a missing row as recorded. A new node hears from the leader before it receives its own membership row.
         let is_recorded = recorded
             .as_ref()
             .is_none_or(|member| member.client_endpoint == client && member.peer_endpoint == peer);

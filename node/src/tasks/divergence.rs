@@ -58,7 +58,7 @@ pub(crate) async fn watch(node: Arc<Node>) -> String {
 
 type Digests = BTreeMap<u64, Vec<u8>>;
 
-/// This node's newest digest at an index where other voters also have one, and those voters' digests.
+/// Finds the newest index at which both this node and other voters have a digest. Returns the index and the digests.
 async fn collect(node: &Node) -> Option<(u64, [u8; 32], Digests)> {
     let own_id = node.peers.own().node_id;
     let voters: Vec<u64> = node.raft.voter_ids().collect();

@@ -2,8 +2,8 @@
 //!
 //! The state may only use features that every member can read, including learners. The leader asks the members, and
 //! raises the level as soon as all members support the new level. From then on, no older release can participate. Each
-//! node sees the level in its applied state. The node then requires each peer call to name its target node, as all
-//! releases at that level do.
+//! node sees the level in its applied state. The node then requires each peer call to carry the id of its target node,
+//! because all releases at that level send the id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for one attempt to raise the level. After a timeout, the leader tries again.
 const RAISE_MAX: Duration = Duration::from_secs(5);
 
-/// Runs until the state is at the newest level that this release knows.
+/// Runs until the state is at the newest level that this release supports.
 pub(crate) async fn raise(node: Arc<Node>) {
     let mut lead = node.lead.clone();
     let mut applied = node.applied.watch();
@@ -51,7 +51,7 @@ pub(crate) async fn raise(node: Arc<Node>) {
 }
 
 impl Node {
-    /// Waits until the state is at the newest level that this release knows, or until the deadline.
+    /// Waits until the state is at the newest level that this release supports, or until the deadline.
     pub(crate) async fn reach_newest_level(&self, deadline: Instant) {
         let mut applied = self.applied.watch();
         let newest = |_: &u64| self.applied.state().header().level >= level::KNOWN;

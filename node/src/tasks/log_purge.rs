@@ -5,13 +5,13 @@
 //! bytes, and the stricter limit applies. Entries needed by a node that is receiving a snapshot are kept longer; see
 //! [`Transfers`].
 //!
-//! Bytes are measured in the log's files, so they count across restarts. The byte limit falls as the disk fills up.
-//! Even then a leader keeps the entries that its followers need, because a snapshot would take more of their disk
-//! space.
+//! Sizes are measured from the log's files, so they include entries from before a restart. The byte limit falls as the
+//! disk fills up. A leader ignores this reduction for entries that its followers still need, because receiving a
+//! snapshot would take more of a follower's disk space.
 //!
-//! openraft's own purging is disabled, because it counts only entries and cannot keep entries for such nodes. Also,
-//! openraft's snapshot is not always on disk, because a starting node replays the log before openraft asks for a
-//! snapshot.
+//! openraft's own purging is disabled, because it ignores sizes and cannot keep entries for a node that is receiving a
+//! snapshot. It could also purge up to a snapshot that is not on disk yet: a starting node replays the log before
+//! openraft asks for a snapshot.
 //!
 //! Invariant: only entries that are in the durable state are purged.
 
@@ -32,7 +32,7 @@ use crate::store::{LogStore, StateStore};
 
 /// How often the log is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How often the log is checked when disk space is low. Between checks, the log then uses up reserved space.
+/// How often the log is checked when disk space is low, because any growth between checks uses up the reserve.
 const LOOK_EVERY_LOW: Duration = Duration::from_millis(100);
 /// The byte limit for each of the log's two parts, before and after the newest snapshot. When the part after the
 /// snapshot reaches this size, another snapshot is due. At most this many bytes are kept from before the snapshot.

@@ -5,7 +5,7 @@
 //! Scripts cannot set any of these headers (Fetch Standard, "forbidden request-header").
 //!
 //! Invariants:
-//! - A request without these headers passes, because it does not come from a browser.
+//! - A request without these headers is allowed, because it does not come from a browser.
 //! - The port in `Host` is ignored, because tunnels and proxies change the port.
 //! - Another origin may not read, embed or frame any response.
 //!
@@ -65,7 +65,7 @@ impl Guard {
     /// # Errors
     /// If the request is addressed to an unknown host, or comes from a page of another origin.
     pub fn check<B>(&self, request: &Request<B>) -> Result<(), Refused> {
-        // A secured node requires a token, which a web site does not have.
+        // A secured node skips the host check, because it requires a token that a web site does not have.
         let is_secured = self.security.as_ref().is_some_and(|security| security.is_secured());
         if !is_secured && let Some(foreign) = authorities(request).find(|it| !self.is_own(it)) {
             return Err(self.foreign_host(foreign));

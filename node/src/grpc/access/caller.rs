@@ -118,7 +118,7 @@ async fn admit(
     let mut found = node.checked(find(node, secret, key))?;
     if let (None, Some(token)) = (&found, &secret) {
         link.cut_if_retired(&node.applied.state(), trust::id_of(token));
-        // The token may be valid, because this node may just be lagging.
+        // This node may not have applied the token's entry yet, so catch up before refusing the token.
         let message = "this node does not know the token, and has no leader to ask";
         let read = node.read(false, runtime::now() + node.reads.round_max()).await;
         read.map_err(|_| to_stranger(Code::Unavailable, "NO_LEADER", message))?;

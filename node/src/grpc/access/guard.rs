@@ -144,7 +144,7 @@ impl Check {
         let Some(credential) = caller.credential() else { return Ok(()) };
         let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
         if rule.needs == Needs::Admin && !rule.is_local {
-            // Use the newest state, because this node may lag and these calls have no session for the leader to check.
+            // This node may lag behind a credential's removal, and these calls have no session for the leader to check.
             state = self.newest().await?;
         }
         self.check_present(&state)?;
@@ -172,7 +172,7 @@ impl Check {
         }
         for (kind, number) in session.into_iter().chain(owned) {
             if kind.owner(&state, number) != Ok(Some(id)) {
-                // The resource with this number may have just been opened through another node.
+                // The resource may have just been opened through another node, so check again in the newest state.
                 self.check_owner(&self.newest().await?, kind, number, id)?;
             }
         }
@@ -198,7 +198,8 @@ impl Check {
         match (node.checked(kind.owner(state, number))?, kind == Owned::Session) {
             (Some(owner), _) if owner == caller => Ok(()),
             (Some(_), true) => Err(node.foreign_session(foreign())),
-            // The lease can no longer be renewed. After `trust renew`, this refusal makes the holder open a new lease.
+            // The owner's credential is gone (as after `trust renew`), so the lease cannot be renewed. This refusal
+            // makes the holder open a new lease.
             (Some(owner), _) if kind == Owned::Lease && !trust::has_credential(state, owner) => {
                 Err(node.refused(&Refusal::LeaseLost { lease: number }, state.header().revision))
             }
@@ -207,13 +208,13 @@ impl Check {
                 Err(node
                     .refused(&Refusal::SessionExpired { session: number }, state.header().revision))
             }
-            // If the session or lease has ended, the state machine reports the error.
+            // If the resource has already ended, let the state machine report the error.
             (None, false) => self.check_issued(state, number),
         }
     }
 
-    /// Refuses a session or lease number that has not been issued yet. Otherwise another caller could be given that
-    /// number before this call is applied.
+    /// Refuses a number, such as a lease id or a lock token, that has not been issued yet. Otherwise the cluster could
+    /// issue that number to another caller before this call is applied.
     fn check_issued(&self, state: &State, number: u64) -> Result<(), Status> {
         let is_issued = number <= state.header().revision;
         is_issued

@@ -5,7 +5,7 @@
 //! before the request is decoded. In an unsecured cluster, every call passes.
 //!
 //! Invariants:
-//! - A call without a rule does not compile, and a path that is not listed as open needs a credential.
+//! - A call without a rule does not compile. Every path needs a credential unless it is listed as open.
 //! - A connection is closed when a credential or member that used the connection is removed.
 
 pub(crate) mod caller;

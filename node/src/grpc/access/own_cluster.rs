@@ -1,4 +1,4 @@
-//! Refuses calls that name another cluster.
+//! Refuses calls that are addressed to another cluster.
 //!
 //! Different clusters issue the same numbers for sessions, leases and ids. A program that outlives its cluster could
 //! reach a new cluster at the same address and use the old numbers there. To prevent this mix-up, a call may name the
@@ -11,18 +11,18 @@ use tonic::Status;
 
 use crate::request::node::Node;
 
-/// Metadata that names the cluster, in the format of `ResponseHeader.cluster_id`.
+/// The metadata key for the intended cluster's id, in the format of `ResponseHeader.cluster_id`.
 pub(crate) const CLUSTER: &str = "holdfast-cluster";
 /// Maximum number of characters of a foreign cluster id that a refusal quotes. A valid id has 36.
 const NAMED_CHARS_MAX: usize = 64;
 
-/// Refuses a call whose metadata names another cluster.
+/// Refuses a call whose metadata contains another cluster's id.
 pub(crate) fn check(node: &Node, headers: &HeaderMap) -> Result<(), Status> {
     let named = other(headers, &node.peers.own().cluster_id);
     named.map_or(Ok(()), |named| Err(node.other_cluster(&named)))
 }
 
-/// Returns the cluster that a call names, unless that cluster is `own`.
+/// Returns the cluster id in a call's metadata if it differs from `own`.
 fn other(headers: &HeaderMap, own: &str) -> Option<String> {
     let named = headers.get_all(CLUSTER).iter().find(|named| named.as_bytes() != own.as_bytes())?;
     Some(String::from_utf8_lossy(named.as_bytes()).chars().take(NAMED_CHARS_MAX).collect())

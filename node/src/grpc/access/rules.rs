@@ -134,7 +134,7 @@ rules! { r:
         => only(AnyCredential);
     JoinRequest => only(Node);
 
-    // An import moves the id counters, which all namespaces share.
+    // Admins only, because an import changes the id counters that all namespaces share.
     ImportRequest => only(Admin).within(&r.namespace).in_session(r.context).audit(String::new());
     ListTrustRequest, GetSeedRequest => only(Admin);
     InitRequest => Rule { is_local: true, ..only(Admin) };

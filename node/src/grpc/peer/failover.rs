@@ -21,8 +21,7 @@ use crate::request::leadership::{Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime;
 
-/// How long to wait for a nearby leader's address to refuse a connection. Without a refusal by then, the leader may
-/// still be alive.
+/// How long to wait for the probe of a nearby leader to be refused. If the probe times out, the leader may be alive.
 const ANSWER_MAX: Duration = Duration::from_millis(50);
 /// Maximum extra wait for a distant leader. The wait stays below the one-second connect timeout, so that a timeout is
 /// not mistaken for a refused connection.
@@ -54,7 +53,7 @@ impl Failover {
 async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     let mut lead = node.lead.clone();
     let (term, leader) = (led.term, led.voted_for);
-    // If the leader's machine died, its streams end long after a new leader was elected.
+    // Ignore an earlier leader. If its machine died, its streams end long after a new leader was elected.
     let leads = |lead: &Lead| matches!(lead.leader, Leader::Other(id) if id == leader);
     if lead.borrow().term != term || !leads(&lead.borrow()) {
         return;
@@ -70,8 +69,8 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     if vote.leader_id.term != term {
         return;
     }
-    // Name another node as the transfer target, so that this node stops waiting for the leader but does not stand for
-    // election yet.
+    // Simulate a leadership transfer, so that this node stops waiting for the leader. The target is the old leader
+    // itself, so that this node does not stand for election yet.
     let release = TransferLeaderRequest::new(vote, leader, None);
     if node.raft.handle_transfer_leader(release).await.is_err() {
         return;

@@ -137,7 +137,7 @@ impl Gate {
     }
 }
 
-/// The cluster that a caller belongs to; empty if the caller names none.
+/// The cluster id in a call's metadata; empty if the caller sent no id.
 pub(crate) fn cluster(metadata: &MetadataMap) -> &str {
     metadata.get(keys::CLUSTER).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }

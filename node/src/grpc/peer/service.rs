@@ -102,7 +102,7 @@ impl PeerCalls {
         let Some(member) = peers.roster().member(id) else { return Ok(()) };
         let deadline = peers.roster().distances.deadline(id, HELLO_MAX, DIAL_TRIPS);
         for endpoint in peers.roster().endpoints(id) {
-            // Nobody answers at the member's registered address. The member may be moving to a new address.
+            // Skip an address that does not answer, because the member may be moving to a new address.
             let Ok(hello) = peers.ask_who(&endpoint, deadline).await else { continue };
             let is_it = hello.node_id == id && hello.incarnation == member.incarnation;
             if is_it && rejoin::are_rivals(caller.start, &hello) {
@@ -120,8 +120,7 @@ impl PeerCalls {
         Ok(())
     }
 
-    /// Handles a peer's greeting. The greeting gives the peer's identity and address, and says what the peer has heard
-    /// from this node.
+    /// Handles a peer's greeting, which contains the peer's identity and address, and what it has heard from this node.
     fn met(&self, metadata: &MetadataMap, greeting: peer::HelloRequest) -> Result<(), Status> {
         let Some(from) = greeting.from else { return Ok(()) };
         let caller = gate::caller(metadata)?;
@@ -139,7 +138,7 @@ impl PeerCalls {
                 Err(_starting) => peers.roster().forget(&lost),
             }
         }
-        // Verify the caller in the background: verification may call it back, and that call would wait for this answer.
+        // Verify in the background. Verification may call the peer back, and that call would wait for this answer.
         let (calls, peers) = (self.clone(), peers.clone());
         runtime::spawn(async move {
             if calls.make_sure(&peers, &caller).await.is_ok() {

@@ -179,8 +179,7 @@ impl<'r> Tally<'_, 'r> {
         allowed: u64,
     ) -> Result<(), DecodeError> {
         if matches!(items, Items::Delimited | Items::MapEntries) {
-            // Check the wire type, because prost ignores it for a map entry and could then see different fields than we
-            // do.
+            // prost ignores a map entry's wire type. Check it here, or prost could decode fields that were not counted.
             check_wire_type(WireType::LengthDelimited, wire_type)?;
         }
         self.items += match items {

@@ -21,8 +21,8 @@ const IDS_PER_LOAD_MAX: u64 = 65_536;
 const FILTERS_MAX: u64 = 64;
 /// A list that is not in [`LIMITS`] may always have this many items.
 const OTHER_ITEMS: u64 = 4096;
-/// For a list without a specific limit, a large request may have one item for every `OTHER_ITEM_BYTES` bytes of its
-/// size. Every call in a pipeline is longer than this many bytes.
+/// If a list has no specific limit, it may have one item per `OTHER_ITEM_BYTES` bytes of the request. A pipeline's list
+/// of calls always passes, because each call is longer than this.
 const OTHER_ITEM_BYTES: u64 = 24;
 
 /// The lists in `holdfast.v1` that have a specific limit.

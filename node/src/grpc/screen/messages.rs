@@ -87,7 +87,7 @@ impl Messages {
         };
         let (length, limit) = (u32::from_be_bytes(length) as usize, self.bytes_max);
         if length > limit {
-            // Return the status that tonic itself returns for an oversized request without lists.
+            // Use tonic's own status, so that requests with and without lists get the same error.
             return Err(Status::out_of_range(format!(
                 "Error, decoded message length too large: found {length} bytes, the limit is: {limit} bytes"
             )));

@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! - The calls and their lists come from the proto definitions, so a new call is checked without a change here.
-//! - If the caller's role is too low for every request of a call, the call is refused before the body is read.
+//! - If the caller lacks the call's minimum role, the call is refused before the body is read.
 //! - A request without lists is not scanned, because its decoded form is no larger than its bytes. The exception is a
 //!   request above [`REQUEST_BYTES_MAX`].
 
@@ -87,8 +87,8 @@ impl Screen {
         guard::admit_role(node, name, needs, caller)
     }
 
-    /// Whether a request of this size is scanned. A very large request may have millions of fields, and tonic could
-    /// block the runtime for longer than a heartbeat before it finds a malformed last field.
+    /// Whether a request of this size is scanned. A very large request is scanned even without lists. Otherwise tonic
+    /// could block the runtime for longer than a heartbeat, decoding millions of fields before a malformed last one.
     fn looks_at(&self, bytes: usize) -> bool {
         self.shape.has_lists() || bytes > REQUEST_BYTES_MAX
     }

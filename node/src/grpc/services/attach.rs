@@ -9,8 +9,8 @@
 //!
 //! # Invariants
 //!
-//! - A lease is shrunk only after its stream has broken, and therefore after the holder sent every message that was
-//!   answered. The holder measures its remaining time from when it sent such a message.
+//! - A lease is shrunk only after its stream has broken, so every answered message was sent before the shrink. The
+//!   holder can therefore measure its remaining time from when it sent an answered message.
 //! - If the holder or this node ends a stream cleanly, the lease is not shrunk. A node notifies holders before it
 //!   closes its connections.
 //!
@@ -37,7 +37,7 @@ use crate::runtime::{self, watch};
 
 /// How long to keep trying to shrink a lease. After this time, the lease will probably expire on its own first.
 const SHRINK_MAX: Duration = Duration::from_secs(10);
-/// The shortest silence that can count as a broken stream, in milliseconds.
+/// Minimum silence after which a stream may be treated as broken, in milliseconds.
 const SILENCE_MS_MIN: u32 = 100;
 /// How long an answer may wait for the holder to read the earlier answers.
 const SEND_MAX: Duration = Duration::from_secs(1);
@@ -137,7 +137,6 @@ impl Stream {
         }
     }
 
-    /// Waits for the next message.
     async fn hear(&mut self, silence: Option<Duration>) -> Heard {
         let message = async {
             let Some(silence) = silence else { return Some(self.messages.message().await) };
@@ -187,7 +186,6 @@ impl Stream {
 }
 
 impl Attached {
-    /// The request that shrinks the lease.
     fn request(&self) -> Request {
         let Attached { namespace, lease, renewal, .. } = self;
         let (namespace, lease, renewal) = (namespace.clone(), *lease, *renewal);

@@ -96,7 +96,7 @@ impl<T, I: prost::Message> Batches<'_, T, I> {
         self.add_counted(item.encoded_len(), item).await
     }
 
-    /// Adds an item that counts as `bytes` towards the size of its response.
+    /// Adds an item, and adds `bytes` to the size of the current response.
     pub(super) async fn add_counted(&mut self, bytes: usize, item: I) -> Result<()> {
         self.items.push(item);
         self.bytes += bytes;

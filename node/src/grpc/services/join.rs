@@ -19,7 +19,7 @@ use crate::security::{audit, is_loopback};
 use crate::store::Network;
 use crate::tasks::members::Joiner;
 
-/// Metadata of a forwarded call that holds the joining node's key. Accepted only from a member.
+/// Metadata in which a forwarded call carries the joining node's key. Accepted only from a member.
 const KEY: &str = "holdfast-key";
 /// Request metadata: the joining node listens on a non-loopback address, so it will not start in a loopback cluster.
 pub(crate) const EXPOSED: &str = "holdfast-exposed";
@@ -83,7 +83,7 @@ pub(super) async fn join(
     Ok(response)
 }
 
-/// Refuses a node that has the seed and claims a listed host name, but cannot be reached under that name.
+/// Refuses a node that joins with the seed under a listed host name, but is unreachable at that name.
 async fn check_name(call: &Call, secret: Option<trust::SecretHash>, joiner: &Member) -> Result<()> {
     let seed = call.node.checked(trust::seed(&call.node.applied.state()))?;
     let name = &joiner.client_endpoint;
@@ -137,7 +137,7 @@ pub(crate) fn welcome(metadata: &MetadataMap) -> (Network, BTreeMap<u64, String>
     )
 }
 
-/// Whether the endpoint is a non-loopback IP address. A node with a host name checks its own addresses.
+/// Whether the endpoint is a non-loopback IP address. For a host name, the joining node checks its addresses itself.
 fn is_elsewhere(endpoint: &str) -> bool {
     endpoint.parse::<std::net::SocketAddr>().is_ok() && !is_loopback(endpoint)
 }

@@ -10,8 +10,8 @@
 //! - At most [`CALLS_MAX`] calls of a stream run at a time. Nothing is read while that limit is reached, or while the
 //!   client leaves answers unread.
 //! - Every call that was read is answered, unless the stream breaks.
-//! - A refused message ends the stream only after those answers, because clients apply the stream's status to all
-//!   unanswered calls.
+//! - If a message is refused, the stream ends only after all earlier calls are answered. Otherwise clients would apply
+//!   the stream's error status to those calls too.
 
 use std::collections::VecDeque;
 
@@ -85,7 +85,7 @@ impl Exchange {
                     Ok(Some(message)) => self.waiting.extend(message.calls),
                     // A client that has only closed its side still gets the answers of running calls.
                     Ok(None) => self.is_open = false,
-                    // The calls in an oversized message may succeed when the client resends them.
+                    // End without an error, because the calls in an oversized message may succeed when resent.
                     Err(status) if status.code() == Code::OutOfRange => self.is_open = false,
                     Err(status) => (self.is_open, self.refusal) = (false, Some(status)),
                 },

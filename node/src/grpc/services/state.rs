@@ -220,7 +220,7 @@ fn write(
     call.write_fenced(context, fence, fenced::Write::State(command))
 }
 
-/// The claim that a write depends on. [`Call::write_fenced`] handles a fence that names a lock.
+/// The claim that a write depends on. [`Call::write_fenced`] handles the fence of a lock.
 fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
     fence
         .filter(|fence| fence.lock.is_empty())

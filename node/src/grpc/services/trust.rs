@@ -191,8 +191,8 @@ fn named<'a>(call: &Call, tokens: &'a Tokens, name: &str) -> Result<&'a Credenti
     })
 }
 
-/// Refuses a rotation unless every member is known to support rotation. A release that sends no reports would mistake a
-/// newer token for a monitor's token, and would accept a retired token.
+/// Refuses a rotation unless every member is known to support it. A release that is too old to send reports would
+/// mistake a newer token for a monitor's token, and would accept a retired token.
 async fn check_all_rotate(call: &Call) -> Result<()> {
     let (peers, deadline) = (&call.node.peers, call.deadline());
     for id in peers.roster().others() {

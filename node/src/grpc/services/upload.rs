@@ -24,8 +24,7 @@ use crate::runtime;
 /// Maximum number of bytes that one stream may have in flight to the log. A single message may exceed the limit. The
 /// limit allows four chunks, because the proposer keeps four entries in flight.
 const WINDOW_BYTES: usize = 2 << 20;
-/// Maximum number of answers queued for the connection. If the client reads no answers, the node stops reading the
-/// client's messages.
+/// Maximum number of answers queued for the connection. While the queue is full, the node reads no further messages.
 const ANSWERS_AHEAD: usize = 64;
 
 pub(super) type UploadStream = ReceiverStream<Result<v1::UploadResponse>>;

@@ -62,7 +62,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
 struct Watcher {
     feed: Feed<v1::WatchResponse>,
     progress: Duration,
-    /// Since when the node has been lagging behind its leader at every progress report.
+    /// When the node began to lag behind its leader, as sampled at each progress report.
     lags_since: Option<runtime::Instant>,
 }
 
@@ -131,7 +131,7 @@ impl Watcher {
 fn filters(namespace: &Arc<str>, filters: Vec<v1::WatchFilter>) -> Result<Vec<Filter>, String> {
     use v1::watch_filter::What;
     if filters.is_empty() {
-        // Clients of older releases do not know locks.
+        // Leave out locks, because clients of older releases do not support lock events.
         let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Lock);
         return Ok(kinds.map(|kind| Filter::all(namespace, kind)).collect());
     }

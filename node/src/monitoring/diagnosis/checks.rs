@@ -13,8 +13,8 @@ use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
 const NEAR_MAX: Duration = Duration::from_millis(50);
 /// The longest supported round trip (300 ms), plus a tenth for processing on the nodes.
 const FAR_MAX: Duration = Duration::from_millis(330);
-/// The minimum lease duration, in round trips. To survive a leader failure, a lease must be longer; the next two
-/// constants define how long.
+/// The minimum lease duration, in round trips. To survive a leader failure, a lease must last `FAIL_OVER_TRIPS` round
+/// trips plus `FAIL_OVER_FIXED`.
 const LEASE_TRIPS: u32 = 10;
 const FAIL_OVER_TRIPS: u32 = 30;
 const FAIL_OVER_FIXED: Duration = Duration::from_millis(1500);

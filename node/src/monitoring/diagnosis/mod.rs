@@ -66,8 +66,8 @@ pub enum State {
     Sound,
     /// The member answers, but cannot serve linearizable calls.
     NotReady,
-    /// The member does not answer the leader. If there is no leader, the member does not answer the node that computes
-    /// the verdict. If no node computes a verdict, the member does not answer the caller.
+    /// The member does not answer the observer. The observer is the leader if there is one, otherwise the node that
+    /// computes the verdict, and otherwise the caller.
     Silent,
 }
 

@@ -101,8 +101,8 @@ fn rank(event: &Event) -> [u64; 3] {
     [first, second, event.at_unix_ms]
 }
 
-/// Keeps [`KEPT_MAX`] events of each kind, in order. Drops the oldest event of the namespace or node that has the most
-/// events.
+/// Keeps [`KEPT_MAX`] events of each kind, in order. To make room, it finds the namespace or node with the most events,
+/// and drops the oldest of those events.
 fn trimmed(newest_first: Vec<Event>) -> Vec<Event> {
     let mut newer = BTreeMap::new();
     let mut places: Vec<(usize, usize)> = Vec::new();

@@ -13,14 +13,14 @@ use holdfast_proto::peer::{Event, FailOver, TakeOver};
 use super::list::{self, KEPT_MAX};
 use crate::monitoring::plugin::{MASTER_CLASS, MasterReport, STATUS_KEY};
 
-/// Grants of one master's sources count as one event if at most this many milliseconds lie between them.
+/// Grants of the sources that one master lost form a single event if they are at most this many milliseconds apart.
 pub(super) const PAUSE_MS_MAX: u64 = 5000;
 /// Maximum number of new owners named in an event.
 pub(super) const HEIRS_MAX: usize = 5;
 /// Maximum number of freed change sources to remember (about 8 MB). Enough for several of the largest masters.
 const FREED_MAX: usize = 65_536;
-/// The plug-in stores a takeover within a second or two. If a write contains a takeover older than this limit, the
-/// write only repeats that takeover while updating other fields.
+/// Maximum age of a new takeover. The plug-in stores a takeover within a second or two, so a write with an older
+/// takeover is only updating other fields of the record.
 const RECORDED_MS_MAX: u64 = 10_000;
 
 /// The change sources that wait for a new owner, and the latest events of masters.
@@ -176,7 +176,7 @@ impl Loss {
 fn is_planned(applied: &Applied, revision: u64) -> bool {
     use changesources::Reply::{Released, Unset};
     use masters::Reply::{Changed, Closed};
-    // Later responses with this revision belong to requests that changed nothing.
+    // Use the first response with this revision. Any later ones belong to requests that changed nothing.
     applied.responses.iter().find(|response| response.revision == revision).is_some_and(
         |response| {
             matches!(

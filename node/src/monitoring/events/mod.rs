@@ -23,7 +23,7 @@ use crate::runtime::locked;
 #[derive(Default)]
 pub(crate) struct Events {
     known: Mutex<Known>,
-    /// A merge does not hold this lock, because applying an entry waits for the lock.
+    /// Not locked during a merge, because that would delay applying entries.
     moves: Mutex<masters::Moves>,
 }
 

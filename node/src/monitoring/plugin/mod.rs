@@ -166,9 +166,9 @@ fn still_polls(writer: &MasterReport, poll: &Poll, owner: Option<&str>) -> bool 
     let Some(lease) = writer.lease else { return false };
     match owner {
         Some(owner) => owner == writer.name,
-        // A master may release a source while its poll hangs, and the source may then have no owner. However, a record
-        // older than the lease comes from an earlier process, and the source may no longer be configured. The lease's
-        // id is a revision, so it can be compared with the record's revision.
+        // A poll can still hang after its master has released the source. But ignore a record that is older than the
+        // master's lease: an earlier process wrote it, and the source may no longer be configured. A lease id is a
+        // revision, so it can be compared with the record's revision.
         None => poll.revision > lease,
     }
 }

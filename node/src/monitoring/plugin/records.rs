@@ -1,7 +1,7 @@
 //! The JSON values that the plug-in stores, as `python/holdfast/buildbot` writes them.
 //!
 //! Any client can write these values, and a later plug-in may add to them. Parsing therefore never fails: a field
-//! that is missing or has the wrong type counts as absent, and the other fields still count.
+//! that is missing or has the wrong type is treated as absent, and the other fields are still used.
 
 use std::time::Duration;
 

@@ -26,9 +26,8 @@ use crate::store::StateStore;
 pub(crate) use demand::Demand;
 use reserve::Reserve;
 
-/// Disks are checked again once the admitted growth exceeds the free space above the floor divided by this number. If
-/// the floor is smaller than that free space, the floor is divided instead. The check is needed because another process
-/// may have filled the disks.
+/// Disks are checked again once the admitted growth exceeds `min(free - floor, floor) / LOOK_SHARE`. The check is
+/// needed because another process may have filled the disks.
 const LOOK_SHARE: u64 = 64;
 /// Number of inodes for everything except large values: the log, the state, and temporary files that are renamed. A
 /// node that receives a snapshot briefly has a second state, which takes about ten files.
@@ -77,14 +76,13 @@ impl Space {
         self.floor_bytes / 2
     }
 
-    /// The bytes that a new generation of the state must leave free. Deletes make sled grow, so only a new generation
-    /// can free a disk that the state has filled. The new generation may use half of the remaining space.
+    /// The bytes that a new generation of the state must leave free. On a low disk, the generation may use half of the
+    /// remaining space, because it is the only way to shrink the state's files: deletes make sled grow.
     pub(crate) fn spare_bytes(self) -> u64 {
         if self.is_low { self.free_bytes / 2 } else { self.floor_bytes }
     }
 
-    /// The refusal for a disk that is low on space. The refusal names bytes or inodes, whichever is lower relative to
-    /// its floor.
+    /// The refusal for a disk that is low on space. Reports bytes or inodes, whichever is lower relative to its floor.
     pub(crate) fn no_room(self) -> NoRoom {
         let Space { node, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low: _ } = self;
         let part = |free: u64, of_other: u64| u128::from(free) * u128::from(of_other);
@@ -243,7 +241,8 @@ impl Quota {
         let Some(own) = disks.own else { return };
         disks.no_room = voters.and_then(|(spaces, voters)| judge(own.node, spaces, voters));
         let (spaces, voters) = voters.unwrap_or_default();
-        // Disks that fill up together still differ slightly. Overwrites must not stop the node whose disk is fullest.
+        // Once growth is refused, overwrites need space on all voters. Disks that fill up together still differ
+        // slightly, and overwrites must not stop the node with the fullest disk.
         let needed = if disks.no_room.is_some() { voters } else { voters / 2 + 1 };
         disks.reserve.note(own, spaces, needed, finished);
     }
@@ -296,7 +295,7 @@ fn is_low(was_low: bool, free: u64, floor: u64) -> bool {
     free < if was_low { floor.saturating_add(floor / 8) } else { floor }
 }
 
-/// Growth is refused while the leader's own disk is low, or while the voters with enough space are not a quorum.
+/// Growth is refused while the leader's own disk is low, or while fewer than a quorum of voters have enough space.
 fn judge(own: u64, spaces: &[Space], voters: usize) -> Option<NoRoom> {
     let low: Vec<Space> = spaces.iter().copied().filter(|space| space.is_low).collect();
     if let Some(space) = low.iter().find(|space| space.node == own) {

@@ -18,8 +18,7 @@ const COPIES: u64 = 3;
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 /// The disk space that only small requests may use. It equals the size of two log files.
 const LAST_BYTES: u64 = 16 << 20;
-/// The disks are measured again once requests may have used 1/N of the space left for overwrites, where N is this
-/// number.
+/// The disks are measured again once requests may have used 1/`LOOK_SHARE` of the space left for overwrites.
 const LOOK_SHARE: u64 = 8;
 /// Minimum number of bytes admitted between measurements, so that a full disk is not measured after every keep-alive.
 const LOOK_BYTES_MIN: u64 = 1 << 20;

@@ -18,8 +18,7 @@ use crate::request::quota::{NoRoom, QuotaLevel, Space};
 use crate::runtime;
 use crate::store::DataDir;
 
-/// Interval between disk checks. In one interval, a disk at 100 MB/s writes much less than the default minimum of free
-/// space.
+/// Interval between disk checks. At 100 MB/s, one interval's writes are far smaller than the default disk floor.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for a nearby peer to report on its disk.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
@@ -52,7 +51,7 @@ pub(crate) async fn watch(node: Arc<Node>) {
     }
 }
 
-/// Allocates the ballast as soon as there is space for it.
+/// Allocates the ballast (disk space set aside for a restart) as soon as there is space for it.
 async fn keep_ballast(dir: DataDir) {
     loop {
         let dir = dir.clone();

@@ -1,13 +1,13 @@
 //! Detects a stalled disk and moves leadership away from it.
 //!
 //! Each node measures how long a write has waited while the disk completed no sync. After one second the disk *hangs*.
-//! The disk then counts as *slow* until ten seconds pass without a hang. A leader with a slow disk resigns in favour of
+//! The disk is then *slow* until ten seconds pass without a hang. A leader with a slow disk resigns in favour of
 //! a voter whose disk keeps up. The leader does not rely on its own Raft instance, which may already be blocked on the
 //! disk. Instead, the leader holds its calls and follows the next leader that it hears from (see [`Pace`]).
 //!
 //! Invariants:
-//! - Leadership moves only if a majority of all voters keeps up without this node, because only such a majority can
-//!   elect a leader and commit its entries. So leadership never circulates among slow disks.
+//! - Leadership moves only if the other voters whose disks keep up form a majority of all voters. Only such a majority
+//!   can elect a leader and commit its entries. So leadership never circulates among slow disks.
 //! - A check never waits for a disk.
 //! - A node does not stand for election while its disk hangs.
 //!
@@ -33,12 +33,12 @@ const HANGS_AFTER: Duration = Duration::from_secs(1);
 /// How long a disk counts as slow after a hang. This is longer than most pauses between writes, so a pause does not
 /// make the disk look healthy.
 const SLOW_FOR: Duration = Duration::from_secs(10);
-/// A voter keeps up if its disk is idle or has completed something within this time. The other voters received the
-/// stalled write at the same time as the leader did. So if their disks are bad too, those disks will hang moments
-/// later.
+/// A voter keeps up if its disk is idle or has completed something within this time. The limit is below `HANGS_AFTER`,
+/// because the voters received the stalled write at about the same time as the leader. If their disks are bad too, they
+/// reach `HANGS_AFTER` only moments after the leader does.
 const KEEPS_UP_WITHIN: Duration = Duration::from_millis(500);
-/// Maximum duration of a write on a busy disk. Such a disk needs several syncs to finish this write and earlier ones.
-/// If a write takes longer, the disk counts as hanging, even if the disk occasionally completes something.
+/// Maximum duration of a write on a busy disk, which may need several syncs to work through its queue. If a write takes
+/// longer, the disk is treated as hung, even if it occasionally completes a sync.
 const WRITE_MAX: Duration = Duration::from_secs(3);
 /// How long the apply step may wait for a checkpoint on a healthy disk: the time to write 64 MiB of rows at 16 MB/s.
 const CHECKPOINT_MAX: Duration = Duration::from_secs(4);
@@ -47,7 +47,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(250);
 /// Timer resolution. A check that must run after a given time is scheduled for that time plus this margin.
 const FINEST: Duration = Duration::from_millis(1);
-/// A check that is this late means that the process was paused, along with its writes.
+/// If a check runs this late, the process was paused, so the disk is not to blame for the delayed writes.
 const LATE_MAX: Duration = Duration::from_millis(500);
 /// How long to wait to hear from a nearby successor. An election takes a few milliseconds, or two timeouts if the
 /// successor was missing an entry.

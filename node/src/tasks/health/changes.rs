@@ -25,7 +25,7 @@ pub(super) struct Changes(BTreeMap<Trouble, Seen>);
 #[derive(Default)]
 struct Seen {
     is_logged: bool,
-    /// The time since which the verdict has differed from what was logged.
+    /// When the verdict began to differ from what was logged.
     differs: Option<Instant>,
 }
 
@@ -94,7 +94,7 @@ fn troubles(own: u64, health: &ClusterHealth) -> BTreeMap<Trouble, String> {
     lost.chain(broken).chain(quorum).collect()
 }
 
-/// Whether a problem that is no longer observed is known to be over.
+/// Whether a problem has really ended, and has not merely disappeared from the verdict.
 fn has_ended(trouble: Trouble, own: u64, health: &ClusterHealth) -> bool {
     let member = |id| health.members.iter().find(|member| member.node_id == id);
     match trouble {

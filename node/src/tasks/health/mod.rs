@@ -51,7 +51,7 @@ impl Node {
                 (link.failing, link.since_ms) = (true, millis(waited));
                 link.last_error.clone_from(&error);
             }
-            // A follower that has not answered appends either is hung, so do not report that follower as sound.
+            // If the late follower has also left appends unanswered, it is hung. Do not report it as sound.
             for follower in own.followers.iter_mut().filter(|follower| follower.node_id == id) {
                 let is_unheard = follower.matched_index.is_none();
                 if follower.error.is_empty() && (is_unheard || follower.silent_ms >= millis(waited))

@@ -6,9 +6,8 @@ use holdfast_proto::v1::{
     BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Verdict,
 };
 
-/// A link counts as broken once it has failed for this many milliseconds. The leader must also have reached both ends
-/// of the link for `REACHED_MS_MIN`. Before then, the calling node may just not have noticed that the other end is
-/// back.
+/// A link is broken once it has failed for this many milliseconds, and the leader has been in contact with both ends
+/// for `REACHED_MS_MIN`. The second condition gives the calling node time to notice that the other end is back.
 const FAILING_MS_MIN: u64 = 2000;
 const REACHED_MS_MIN: u64 = 5000;
 
@@ -157,8 +156,8 @@ impl Facts<'_> {
         pairs.filter_map(broken).collect()
     }
 
-    /// Number of voters that may fail. `n` voters may fail if there are `n + 1` sound voters that could each win an
-    /// election with `n` spare votes. The reason is that at least one of those `n + 1` voters survives.
+    /// Number of voters that may fail. The cluster survives `n` failures if `n + 1` sound voters could each win an
+    /// election with `n` votes to spare. At least one of those candidates then survives, and still has a majority.
     fn can_lose(&self, sound: &BTreeSet<u64>, broken: &[BrokenLink]) -> u32 {
         let is_broken =
             |from, to| broken.iter().any(|it| (it.from_node_id, it.to_node_id) == (from, to));

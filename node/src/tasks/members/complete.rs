@@ -18,8 +18,8 @@ use crate::runtime::{self, watch};
 const COMPLETE_EVERY: Duration = Duration::from_millis(50);
 
 /// Completes pending membership work. Promotes learners that want to vote and have caught up. Also finishes a change or
-/// removal that an earlier leader left incomplete. Until such a change is finished, the old voters count too, and one
-/// more failure could leave the old voters without a majority.
+/// removal that an earlier leader left incomplete. Until then, the cluster also needs a majority of the old voters
+/// (joint consensus), and one more failure could cost it that majority.
 ///
 /// Runs until the node stops. Does nothing unless this node is the leader.
 pub(crate) async fn complete(node: Arc<Node>, mut lead: watch::Receiver<Lead>) {
@@ -67,7 +67,7 @@ enum Left {
     Nothing,
     /// All learners that want to vote are lagging, or have not answered yet.
     Wait,
-    /// A change is incomplete, so the old voters still count.
+    /// A change is incomplete, so a majority of the old voters is still required.
     Change,
     /// This learner has caught up.
     Learner(u64),
@@ -161,8 +161,8 @@ mod tests {
         assert_eq!(left(&membership(&[(2, false)]), Some(5), Some(&level)), Left::Nothing);
     }
 
-    // Regression test: a leader died while adding n4. The old voters, n2 and n3, still counted, so n2 and n4 could not
-    // elect a leader after n3 was lost.
+    // Regression test: a leader died while adding n4. A majority of the old voters (n2 and n3) was still required, so
+    // n2 and n4 could not elect a leader after n3 was lost.
     #[test]
     fn change_of_an_earlier_leader_is_left_to_do() {
         let members = (2..5).map(|id| (id, Member { promote: true, ..Member::default() }));

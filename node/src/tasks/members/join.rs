@@ -159,8 +159,7 @@ fn same_place(old: &Member, new: &Member) -> bool {
     old.peer_endpoint == new.peer_endpoint && old.client_endpoint == new.client_endpoint
 }
 
-/// Refuses a new node at a member's address, even if that member is down. Otherwise, one process would count as both
-/// nodes.
+/// Refuses a new node at a member's address, even if that member is down. One process would otherwise act as two nodes.
 fn must_be_free(members: &BTreeMap<u64, Member>, endpoint: &str) -> Result<(), Refused> {
     match members.iter().find(|(_, member)| member.peer_endpoint == endpoint) {
         Some((node, _)) => {

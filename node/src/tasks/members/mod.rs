@@ -27,7 +27,7 @@ pub(crate) use lead::{best_heir, silent};
 
 /// A learner counts as caught up when it is at most this many entries behind.
 const CAUGHT_UP_ENTRIES: u64 = 1000;
-/// A voter that has not answered for this long does not count as alive.
+/// A voter that has not answered for this long is treated as down.
 const ALIVE_MAX: Duration = Duration::from_secs(2);
 
 /// Why a membership change was not made.
@@ -191,7 +191,7 @@ fn answered(raft: &Raft) -> BTreeMap<u64, Duration> {
     heartbeat.iter().filter_map(|(id, seen)| seen.map(|seen| (*id, seen.elapsed()))).collect()
 }
 
-/// Whether a change is in progress, so that the old voters still count.
+/// Whether a change is in progress, so that a majority of the old voters is still required (joint consensus).
 pub(crate) fn is_changing(membership: &Membership) -> bool {
     membership.get_joint_config().len() > 1
 }

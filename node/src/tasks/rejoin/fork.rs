@@ -4,7 +4,7 @@
 //! voter with the most up-to-date log decides on a *fork*. That voter announces the fork in each greeting, and the
 //! other voters follow. `serve::fork` then applies the fork to the directory.
 //!
-//! Safety does not depend on the voters agreeing. Each decision has its own cluster id and names one directory per
+//! Safety does not depend on the voters agreeing. Each decision has its own cluster id and lists one directory per
 //! voter, and only the fork's founder has the initial state. The delays in this module have only two purposes: a fork
 //! should not lose data, and should not needlessly take a node away from its old cluster.
 
@@ -22,8 +22,7 @@ use crate::store::boot_count::{Fork, Guest};
 
 /// Pause between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long all voters must be present before a fork, if all voters are copies. The original nodes may still be
-/// starting.
+/// How long all voters must be present before a fork of only copies. The delay gives the original nodes time to start.
 const STEADY_COPIES: Duration = Duration::from_secs(1);
 /// How long all voters must be present before a fork that includes an unmoved node. The old cluster loses that node.
 const STEADY_UNMOVED: Duration = Duration::from_secs(5);

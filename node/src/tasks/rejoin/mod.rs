@@ -53,7 +53,7 @@ pub(crate) enum Unfit {
 }
 
 /// Warns if several members are recorded at one address. Releases before level 2 counted one answer from that address
-/// as an answer from each of those members. So those releases acknowledged writes that have only one copy.
+/// once for each of those members. They may therefore have acknowledged writes that only one node had stored.
 pub(crate) fn warn_of_shared_address(peers: &Peers) {
     let own = peers.own().node_id;
     let members = peers.roster().members();
@@ -234,7 +234,7 @@ async fn resolve_doubt(node: &Node) {
     }
 }
 
-/// The commit index at the time when a quorum that excludes this node confirmed a leader.
+/// Asks for a leader's commit index, confirmed by a quorum that excludes this node.
 async fn confirmed(node: &Node) -> Option<u64> {
     let (own, roster) = (node.peers.own().node_id, node.peers.roster());
     let term = node.raft.server_metrics().borrow_watched().vote.leader_id.term;

@@ -122,8 +122,8 @@ impl Headline {
             Verdict::Healthy => (spare, None, None),
             Verdict::Degraded => (spare, Some(cluster.troubles() + ". Writes work."), None),
             Verdict::NoQuorum => {
-                // The command line can tell whether one node is cut off or the other nodes have failed. A single node
-                // cannot.
+                // Unlike the command line, a single node cannot tell whether it is cut off or the other nodes have
+                // failed.
                 let outage = cluster.outage(Some(format!("{own} may only be cut off")));
                 let (cause, help) = outage.map(|it| (it.cause + ".", it.help)).unzip();
                 ("The cluster cannot commit writes.".to_owned(), cause, help)
@@ -189,7 +189,7 @@ fn behind(cluster: &Cluster, facts: &Facts) -> Option<String> {
     if not_ready.is_none() && cluster.verdict != Verdict::NoQuorum {
         return None;
     }
-    // A node may still hear from a leader that has lost its majority.
+    // Also measure how long a majority has been silent, because a node may still hear from a leader without a quorum.
     let mut silences: Vec<_> = cluster.voters().map(|it| it.silent.unwrap_or_default()).collect();
     silences.sort_unstable();
     let without_majority = silences.get(cluster.quorum() - 1).copied().unwrap_or_default();

@@ -145,7 +145,7 @@ impl Reader<'_> {
 
     fn polls(&self, masters: &[MasterReport], recorded: &Recorded<'_>) -> Result<Polls, Fault> {
         let mut names = plugin::source_names(masters, recorded);
-        // With a shared database, a released source is in no master's list.
+        // With a shared database, no master lists a released source, so also search the poll objects for names.
         let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
         let mut after = has_shared.then_some(0);
         for _ in 0..OBJECT_PAGES_MAX {

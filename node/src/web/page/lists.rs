@@ -104,8 +104,8 @@ impl Namespaces {
     /// `used` lists the namespaces that have something to show. `granted` lists the namespaces of the viewer's
     /// credential.
     ///
-    /// The default namespace comes from the first non-empty list, so that a short-lived lock does not hide a namespace
-    /// with masters.
+    /// If the query has no namespace, one is chosen from the first non-empty list. So a namespace with masters takes
+    /// precedence over a namespace with only a short-lived lock.
     pub(super) fn new(used: &[Vec<String>], granted: &[String], query: &Query) -> Namespaces {
         let lists = || used.iter().map(Vec::as_slice).chain([granted]);
         let asked = Some(&query.namespace).filter(|name| !name.is_empty());

@@ -141,7 +141,7 @@ impl Viewer {
         ))
     }
 
-    /// Whether the caller may see a namespace. The caller needs permission for every call that returns the data shown.
+    /// Whether the caller may see a namespace. It must be allowed to make all gRPC calls that return the same data.
     fn may_list(&self, name: &str) -> bool {
         macro_rules! may {
             ($($request:ident),+) => {$(guard::may_read(

@@ -35,7 +35,8 @@ pub(super) struct Api {
     pub(super) node: Arc<Node>,
     /// Limits the number of waiting requests. Each waiting request holds one permit.
     pub(super) waiting: Semaphore,
-    /// The idle senders, each with its last seq. The number of senders equals the peak number of concurrent writes.
+    /// The idle sender ids, each with its last seq. A write without an idempotency key uses such a pair as its key. The
+    /// pool grows to the peak number of concurrent writes.
     senders: Mutex<Vec<(u64, u64)>>,
 }
 
@@ -143,12 +144,12 @@ impl Call {
         Ok(())
     }
 
-    /// Returns the state if the caller may see it. The read is linearizable unless the request says `local`.
+    /// Returns the state if the caller may see it. The read is linearizable unless the request sets `local`.
     pub(super) async fn read(&self, rule: Option<&Check>) -> Result<State> {
         self.pass(rule).await?;
         let read = self.node().read(self.query.flag("local")?, self.deadline()).await;
         let state = read.map_err(|failed| self.node().read_failed(failed))?;
-        // While the read waited, this node may have applied the removal of the caller.
+        // The caller's credential may have been removed while the read waited.
         rule.map_or(Ok(()), |rule| rule.check_present(&state))?;
         Ok(state)
     }

@@ -1,7 +1,7 @@
 //! Errors as `{code, cause, help}`, and the only mapping from gRPC statuses to these errors.
 //!
-//! `code` matches the code that the command line prints for the same error, if there is one. `reason` is more specific,
-//! and matches the gRPC reason if there is one. `applied` is `no`, or `unknown` for a write that may have been applied.
+//! Where an equivalent error exists, `code` matches the command line's code, and the more specific `reason` matches the
+//! gRPC reason. `applied` is `no`, or `unknown` for a write that may have been applied.
 
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -84,8 +84,7 @@ impl Error {
             .field("applied", "unknown".into())
     }
 
-    /// Adjusts the error for a request that has already made a write. The error must not claim that nothing was
-    /// applied.
+    /// Adjusts the error for a request that has already written, so that it does not claim that nothing was applied.
     pub(super) fn after_a_write(self) -> Error {
         if self.0.status != StatusCode::SERVICE_UNAVAILABLE {
             return self;

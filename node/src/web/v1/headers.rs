@@ -1,7 +1,7 @@
 //! Entity tags and their conditions (RFC 9110, sections 8.8.3 and 13), and `Idempotency-Key`.
 //!
-//! A value's tag is the revision that wrote the value. A restored cluster continues above all revisions of the old
-//! cluster. So a tag from before the restore matches only the value that the tag was issued for.
+//! A value's tag is the revision that wrote the value. A restored cluster issues only revisions higher than any of the
+//! old cluster's. So a tag from before the restore never matches a different value.
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderName};

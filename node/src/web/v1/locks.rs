@@ -170,7 +170,7 @@ impl Target {
         while let (LockOutcome::Waiting { lease, ttl_ms }, mut revision) = progress {
             let renewal = runtime::now() + Duration::from_millis(ttl_ms) / RENEWALS_PER_TTL;
             let grant = Subject::Grant(&self.name, lease);
-            // The next write reveals the lease's state, even if this node cannot watch the lease.
+            // A failed watch is harmless, because the write below also returns the lease's state.
             let ended = grant.changes(call, &mut revision, renewal.min(end)).await.err();
             let stop = ended.filter(|error| error.reason() == "STOPPING");
             let write = match stop.is_some() || runtime::now() >= end {
@@ -223,8 +223,8 @@ impl Target {
 impl Drop for Cleanup {
     fn drop(&mut self) {
         let Some((target, lease)) = self.0.take() else { return };
-        // If these writes fail, the lease expires anyway. The writes carry no owner, because the removal of the owner
-        // may be what ended the request.
+        // If these writes fail, the lease expires anyway. The writes carry no owner, because the request may have ended
+        // when the owner's credential was removed.
         runtime::spawn(async move {
             let left = target.send(None, LockWrite::GiveUp { lease }).await;
             if let Ok((LockOutcome::Held { token, .. }, _)) = left {

@@ -2,8 +2,8 @@
 //!
 //! # Model
 //!
-//! Each route is a row of [`routes::ALL`]. Its handler gets a [`Call`], names the gRPC request whose rule applies, and
-//! then reads one state or makes one [`keyed`](holdfast_machine::keyed) write.
+//! Each route is a row of [`routes::ALL`]. Its handler gets a [`Call`] and checks the access rule of the equivalent
+//! gRPC request. The handler then reads one state or makes one [`keyed`](holdfast_machine::keyed) write.
 //!
 //! | file | content |
 //! |---|---|

@@ -91,7 +91,7 @@ pub(super) async fn holder(mut call: Call) -> Result<Response> {
     Ok(([("holdfast-fence", token.to_string())], response).into_response())
 }
 
-/// Refuses a query that names no holder of `what`. Also refuses the parameters meant for another kind of holder.
+/// Refuses a query that specifies no holder of `what`, or has parameters meant for another kind of holder.
 fn check_holder(query: &Query, what: &str, own: &[&str], foreign: &[&str]) -> Result<()> {
     query.apart(what, foreign)?;
     if own.iter().any(|name| query.text(name).is_some()) {

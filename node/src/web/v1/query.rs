@@ -60,7 +60,7 @@ impl Query {
         self.0.get(name).map(String::as_str)
     }
 
-    /// A parameter that names something in the state.
+    /// Parses a parameter whose value must be a valid name in the state.
     pub(super) fn name(&self, name: &str) -> Result<Option<String>> {
         self.text(name).map(|text| checked_name(name, text)).transpose()
     }

@@ -86,8 +86,8 @@ pub(super) async fn view(
             (place(&call.api.waiting)?, runtime::now() + wait.unwrap_or(WAIT_DEFAULT));
         has_changed = subject.changes(call, &mut cursor, end).await?;
         state = call.read(rule.as_ref()).await?;
-        // The response may include a change made after the wait. Report that change now, because the caller will not be
-        // told again.
+        // The new state may include a change made after the wait ended. Report that change now, because the caller's
+        // next wait starts after this state's revision.
         has_changed = has_changed || subject.changes(call, &mut cursor, end).await.unwrap_or(true);
     }
     let mut response = answer(&state);
@@ -161,7 +161,7 @@ impl Subject<'_> {
                 }
             };
             if object.is_none() && matches!(self, Subject::Values(..)) {
-                // Wait for the state, which has the object's name. The history is slightly ahead of the state.
+                // The history is slightly ahead of the state. Wait for the state, to look up the object's name.
                 let has_run = |_: &u64| node.applied.state().header().revision >= run.through;
                 drop(node.applied.watch().wait_for(has_run).await);
                 object = self.object(call)?;

@@ -1,4 +1,4 @@
-//! Limits the concurrent calls on one client connection. A stream counts until its response begins.
+//! Limits the concurrent calls on one client connection. A streaming call frees its place when its response begins.
 //!
 //! Invariant: an authenticated caller's request is read while the call waits. Otherwise the unread bytes would exhaust
 //! the connection's flow-control window (RFC 9113, section 5.2), and the running calls would never receive the rest of
@@ -19,8 +19,7 @@ use crate::grpc::status::to_stranger;
 
 /// Maximum number of running calls per connection. Further calls wait.
 pub(crate) const CALLS_MAX: u32 = 256;
-/// Maximum total size of the waiting requests on one connection, in bytes. Over a hundred values of maximum size fit
-/// within this limit.
+/// Maximum total size of one connection's waiting requests, in bytes. Enough for over 100 values of maximum size.
 const WAITING_BYTES_MAX: usize = 128 << 20;
 
 /// The running and waiting calls of one connection.

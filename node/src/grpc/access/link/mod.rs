@@ -88,7 +88,7 @@ impl Link {
         locked(&self.passes).insert(pass);
     }
 
-    /// Whether the connection must be closed now. If not, `task` is woken when the connection must be closed.
+    /// Whether the connection must be closed now. If not, `task` is woken when that changes.
     pub(crate) fn is_cut(&self, task: &Waker) -> bool {
         self.task.register(task);
         self.is_cut.load(Ordering::Acquire)

@@ -18,7 +18,7 @@ use crate::runtime::{self, locked};
 use crate::security::audit;
 use crate::store::{DirError, Identity};
 
-/// If a cluster mistook this node for a member, the cluster counts as gone once it has not called for this long. The
+/// If a cluster mistook this node for a member, an init is refused until that cluster has not called for this long. The
 /// nodes of a live cluster call several times a second.
 const CALLED_WITHIN: Duration = Duration::from_secs(3);
 

@@ -129,7 +129,7 @@ async fn exchange(node: Arc<Node>) {
     loop {
         let (version, mut members) = (events.version(), node.peers.roster().others());
         told.retain(|id, _| members.contains(id));
-        // The survey detects when a member is back.
+        // Skip members whose link is failing. The survey detects when they are back.
         let is_failing = |id| distances.link(id).is_some_and(|link| link.failed_at.is_some());
         members.retain(|id| told.get(id) != Some(&version) && !is_failing(*id));
         let tell = async |id| {
