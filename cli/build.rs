@@ -14,7 +14,7 @@ fn main() {
     }
     let Some(commit) = git(&["rev-parse", "--short=7", "HEAD"]) else { return };
     println!("cargo::rustc-env=HOLDFAST_COMMIT={commit}");
-    // `git commit` changes the reflog or the branch, and `git checkout` changes HEAD.
+    // Rebuild when the commit changes: `git commit` updates the reflog or branch, and `git checkout` updates HEAD.
     let branch = git(&["symbolic-ref", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         let path = git(&["rev-parse", "--git-path", name]);

@@ -82,7 +82,7 @@ fn keep_exit_codes() {
 fn end_on_panic(output: Output) {
     panic::set_hook(Box::new(move |found| {
         if holdfast_node::store::is_panic_expected() {
-            // The store reports this panic as damage.
+            // The store catches this panic and reports it as damaged data.
             return;
         }
         let place = found.location().map(ToString::to_string).unwrap_or_default();

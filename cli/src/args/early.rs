@@ -13,7 +13,7 @@ use super::Args;
 /// The clap definition of the command line, including the early options. Used for parsing, help and completions.
 pub(crate) fn command() -> Command {
     let command = Args::command();
-    // `state` has all of the early options.
+    // Copy the definitions from `state`, which has all of the early options.
     let state = command.find_subcommand("state").expect("state is a command");
     let early: Vec<Arg> = state
         .get_arguments()

@@ -1,4 +1,4 @@
-//! The top of the command line. One definition gives parsing, help and completions.
+//! The top-level command line. Parsing, help and completions all come from this one definition.
 //!
 //! The flags of a command are defined beside its code. Durations have a unit. A node is `n2`, `2` or, where that makes
 //! sense, `leader`. An object is `name` or `class/name`.
@@ -31,7 +31,7 @@ pub(crate) use early::parse;
 #[command(name = "holdfast", version, disable_help_subcommand = true, after_help = EXIT_TABLE)]
 #[command(max_term_width = 100, subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Args {
-    /// How the answer is printed.
+    /// Output format.
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "text")]
     pub(crate) output: Format,
     #[command(subcommand)]
@@ -43,50 +43,50 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Start a local cluster, new or with its existing data
     Up(up::UpArgs),
-    /// Stop the local cluster; its data is kept unless --purge
+    /// Stop the local cluster; keeps its data unless --purge is given
     Down(down::DownArgs),
     /// List the nodes of the local cluster
     Ps(LocalNameArgs),
     /// Print the logs of the local cluster
     Logs(logs::LogsArgs),
-    /// Kill, stop, partition and slow nodes of the local cluster
+    /// Kill, stop, partition or slow down nodes of the local cluster
     Local(local::LocalArgs),
     /// Run a demo on three nodes: a create-once race, a leader kill, a fail-over of ownership
     Demo(demo::DemoArgs),
-    /// Form a new cluster of one node; serve then starts it
+    /// Create a new one-node cluster; start it with holdfast serve
     Form(form::FormArgs),
     /// Run one node in the foreground
     Serve(serve::ServeArgs),
-    /// Join a secured cluster and run the node, by default at the address that leads to the cluster
+    /// Join a secured cluster and run the node, by default on the local address that routes to the cluster
     Join(join::JoinArgs),
-    /// Found the cluster of nodes that were started with a seed; changes nothing if it exists
+    /// Create a cluster from nodes that were started with a seed; does nothing if the cluster exists
     Init(init::InitArgs),
-    /// Show the settings of a node and their origin
+    /// Show a node's settings and where each comes from
     Config(config::ConfigArgs),
     /// Show whether the cluster is healthy
     Status(status::StatusArgs),
-    /// Open the status page in a browser, also that of a secured cluster
+    /// Open the status page in a browser; works with secured clusters too
     Ui(ui::UiArgs),
-    /// Check links, disks, versions, settings and the backup, and say what to mend
+    /// Check links, disks, versions, settings and the backup, and suggest fixes
     #[command(after_help = doctor::EXIT_CODES)]
     Doctor(ClusterArgs),
-    /// List, invite, remove and replace members, move the leadership
+    /// List, invite, remove and replace members, or transfer leadership
     Members(members::MembersArgs),
     /// Add, list and remove the credentials of a secured cluster
     Clients(clients::ClientsArgs),
-    /// Write a seed, secure a cluster, or replace its CA and credentials
+    /// Create a seed file, secure a cluster, or replace its CA and credentials
     Trust(trust::TrustArgs),
-    /// Write all data of the cluster to a file, while writes continue
+    /// Back up all cluster data to a file, without stopping writes
     Backup(backup::BackupArgs),
-    /// Make a new cluster from a backup
+    /// Create a new cluster from a backup
     Restore(restore::RestoreArgs),
-    /// Make a new cluster from a surviving node, when the majority is lost for good
+    /// Create a new cluster from a surviving node, after a majority is permanently lost
     Recover(recover::RecoverArgs),
     /// Read and write object state
     State(state::StateArgs),
     /// List, claim, release and move change sources
     Changesource(changesource::ChangesourceArgs),
-    /// Run a command while a lock is held; list and release locks
+    /// Run a command while holding a lock; list and release locks
     Lock(lock::LockArgs),
     /// List, show and expire masters
     Master(master::MasterArgs),
@@ -94,40 +94,40 @@ pub(crate) enum Command {
     Stm(stm::StmArgs),
     /// Save and load files as stored objects
     Object(object::ObjectArgs),
-    /// Print changes, one a line, until interrupted
+    /// Print changes, one per line, until interrupted
     Watch(watch::WatchArgs),
     /// Measure the throughput and latency of a cluster
     Bench(bench::BenchArgs),
     /// Print a completion script for a shell
     Completions {
-        /// Which shell.
+        /// The shell to generate the script for.
         shell: Shell,
     },
     /// Explain a command or an error code
     Help {
-        /// A command, or the code of an error such as no-quorum.
+        /// A command, or an error code such as no-quorum.
         #[arg(value_name = "COMMAND|CODE")]
         topic: Vec<String>,
     },
     /// Print the version
     Version,
-    /// A master for fail-over demonstrations: claims, says so, and holds on until it is killed
+    /// Run a demo master that claims a change source, reports the claim, and holds it until killed
     #[command(name = "__master", hide = true)]
     StandIn(failover::StandInArgs),
-    /// Runs the command of a lock, and ends it in time
+    /// Run the command of holdfast lock, and end it before the lock is lost
     #[command(name = "__guard", hide = true)]
     Guard(lock::guard::GuardArgs),
-    /// Becomes the command of a lock, which ends with its guard
+    /// Execute the command of holdfast lock so that it is killed when its guard exits
     #[command(name = "__guarded", hide = true)]
     Guarded(lock::guard::GuardedArgs),
-    /// What the nodes of a local cluster reach each other through
+    /// Run the proxy between the nodes of a local cluster
     #[command(name = "__network", hide = true)]
     Network(network::process::NetworkArgs),
 }
 
 #[cfg(test)]
 mod tests {
-    //! The command lines of the documentation parse.
+    //! Tests that the documented command lines parse.
     use super::*;
 
     fn parse(line: &str) -> Result<Args, clap::Error> {

@@ -14,11 +14,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Selects a cluster.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ClusterArgs {
-    /// Client endpoints of the cluster [env: HOLDFAST_ENDPOINTS] [default: those of the credential,
-    /// the local cluster, or 127.0.0.1:7480]
+    /// Client endpoints of the cluster [env: HOLDFAST_ENDPOINTS] [default: from the credential file, else the local
+    /// cluster, else 127.0.0.1:7480]
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) endpoints: Vec<String>,
-    /// Use the local cluster of this name [env: HOLDFAST_NAME]
+    /// Use the local cluster with this name [env: HOLDFAST_NAME]
     #[arg(id = "local_name", long = "name", value_name = "NAME", global = true)]
     pub(crate) name: Option<LocalName>,
     /// Credential file of a secured cluster; - reads stdin [env: HOLDFAST_CREDENTIAL]
@@ -31,10 +31,10 @@ pub(crate) struct ClusterArgs {
 pub(crate) struct CallArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// How long to try [default: 10s, but 500ms if nothing listens at any endpoint]
+    /// How long to keep trying [default: 10s, but 500ms if nothing listens at any endpoint]
     #[arg(long, global = true, env = "HOLDFAST_TIMEOUT", value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
-    /// Namespace [default: the only one of the credential, else default]
+    /// Namespace to use [default: the credential's namespace if it has only one, else "default"]
     #[arg(long, global = true, env = "HOLDFAST_NAMESPACE", default_value = "")]
     #[arg(hide_default_value = true)]
     pub(crate) namespace: String,
@@ -43,7 +43,7 @@ pub(crate) struct CallArgs {
 /// The flag of commands that only read.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct ReadArgs {
-    /// Read from one node, which works without a quorum but may be out of date
+    /// Read from one node; works without a quorum, but the data may be stale
     #[arg(long)]
     pub(crate) local: bool,
 }

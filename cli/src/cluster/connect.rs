@@ -81,7 +81,7 @@ impl Connection {
     pub(crate) fn endpoints_of(&self, members: &Members) -> Vec<String> {
         let recorded: Vec<String> =
             members.members.iter().map(|member| member.client_endpoint.clone()).collect();
-        // A restored node records its address a moment after its start.
+        // A restored node records its address only shortly after it starts. Until then, use the given endpoints.
         if recorded.contains(&String::new()) { self.endpoints.clone() } else { recorded }
     }
 

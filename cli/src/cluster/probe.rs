@@ -26,7 +26,7 @@ pub(crate) const NODE_WITHIN: Duration = Duration::from_millis(700);
 const FAR_WITHIN: Duration = Duration::from_secs(2);
 /// Upper limit on all timeouts, however slow the answers were.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The latency that the timeouts for nearby nodes already allow for.
+/// The latency that is already included in the timeouts for nearby nodes.
 const NEAR: Duration = Duration::from_millis(100);
 /// A first call takes three round trips: TCP, TLS, and the call.
 const ROUND_TRIPS: u32 = 3;
@@ -200,7 +200,7 @@ impl Probe {
             Question::Health => Reply::Health(match cluster.health(&endpoint).await {
                 Ok(health) => Some(health),
                 Err(Error::Refused { code: Code::Unimplemented, .. }) => Some(Default::default()),
-                // The error is reported through the status request to the same node.
+                // Ignore the error, because the status request to the same node reports it.
                 Err(_) => None,
             }),
         };
@@ -246,7 +246,7 @@ fn wait(
 }
 
 /// Finds the leader among the nodes that answered: the node that claims to lead in the latest term. A newly elected
-/// node briefly reports its predecessor as the leader, and does not count until it reports itself.
+/// node briefly reports its predecessor as the leader, and is ignored until it reports itself as leader.
 pub(crate) fn leader(seen: &[NodeStatus]) -> Option<&NodeStatus> {
     let leads = |s: &&NodeStatus| s.role == Role::Leader && s.header.leader_id == s.header.node_id;
     seen.iter().filter(leads).max_by_key(|s| s.header.term)

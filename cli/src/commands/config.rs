@@ -20,7 +20,7 @@ pub(crate) struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigVerb {
-    /// Print the settings of a node; takes the flags of serve
+    /// Print a node's settings; accepts the same flags as holdfast serve
     Show {
         /// Also print the origin of each setting: flag, environment, file or default
         #[arg(long)]
@@ -58,7 +58,7 @@ enum Origin {
     Environment(String),
     /// The path of the file.
     File(String),
-    /// The setting from which it takes its host.
+    /// The key of the setting that supplies this setting's host.
     Follows(&'static str),
     Default,
 }
@@ -77,7 +77,7 @@ fn shown(serve: &ServeArgs, matches: &ArgMatches) -> Outcome<Vec<Shown>> {
     let file = config_file::of(serve.config.as_deref())?;
     let file_keys = file.keys();
     let config = settle(serve, file)?;
-    // Only the matches know where each value came from.
+    // Only clap's `ArgMatches` record where each value came from.
     let matches = matches.subcommand().and_then(|(_, config)| config.subcommand());
     let (_, matches) = matches.ok_or_else(|| Failure::bug("config show is no subcommand"))?;
     let path = serve.config.as_ref().map(|path| path.display().to_string()).unwrap_or_default();

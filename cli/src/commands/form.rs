@@ -15,7 +15,7 @@ pub(crate) struct FormArgs {
     /// Configuration file (TOML) that the node will start with
     #[arg(long, env = "HOLDFAST_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Data directory of the node, empty; created if it does not exist
+    /// Empty data directory for the node; created if it does not exist
     #[arg(long, env = "HOLDFAST_DATA_DIR", value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Id of the node [default: 1]

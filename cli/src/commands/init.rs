@@ -1,6 +1,6 @@
-//! `holdfast init`: asks nodes with a seed to found their cluster, and retries until the timeout.
+//! `holdfast init`: asks nodes with a seed to create their cluster, and retries until the timeout.
 //!
-//! The node that is asked runs the protocol (decision 26), because the caller may be unable to reach the listed names.
+//! The receiving node runs the protocol (decision 26), because the caller may be unable to reach the other nodes.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ pub(crate) async fn run(args: &InitArgs, output: Output) -> Outcome<Exit> {
     let text = if founded.is_empty() {
         format!("Cluster {cluster_id} exists already; nothing was changed.")
     } else {
-        // The nodes get some time to join, even if the last of them has only just started.
+        // Allow time for joining, even if the last node started just before the timeout.
         let deadline = (began + args.timeout).max(Instant::now() + ATTEMPT_MAX);
         await_voters(&endpoints, &cluster_id, &founded, deadline).await?;
         let (nodes, took) = (counted(founded.len(), "node"), human(began.elapsed()));
@@ -121,7 +121,7 @@ fn failure(errors: &[Error]) -> Failure {
     }
 }
 
-/// Waits until the new cluster has a voter for each of its names.
+/// Waits until every listed node name belongs to a voter of the new cluster.
 async fn await_voters(
     endpoints: &[String],
     cluster_id: &str,
@@ -130,7 +130,7 @@ async fn await_voters(
 ) -> Outcome<()> {
     let (client, mut missing) = (credential::client(ClientConfig::new(endpoints)), names.to_vec());
     loop {
-        // It fails until the node that is asked has joined.
+        // This call fails until the node that receives it has joined.
         if let Ok(list) = client.cluster().members().await {
             missing.retain(|name| {
                 !list.members.iter().any(|it| it.voter && it.client_endpoint == *name)

@@ -17,10 +17,10 @@ use crate::serve::{self, ServeArgs, config_file};
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// The word hfj1_… that holdfast members invite printed, or - to read it from standard input
+    /// The join line (hfj1_…) printed by holdfast members invite; - reads stdin
     #[arg(conflicts_with_all = ["form", "insecure_network"])]
     pub(crate) line: String,
-    /// Exit when the cluster has accepted the node; a service then starts it with holdfast serve
+    /// Exit once the cluster has accepted the node, so that a service can start it with holdfast serve
     #[arg(long)]
     pub(crate) no_start: bool,
     #[command(flatten)]
@@ -48,7 +48,7 @@ pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
     let line = JoinLine::decode(&text).ok_or_else(mistyped)?;
     let (mut serve, mut file) =
         (args.serve.clone(), config_file::of(args.serve.config.as_deref())?);
-    // The join line admits the node, even if the settings name a seed.
+    // Ignore any configured seed, because the join line admits the node.
     (serve.seed, file.seed) = (None, None);
     serve.join.extend(line.endpoints.iter().cloned());
     serve.client_addr = serve.client_addr.or(file.client_addr).or_else(|| towards(&line.endpoints));
@@ -57,7 +57,7 @@ pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
     serve::run_with(&serve, file, access)
 }
 
-/// Replaces this process with `holdfast join -`, because every user can read the arguments of a running node.
+/// Re-executes as `holdfast join -` to hide the join line, because every user can read a process's arguments.
 fn restart_without(argument: &str, line: &JoinLine) -> io::Result<std::convert::Infallible> {
     let mut input = std::fs::File::from(memfd_create("join", MemfdFlags::CLOEXEC)?);
     input.write_all(line.encode().as_bytes())?;

@@ -20,7 +20,7 @@ pub(crate) struct MasterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MasterVerb {
-    /// List the masters, with the layout, schedulers and last take-over of Buildbot masters
+    /// List the masters; for Buildbot masters, also show the layout, schedulers and last take-over
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
@@ -29,14 +29,14 @@ pub(crate) enum MasterVerb {
     /// Show a master and its change sources
     #[command(visible_alias = "get")]
     Show {
-        /// Its name
+        /// Name of the master
         name: String,
         #[command(flatten)]
         read: ReadArgs,
     },
     /// End the lease of a master and free its change sources at once
     Expire {
-        /// Its name
+        /// Name of the master
         name: String,
     },
 }
@@ -114,7 +114,7 @@ fn show_text(master: &Master, report: &MasterReport, owned: &[ChangeSource]) -> 
     lines.join("\n")
 }
 
-/// Marks a master inactive, which frees all that it owns in the same step.
+/// Marks a master inactive, and frees everything it owns in the same step.
 async fn expire(connection: &Connection, name: &str, output: Output) -> Outcome<()> {
     let master = find(connection, name).await?;
     let masters = connection.client.masters();
@@ -143,7 +143,7 @@ async fn find(connection: &Connection, name: &str) -> Outcome<Master> {
     })
 }
 
-/// `alive` under a lease, `active` without one (marked by hand), else `inactive`.
+/// `alive` if the master has a lease, `active` if it was marked active by hand without a lease, else `inactive`.
 fn state(master: &Master) -> &'static str {
     match (master.lease, master.active) {
         (Some(_), _) => "alive",

@@ -41,7 +41,7 @@ pub(crate) enum ObjectVerb {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Replace an object, or one that was removed, by a file
+    /// Replace an object with the contents of a file, even if the object was removed
     Replace {
         /// Id of the object
         id: Id,
@@ -50,7 +50,7 @@ pub(crate) enum ObjectVerb {
         #[command(flatten)]
         about: AboutArgs,
     },
-    /// Remove objects; removing a missing one is no error
+    /// Remove objects; a missing object is not an error
     #[command(visible_aliases = ["rm", "del", "delete"])]
     Remove {
         /// Ids of the objects
@@ -81,10 +81,10 @@ impl ObjectVerb {
 /// The class and metadata of an object.
 #[derive(Debug, Args)]
 pub(crate) struct AboutArgs {
-    /// Class
+    /// Class of the object
     #[arg(long, default_value = "file")]
     pub(crate) class: String,
-    /// Metadata to find it by; repeatable
+    /// Metadata that object list can filter by; repeatable
     #[arg(long = "meta", value_name = "NAME=VALUE")]
     pub(crate) metadata: Vec<MetadataEntry>,
 }

@@ -31,8 +31,8 @@ pub(crate) struct StatusArgs {
     /// Refresh every second
     #[arg(short, long)]
     pub(crate) watch: bool,
-    /// Namespace of the Buildbot masters and polls that are shown [default: the only one of the
-    /// credential, else default]
+    /// Show the Buildbot masters and polls of this namespace [default: the credential's namespace if it has only one,
+    /// else "default"]
     #[arg(long, env = "HOLDFAST_NAMESPACE", default_value = "", hide_default_value = true)]
     pub(crate) namespace: String,
 }
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     }
 }
 
-/// The weakest protection among the nodes that answer. Older releases do not report theirs.
+/// The weakest protection among the nodes that answer. Older releases do not report their protection.
 pub(super) async fn security(probe: &Probe, assessment: &Assessment) -> Security {
     let mut asked = tokio::task::JoinSet::new();
     for endpoint in &assessment.answering {
@@ -105,7 +105,7 @@ fn with_security(mut json: Value, security: Security) -> Value {
     json
 }
 
-/// What Buildbot's masters report; `None` if no node answers in time. It never changes the verdict or the exit code.
+/// What Buildbot's masters report; `None` if no node answers in time. Never affects the verdict or the exit code.
 async fn plugin_report(probe: &Probe, assessment: &Assessment, namespace: &str) -> Option<Report> {
     // Skip the unresponsive nodes, which would delay the verdict again.
     let client = probe.client(&assessment.answering).with_namespace(namespace).with_local_reads();
@@ -136,8 +136,7 @@ async fn network_rules(args: &StatusArgs) -> Option<Rules> {
     network::rules(&places, &cluster).await
 }
 
-/// Adjusts the error for a cluster that cannot write because it was partitioned on purpose, which needs a different
-/// remedy.
+/// Adds the local network's cuts and delays, if any, to the error, and suggests `holdfast local heal` as the remedy.
 fn with_condition(failure: Failure, condition: Option<String>) -> Failure {
     let Some(condition) = condition else { return failure };
     failure
@@ -165,7 +164,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
                     Some(failure) => failure.to_text(),
                     None => text(&assessment),
                 };
-                // Both texts are escaped.
+                // `print_styled` does not escape, but `text` is already escaped.
                 print_styled(&format!("{}{text}", if redraws { CLEAR } else { "" }));
                 security_line(security).iter().for_each(|line| print_line(line));
                 plugin_lines(report.as_ref())

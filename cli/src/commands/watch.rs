@@ -1,8 +1,8 @@
 //! `holdfast watch` and `holdfast state watch`: print one line for each change, until interrupted.
 //!
 //! Every change has a path: `state/CLASS/OBJECT/KEY`, `changesource/NAME`, `master/NAME`, `stm/KEY` or `object/ID`. A
-//! watch shows the changes whose paths start with a prefix. The cluster filters only by kind. The rest is filtered
-//! here, because events identify objects by id.
+//! watch shows the changes whose paths start with a prefix. The cluster filters only by kind. This module matches the
+//! rest of the path, because events identify objects by id, not by name.
 //!
 //! Locks, `lock/NAME`, are shown only if the prefix asks for them, because scripts that read all changes may not expect
 //! such lines.
@@ -28,8 +28,8 @@ const LOCK: &str = "lock/";
 pub(crate) struct WatchArgs {
     #[command(flatten)]
     pub(crate) call: CallArgs,
-    /// Only paths with this prefix: state/CLASS/OBJECT/KEY, changesource/NAME, master/NAME, stm/KEY, object/ID
-    /// or lock/NAME [default: all but locks]
+    /// Only paths with this prefix: state/CLASS/OBJECT/KEY, changesource/NAME, master/NAME, stm/KEY, object/ID or
+    /// lock/NAME [default: everything except locks]
     pub(crate) prefix: Option<String>,
     /// Start at this revision instead of now
     #[arg(long, value_name = "N")]

@@ -180,7 +180,7 @@ impl Destination {
 
 /// Content being written. Dropping the draft leaves a regular file unchanged.
 pub(crate) struct Draft<'a> {
-    // The file is closed before its directory is removed.
+    // Declared first, so that the file is closed before its directory is removed.
     file: File,
     aside: Option<(PathBuf, Scratch)>,
     destination: &'a Destination,
@@ -266,7 +266,7 @@ fn dir_of(file: &Path) -> &Path {
     file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Some file systems report a full disk only here. Pipes and devices have nothing to sync.
+/// Syncs a regular file, which is when some file systems first report a full disk. Skips pipes and devices.
 fn sync(file: &File) -> io::Result<()> {
     if file.metadata()?.is_file() { file.sync_all() } else { Ok(()) }
 }

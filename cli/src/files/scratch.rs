@@ -31,7 +31,7 @@ impl Scratch {
     }
 
     pub(crate) fn create(parent: &Path) -> io::Result<Scratch> {
-        // A directory that cannot be listed may still be writable.
+        // Ignore errors, because a directory that cannot be listed may still be writable.
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
             let owner = || File::options().write(true).open(entry.path().join(OWNER));
             if entry.file_name().to_string_lossy().starts_with(PREFIX)
@@ -44,8 +44,8 @@ impl Scratch {
         let private = Permissions::from_mode(0o700);
         let dir =
             tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
-        // The lock file gets its final name only once it is locked. So on a file system without locks, other processes
-        // never remove the directory.
+        // Rename the lock file to its final name only once it is locked. On a file system without locks, other
+        // processes then find no lock file and never remove the directory.
         let unnamed = dir.path().join("unlocked");
         let owner = File::create(&unnamed)?;
         if owner.try_lock().is_ok() {

@@ -20,8 +20,8 @@ pub(crate) fn one_line(text: &str) -> String {
 pub(crate) fn json(text: &str) -> String {
     let mut json = String::with_capacity(text.len());
     for c in text.chars() {
-        // Control characters below U+0020 can occur only between values. Any other control character fits into four hex
-        // digits.
+        // In JSON, raw control characters below U+0020 can only be whitespace between values, so they are kept. Every
+        // other control character fits a four-digit escape.
         match c > ' ' && is_control(c) {
             true => json += &format!("\\u{:04x}", u32::from(c)),
             false => json.push(c),

@@ -37,12 +37,12 @@ static IS_NODE: AtomicBool = AtomicBool::new(false);
 /// The values of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object.
     Json,
-    /// JSON on one line; lists and streams print one object a line.
+    /// JSON on one line; lists and streams print one object per line.
     Jsonl,
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn bytes_text(bytes: &[u8]) -> String {
     }
 }
 
-/// Like [`bytes_text`], with line breaks and tabs as blanks. That keeps the meaning of a JSON text.
+/// Like [`bytes_text`], but replaces line breaks and tabs with spaces, which does not change the meaning of JSON.
 pub(crate) fn bytes_line(bytes: &[u8]) -> String {
     one_line(&bytes_text(bytes).replace(['\n', '\r', '\t'], " "))
 }
@@ -225,7 +225,7 @@ fn write(bytes: &[u8]) {
     leave_if_unwritten(stdout.write_all(bytes).and_then(|()| stdout.flush()));
 }
 
-/// Exits if the answer could not be written, silently if the reader has exited (`| head`). A node keeps running.
+/// Exits if the answer could not be written, unless this process is a node. A closed pipe (`| head`) prints no error.
 fn leave_if_unwritten(written: io::Result<()>) {
     let Err(error) = written else { return };
     if is_node() {
@@ -242,7 +242,7 @@ fn leave_if_unwritten(written: io::Result<()>) {
 
 #[cfg(test)]
 mod tests {
-    //! The shape of answers that scripts rely on.
+    //! Tests of the answer formats that scripts rely on.
     use super::*;
 
     #[test]

@@ -17,7 +17,7 @@ Logging:
 #[derive(Debug, Default, Clone, Args)]
 #[command(after_help = LOG_HELP)]
 pub(crate) struct ServeArgs {
-    /// Configuration file (TOML); keys are these flags with underscores; - reads stdin
+    /// Configuration file (TOML); keys are the flag names with underscores; - reads stdin
     #[arg(long, env = "HOLDFAST_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Data directory of this node
@@ -29,44 +29,44 @@ pub(crate) struct ServeArgs {
     /// Address to serve other nodes on [default: port 7481 at the client address]
     #[arg(long, env = "HOLDFAST_PEER_ADDR", value_name = "IP:PORT")]
     pub(crate) peer_addr: Option<SocketAddr>,
-    /// Address that clients connect to [default: the client address; with a seed, the entry of join that
-    /// has this machine's host name]
+    /// Address that clients connect to [default: the client address; with a seed, the --join entry that matches this
+    /// machine's host name]
     #[arg(long, env = "HOLDFAST_ADVERTISE_CLIENT", value_name = "HOST:PORT")]
     pub(crate) advertise_client: Option<String>,
-    /// Address that other nodes connect to [default: the peer port at the host of advertise-client, or
-    /// the peer address]
+    /// Address that other nodes connect to [default: the peer port at the host of --advertise-client, else the peer
+    /// address]
     #[arg(long, env = "HOLDFAST_ADVERTISE_PEER", value_name = "HOST:PORT")]
     pub(crate) advertise_peer: Option<String>,
-    /// Further names of this node for HTTP clients, such as that of a proxy; its certificate lists them too
+    /// Extra host names that HTTP clients may use, such as a proxy's; also listed in the node's certificate
     #[arg(long, env = "HOLDFAST_ALLOW_HOST", value_delimiter = ',', value_name = "HOST,…")]
     pub(crate) allow_host: Vec<String>,
     /// Source address of connections to other nodes [default: chosen by the system]
     #[arg(long, env = "HOLDFAST_PEER_SOURCE_ADDR", value_name = "IP")]
     pub(crate) peer_source_addr: Option<IpAddr>,
-    /// Id of this node [default: that of its directory, or chosen by the cluster]
+    /// Id of this node [default: the id stored in the data directory, else chosen by the cluster]
     #[arg(long, env = "HOLDFAST_NODE_ID", value_name = "N")]
     pub(crate) node_id: Option<u64>,
-    /// Form a new cluster if the data directory is empty. Not for unit files; use holdfast form
+    /// Form a new cluster if the data directory is empty. For a service, run holdfast form once instead
     #[arg(long, conflicts_with = "join")]
     pub(crate) form: bool,
     /// Client endpoints of the cluster to join; ignored once the node has joined
     #[arg(long, env = "HOLDFAST_JOIN", value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) join: Vec<String>,
-    /// Seed file from holdfast trust new; join then lists all nodes, and an empty node waits for holdfast init
+    /// Seed file from holdfast trust new; --join must then list all nodes, and an empty node waits for holdfast init
     #[arg(long, env = "HOLDFAST_SEED", value_name = "FILE")]
     pub(crate) seed: Option<PathBuf>,
-    /// Secure a new cluster even on loopback; beyond loopback that is the default
+    /// Use TLS and credentials for a new cluster even on loopback; on other addresses this is the default
     #[arg(long, conflicts_with = "insecure_network")]
     pub(crate) secure: bool,
-    /// Use no TLS and no credentials beyond loopback; the data directory remembers it
+    /// Run without TLS and credentials even on non-loopback addresses; the choice is saved in the data directory
     #[arg(long, env = "HOLDFAST_INSECURE_NETWORK")]
     #[arg(action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
     pub(crate) insecure_network: bool,
-    /// Add an admin and write admin.credential in the data directory, if all admins' files are lost
+    /// Add an admin and write admin.credential to the data directory; use if all admin credentials are lost
     #[arg(long)]
     pub(crate) new_admin: bool,
-    /// Confirm that the data directory was copied here on purpose. If the unmoved voters are no majority, the
-    /// nodes wait for all voters and continue as a new cluster, without leases
+    /// Confirm that the data directory was copied here on purpose. If half or more of the voters were copied, the nodes
+    /// wait for all voters and then continue as a new cluster, dropping all leases
     #[arg(long)]
     pub(crate) moved: bool,
     /// Heartbeat interval of the leader, in milliseconds [default: 50]
@@ -78,16 +78,16 @@ pub(crate) struct ServeArgs {
     /// Maximum election timeout, in milliseconds [default: 300]
     #[arg(long, env = "HOLDFAST_ELECTION_MAX_MS", value_name = "MS")]
     pub(crate) election_max_ms: Option<u64>,
-    /// Log entries between two snapshots
+    /// Number of log entries between snapshots
     #[arg(long, env = "HOLDFAST_SNAPSHOT_EVERY_ENTRIES", value_name = "N")]
     pub(crate) snapshot_every_entries: Option<u64>,
-    /// Log entries kept after a snapshot, for nodes that were away
+    /// Number of log entries kept after a snapshot, so that lagging nodes can catch up
     #[arg(long, env = "HOLDFAST_LOG_KEEP_ENTRIES", value_name = "N")]
     pub(crate) log_keep_entries: Option<u64>,
     /// Maximum size of the state, in bytes; growth beyond it is refused [default: 2147483648, less under a memory limit]
     #[arg(long, env = "HOLDFAST_QUOTA_BYTES", value_name = "N")]
     pub(crate) quota_bytes: Option<u64>,
-    /// Minimum free disk space, in bytes; growth is refused below it [default: 268435456]
+    /// Minimum free disk space, in bytes; below this, writes that add data are refused [default: 268435456]
     #[arg(long, env = "HOLDFAST_DISK_FLOOR_BYTES", value_name = "N")]
     pub(crate) disk_floor_bytes: Option<u64>,
     /// Format of the log on stderr [default: text]

@@ -18,7 +18,7 @@ pub(crate) fn runtime(builder: &mut Builder) -> Outcome<Runtime> {
 }
 
 /// Raises the limit of open files to the hard limit, and returns the limit in force (`None` if unlimited). Each
-/// connection needs a descriptor, and the usual soft limit is meant for programs that call `select`.
+/// connection needs a descriptor, and the usual soft limit is low only for the sake of programs that call `select`.
 pub(crate) fn raise_descriptor_limit() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_or(current, |()| maximum)

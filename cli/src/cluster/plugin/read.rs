@@ -1,8 +1,8 @@
 //! Reads the plug-in's records from the cluster.
 //!
 //! Records are looked up by name, many at a time. A search is needed only for a change source that uses the shared
-//! layout and that no master lists. An example is a source that its master gave up because the poll hangs. Objects
-//! cannot be listed by class, so the search stops after a fixed number of pages.
+//! layout and is not listed by any master. An example is a source that its master gave up because the poll hangs.
+//! Objects cannot be listed by class, so the search stops after a fixed number of pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -97,7 +97,7 @@ async fn find_polls(
         .await
 }
 
-/// Returns the names of the change sources whose polls are recorded in a stored object.
+/// Searches the objects for poll records, and returns the names of their change sources.
 async fn search_polls(client: &Client, pages_max: usize) -> Result<Vec<String>, Error> {
     let (mut names, mut after) = (Vec::new(), 0);
     for _ in 0..pages_max {

@@ -1,7 +1,7 @@
 //! Converts verdicts to errors: no quorum, unreachable, or two clusters.
 //!
-//! Invariant: the help mentions lost disks, and thus `recover`, in only two cases:
-//! - Moved nodes are waiting.
+//! Invariant: an error's help mentions lost disks and `recover` in only two cases:
+//! - Nodes that were started with `--moved` are waiting for the other voters.
 //! - A majority of voters answers neither the caller nor the node that gave the verdict. In addition, the caller
 //!   reaches that node at the node's own address.
 
@@ -51,7 +51,7 @@ impl Assessment {
             )
     }
 
-    /// The error for nodes that answer but know no members, not even themselves.
+    /// The error for nodes that answer but have an empty member list.
     fn heard_from_nobody(&self) -> Failure {
         let answering = self.nodes.iter().filter(|node| node.status.is_some());
         let answering: Vec<String> =
@@ -71,7 +71,7 @@ impl Assessment {
         Failure::new(Code::NoQuorum, outage.what).cause(outage.cause).help(outage.help)
     }
 
-    /// Returns a reason, if there is one, why the missing voters may have a quorum that the caller cannot see.
+    /// Returns a reason, if any, to suspect that the missing voters have a quorum out of the caller's reach.
     fn doubt(&self) -> Option<String> {
         let known = self.reference.as_ref()?;
         let (id, leader) = (known.header.node_id, known.header.leader_id);

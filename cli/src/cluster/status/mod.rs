@@ -295,7 +295,7 @@ impl Assessment {
     /// Adopts a node's verdict.
     fn adopt(&mut self, judge: u64, health: &ClusterHealth) {
         for node in &mut self.nodes {
-            // A member that joined between two answers keeps the state that the caller saw.
+            // A member that joined between the verdict and the status answer keeps the state that the caller saw.
             let Some(member) = health.members.iter().find(|m| Some(m.node_id) == node.id) else {
                 continue;
             };
@@ -307,7 +307,7 @@ impl Assessment {
             // The verdict is based on this report, so show the alarms from this report too.
             node.report = member.report.clone().or(node.report.take());
         }
-        // The judging node cannot know of a slow disk on a member that sends no report.
+        // The node that gave the verdict cannot see slow disks on voters that send no report, so subtract them here.
         let is_unknown = |v: &&NodeView| v.report.is_none() && v.state == State::Sound;
         let slow = self.voters().filter(is_unknown).filter(|v| v.has_slow_disk()).count();
         self.can_lose = (health.can_lose as usize).saturating_sub(slow);
@@ -323,7 +323,7 @@ impl Assessment {
 
     /// Whether the verdict is final, so that polling again is unlikely to improve it.
     fn is_settled(&self) -> bool {
-        // The leader needs a heartbeat to notice that a node has died.
+        // A failing link may mean a dead node that the leader will notice only at its next heartbeat.
         let fails = |node: &NodeView| {
             self.links().any(|(_, link)| link.failing && Some(link.node_id) == node.id)
         };

@@ -1,4 +1,4 @@
-//! Fake clusters for unit tests, as described by nodes that give verdicts.
+//! Fake clusters for unit tests. Their nodes are recent enough to give verdicts.
 
 use holdfast_client::health::{
     ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Verdict,

@@ -168,7 +168,7 @@ fn lost_disks_are_mentioned_only_if_the_majority_is_away() {
     let said = plain(&assess(&tunnel));
     assert!(said.contains("n1 answers through a proxy") && !said.contains("disks"), "{said}");
 
-    // The judging node reaches n3, but the caller does not.
+    // The node that gives the verdict reaches n3, but the caller does not.
     scene.member(3).state = MemberState::NotReady.into();
     assert_eq!(scene.health.verdict(), health::Verdict::NoQuorum);
     let said = plain(&scene.assess());

@@ -20,14 +20,14 @@ pub(crate) enum GroupVerb {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Add a change source to a group; exit 1 unless both are free
+    /// Add a change source to a group; exit 1 if the source or the group has an owner
     Join {
         /// The change source; created if it does not exist
         name: String,
         /// The group; created if it does not exist
         group: String,
     },
-    /// Remove a change source from its group; exit 1 unless it is free
+    /// Remove a change source from its group; exit 1 if it has an owner
     Leave {
         /// The change source
         name: String,
@@ -119,7 +119,7 @@ fn say(output: Output, text: &str, name: &str, group: Option<&str>, changed: boo
     });
 }
 
-/// Adds the current owner to the error, if ownership caused the failure and still lasts.
+/// Adds the owner to the error, if the call failed because of an owner that still holds its claim.
 async fn with_owner(
     connection: &Connection,
     name: &str,

@@ -18,8 +18,8 @@ use crate::words::parse_duration;
 use claim::{claim, owner_cells, release, source_json};
 use group::GroupVerb;
 
-/// The JSON member for change sources of masters that share a database. They are listed separately because they have no
-/// id or fence, which programs expect in each row of `changesources`.
+/// The JSON member for change sources of masters that share a database. These sources are listed separately because
+/// they lack the id and fence that programs expect in each row of `changesources`.
 const SHARED_MEMBER: &str = "shared_changesources";
 
 #[derive(Debug, Args)]
@@ -41,10 +41,10 @@ pub(crate) enum ChangesourceVerb {
         /// Only change sources that have an owner
         #[arg(long, conflicts_with = "free")]
         owned: bool,
-        /// Only free change sources
+        /// Only change sources that have no owner
         #[arg(long)]
         free: bool,
-        /// Only change sources of masters that share a database; -o jsonl lists them only with this flag
+        /// Only change sources of masters that share a database; -o jsonl omits them without this flag
         #[arg(long)]
         shared: bool,
         #[command(flatten)]
@@ -57,8 +57,7 @@ pub(crate) enum ChangesourceVerb {
         /// The new owner; created if it does not exist
         #[arg(long = "as", value_name = "MASTER")]
         master: String,
-        /// Let the claim expire after this time [default: it stays until it is released or the master is
-        /// expired]
+        /// Let the claim expire after this time [default: keep it until it is released or its master is expired]
         #[arg(long, value_parser = parse_duration)]
         ttl: Option<Duration>,
     },
@@ -66,18 +65,18 @@ pub(crate) enum ChangesourceVerb {
     Release {
         /// The change source
         name: String,
-        /// Only if it is still owned under this fence; exit 1 otherwise
+        /// Release only if the current claim has this fence; exit 1 otherwise
         #[arg(long, value_name = "N")]
         fence: Option<u64>,
     },
-    /// Move a change source to a live master that waits for it; exit 1 if the master does not
+    /// Move a change source to a live master; exit 1 if that master is not waiting for it
     Move {
         /// The change source
         name: String,
         /// The new owner, a live master
         master: String,
     },
-    /// Manage groups, whose change sources always have one owner
+    /// Manage groups of change sources that are always owned together
     Group {
         #[command(subcommand)]
         verb: GroupVerb,
@@ -88,7 +87,7 @@ pub(crate) enum ChangesourceVerb {
 #[derive(Debug, Clone, Copy)]
 struct Filter<'a> {
     master: Option<&'a str>,
-    /// Only those with an owner, or only those without one.
+    /// `Some(true)` selects the owned change sources, and `Some(false)` the free ones.
     is_owned: Option<bool>,
     is_shared_only: bool,
 }
@@ -167,7 +166,7 @@ async fn list(connection: &Connection, filter: Filter<'_>, output: Output) -> Ou
 /// The table of `list`, and the warnings about its rows.
 fn list_text(found: &[Recorded<'_>], shared: &[&SourceReport]) -> (Table, Vec<String>) {
     let mut listed = Vec::new();
-    // After a move to a shared database, the cluster keeps a free record of a source that runs there.
+    // Skip sources that have moved to a shared database. The cluster still has an unowned record for each.
     for (source, report) in found.iter().filter(|(_, r)| !r.is_some_and(|r| r.is_shared)) {
         let [owner, fence, left] = owner_cells(source.claimant.as_ref());
         let group = or_dash(source.group.as_ref());

@@ -37,7 +37,7 @@ pub(super) struct Written {
 }
 
 impl CredentialFormat {
-    /// The file name for a credential. It never escapes the directory, even before the cluster has validated the name.
+    /// The file name for a credential. The path cannot escape its directory, even if `name` is not yet validated.
     pub(super) fn file_name(self, name: &str) -> PathBuf {
         let extension = match self {
             CredentialFormat::Holdfast => "credential",
@@ -47,7 +47,7 @@ impl CredentialFormat {
         format!("{}.{extension}", name.replace('/', "_")).into()
     }
 
-    /// Writes a credential to `path`. The CA goes beside it, or for a stream into the working directory.
+    /// Writes a credential to `path`, and the CA next to it. For a stream, the CA goes in the working directory.
     pub(super) fn write(
         self,
         file: &CredentialFile,
@@ -89,7 +89,7 @@ impl Written {
         if input::is_dash(path) { "stdout".to_owned() } else { shell::path(path) }
     }
 
-    /// Removes the files if the cluster has certainly not accepted the credential.
+    /// Removes the files if it is certain that the cluster did not accept the credential.
     pub(super) fn take_back(&self, failure: Failure) -> Failure {
         if failure.code == Code::OutcomeUnknown {
             return failure.help(match self.format {
@@ -151,7 +151,7 @@ pub(crate) fn refuse_existing(path: &Path) -> Outcome<()> {
 
 pub(super) fn remove(paths: &[impl AsRef<Path>]) {
     for path in paths {
-        // A leftover file is useless, and the next attempt will report it.
+        // Ignore a failure: the leftover file grants no access, and the next attempt will report it.
         let _useless = std::fs::remove_file(path);
     }
 }
@@ -186,8 +186,8 @@ fn curl(file: &CredentialFile, ca: &Path) -> Vec<u8> {
     text
 }
 
-/// Prometheus resolves relative paths against its configuration file. The cluster's server name is valid for nodes of
-/// every release.
+/// Builds a scrape job. The CA path is relative, because Prometheus resolves it against the configuration file. The job
+/// uses the cluster's TLS server name, which is valid for nodes of every release.
 fn prometheus(file: &CredentialFile, ca_name: &str) -> Vec<u8> {
     // JSON is valid YAML.
     let (token, ca, targets) = (json!(file.token), json!(ca_name), json!(file.endpoints));

@@ -1,7 +1,7 @@
 //! `holdfast clients`: the credentials of a secured cluster.
 //!
-//! Invariant: a credential file is written before the cluster learns of its token, and is kept unless the cluster has
-//! certainly not accepted it. A lost answer therefore never loses a credential.
+//! Invariant: a credential file is written before its token is sent to the cluster. The file is removed only if it is
+//! certain that the cluster did not accept the token. A lost answer therefore never loses a credential.
 
 pub(super) mod format;
 
@@ -29,71 +29,72 @@ pub(crate) struct ClientsArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientsVerb {
-    /// Add a credential and write its file; --namespace takes a list with commas
+    /// Add a credential and write its file; --namespace takes a comma-separated list
     Add(NewClient),
     /// List the credentials
     #[command(visible_alias = "ls")]
     List,
-    /// Give a credential a new file; the old one works until --finish, and running programs keep their leases
+    /// Issue a new file for a credential; the old file works until --finish, and running programs keep their leases
     Rotate {
-        /// Its name
+        /// Name of the credential
         name: String,
-        /// The program that the file is for
+        /// The program that will read the file
         #[arg(long, default_value = "holdfast")]
         format: CredentialFormat,
-        /// The file to write, which must not exist; - writes to stdout [default: NAME.new.credential, or as the
-        /// format says]
+        /// The file to write, which must not exist; - writes to stdout [default: NAME.new.credential; the extension
+        /// depends on --format]
         #[arg(long)]
         file: Option<PathBuf>,
-        /// End all files of the credential but the newest
+        /// Finish the rotation: revoke all of the credential's files except the newest
         #[arg(long, conflicts_with_all = ["file", "format"])]
         finish: bool,
     },
-    /// Write an existing credential file as a configuration for another program; needs no cluster
+    /// Convert a credential file to another program's configuration format; works offline
     Convert {
         /// The credential file; - reads stdin
         #[arg(value_name = "CREDENTIAL")]
         source: PathBuf,
-        /// The program that the new file is for
+        /// The program that will read the new file
         #[arg(long)]
         format: CredentialFormat,
-        /// The file to write, which must not exist; - writes to stdout [default: as the format says]
+        /// The file to write, which must not exist; - writes to stdout [default: depends on --format]
         #[arg(long)]
         file: Option<PathBuf>,
     },
     /// Remove a credential and close its connections
     #[command(visible_aliases = ["rm", "del", "delete"])]
     Remove {
-        /// Its name
+        /// Name of the credential
         name: String,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NewClient {
-    /// Its name, for lists and the audit log
+    /// Name of the credential, shown in lists and the audit log
     pub(crate) name: String,
-    /// What it may do; monitor is the default with --format prometheus
+    /// What the credential may do; defaults to monitor with --format prometheus
     #[arg(long, default_value = "client", default_value_if("format", "prometheus", "monitor"))]
     pub(crate) role: RoleName,
-    /// The client may only read
+    /// Allow only reads
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// The program that the file is for
+    /// The program that will read the file
     #[arg(long, default_value = "holdfast")]
     pub(crate) format: CredentialFormat,
-    /// The file to write, which must not exist; - writes to stdout [default: NAME.credential, or as the format says]
+    /// The file to write, which must not exist; - writes to stdout [default: NAME.credential; the extension depends on
+    /// --format]
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RoleName {
-    /// Use the data in its namespaces
+    /// Access the data in the credential's namespaces
     Client,
     /// Read status and metrics
     Monitor,
-    /// Everything
+    /// Full access
     Admin,
 }
 
@@ -261,7 +262,7 @@ pub(super) fn file_of(
     file
 }
 
-/// The credential of this command. A cluster that has answered without one is not secured.
+/// Returns this command's credential. If there is none and the cluster answered anyway, the cluster is not secured.
 pub(super) fn own() -> Outcome<&'static CredentialFile> {
     credential::chosen().map(|chosen| chosen.file()).ok_or_else(|| {
         Failure::new(Code::Refused, "this cluster is not secured, so it has no credentials")

@@ -35,54 +35,54 @@ pub(crate) struct LockArgs {
     /// Name of the lock
     #[arg(required = true)]
     pub(crate) name: Option<String>,
-    /// What others see of this holder in lock show [default: the name of the command]
+    /// Label for this holder in holdfast lock show [default: the name of the command]
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
-    /// How long the lock stays taken if this machine dies
+    /// How long the lock stays held if this machine dies
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub(crate) ttl: Duration,
-    /// How long it stays taken if the connection of this process breaks; 500ms to --ttl [default: --ttl]
+    /// How long the lock stays held if this process loses its connection; from 500ms to --ttl [default: --ttl]
     #[arg(long, value_parser = parse_duration)]
     grace: Option<Duration>,
     /// Hold the lock together with other shared holders
     #[arg(short, long, help_heading = SHARING, conflicts_with_all = ["slots", "slot_names"])]
     pub(crate) shared: bool,
-    /// Hold the lock alone; the default without --capacity or slots
+    /// Hold the lock exclusively; the default unless a capacity or slots are given
     #[arg(short = 'x', short_alias = 'e', long, help_heading = SHARING)]
     #[arg(conflicts_with_all = ["shared", "weight", "slots", "slot_names"])]
     pub(crate) exclusive: bool,
-    /// How many units the lock has; the same for all who name it
+    /// Total number of units in the lock; all callers must give the same number
     #[arg(long, value_name = "N", help_heading = SHARING, conflicts_with_all = ["slots", "slot_names"])]
     #[arg(value_parser = value_parser!(u64).range(1..=UNLIMITED))]
     pub(crate) capacity: Option<u64>,
-    /// How many of those units the command takes [default: 1]
+    /// How many units of --capacity the command takes [default: 1]
     #[arg(long, value_name = "N", help_heading = SHARING, requires = "capacity")]
     #[arg(value_parser = value_parser!(u64).range(1..), conflicts_with_all = ["slots", "slot_names"])]
     pub(crate) weight: Option<u64>,
-    /// How many can hold the lock at a time; the same for all who use it
+    /// How many callers can hold the lock at once; all callers must give the same number
     #[arg(long, value_name = "N", help_heading = SHARING, default_value_t = 1)]
     #[arg(value_parser = value_parser!(u32).range(1..))]
     pub(crate) slots: u32,
-    /// Names of the slots, in place of a number; the command finds its slot in HOLDFAST_SLOT
+    /// Named slots, instead of --slots; the command gets its slot's name in HOLDFAST_SLOT
     #[arg(long, value_name = "SLOT,…", help_heading = SHARING)]
     #[arg(value_delimiter = ',', conflicts_with = "slots")]
     pub(crate) slot_names: Vec<String>,
-    /// How long to wait for the lock; 0s does not wait [default: as long as it takes]
+    /// How long to wait for the lock; 0s does not wait [default: no limit]
     #[arg(short, long, help_heading = WAITING, value_parser = parse_duration)]
     wait: Option<Duration>,
     /// Do not wait; the same as --wait 0s
     #[arg(short, long, aliases = ["nb", "nonblocking"], help_heading = WAITING, conflicts_with = "wait")]
     nonblock: bool,
-    /// The exit code if others hold the lock, with --nonblock or after --wait [default: 1]
+    /// Exit code if the lock is busy, with --nonblock or after --wait expires [default: 1]
     #[arg(short = 'E', long, value_name = "N", help_heading = WAITING, alias = "conflict-exit-code")]
     pub(crate) busy_exit: Option<u8>,
-    /// Skip the command and exit with 0 if it was already started in this period of UTC time: 5m, 1h, 1d
+    /// Start the command at most once per UTC period of this length (5m, 1h, 1d); later calls skip it and exit 0
     #[arg(long, value_name = "LENGTH", help_heading = WAITING)]
     pub(crate) once_per: Option<PeriodLength>,
-    /// Say nothing about waiting, a busy lock or a skipped command
+    /// Print no messages about waiting, a busy lock or a skipped command
     #[arg(short, long, help_heading = WAITING)]
     pub(crate) quiet: bool,
-    /// Runs while the lock is held; HOLDFAST_LOCK and HOLDFAST_FENCE tell it the name and the fence
+    /// Command to run under the lock; gets the lock's name in HOLDFAST_LOCK and its fence in HOLDFAST_FENCE
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<OsString>,
     #[command(subcommand)]
@@ -91,23 +91,23 @@ pub(crate) struct LockArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockVerb {
-    /// List the locks that are held or waited for
+    /// List the locks that have holders or waiters
     #[command(visible_alias = "ls")]
     List {
-        /// Ask one node only; the answer may be out of date
+        /// Ask only one node; the answer may be stale
         #[arg(long)]
         local: bool,
     },
-    /// Show who holds a lock and who waits; exit 1 if it is free
+    /// Show a lock's holders and waiters; exit 1 if the lock is free
     Show {
         #[command(flatten)]
         lock: LockName,
     },
-    /// Take a lock from its holder, who stops at its next renewal
+    /// Release a lock by force; its holder stops at its next lease renewal
     Release {
         #[command(flatten)]
         lock: LockName,
-        /// Only the holder with this fence [default: all]
+        /// Release only the holder with this fence [default: all holders]
         #[arg(long, value_name = "N")]
         fence: Option<u64>,
     },
@@ -119,7 +119,7 @@ pub(crate) struct LockName {
     /// Name of the lock
     #[arg(required_unless_present = "lock")]
     name: Option<String>,
-    /// In place of NAME, for a name that begins with a hyphen: --lock=-a
+    /// Use instead of NAME if the name begins with a hyphen: --lock=-a
     #[arg(long, value_name = "NAME", conflicts_with = "name")]
     lock: Option<String>,
 }
@@ -150,7 +150,7 @@ impl LockArgs {
         self.wait.or(self.nonblock.then_some(Duration::ZERO))
     }
 
-    /// `None` if the lease has no grace.
+    /// The lease's grace period, if any.
     pub(crate) fn grace(&self) -> Option<Duration> {
         self.grace.filter(|grace| !grace.is_zero())
     }
@@ -172,7 +172,7 @@ impl LockName {
 }
 
 impl PeriodLength {
-    /// At least 1.
+    /// The length in seconds, at least 1.
     pub(crate) fn seconds(self) -> i64 {
         self.0
     }

@@ -15,11 +15,10 @@ use super::processes::{self, Descendants};
 use super::signals::Signals;
 use crate::cluster::credential;
 
-/// Divisor that determines how long before being killed the command gets SIGTERM. The notice time is the ttl or the
-/// grace period, divided by this number.
+/// The time between SIGTERM and SIGKILL is the grace period (or else the ttl) divided by this number.
 const NOTICE_PART: u32 = 5;
-/// Divisor that gives the safety margin as a fraction of the grace period. The safety margin covers the lease's own
-/// margin of 1 % plus 10 ms, because the grace period is at least 500 ms.
+/// The safety margin is the grace period divided by this number. A grace period is at least 500 ms, so the result
+/// always covers the lease's own margin of 1 % plus 10 ms.
 const GRACE_MARGIN_PART: u32 = 20;
 
 /// A command that is about to run under a lock.
@@ -44,7 +43,7 @@ pub(super) enum Ended {
 
 /// Waits until the lease has enough time left to start the command. Returns false if the lease is lost.
 pub(super) async fn can_start(held: &HeldLock, args: &LockArgs) -> bool {
-    // After an outage, an answer can arrive before the overdue lease renewal does.
+    // After an outage, the lock may be granted while the lease's renewal is still overdue.
     while held.is_live() {
         if Phase::now(held.lease().lost_at().since_boot(), notice(args) * 2) == Phase::Run {
             return true;
@@ -85,7 +84,7 @@ impl Job<'_> {
                 status = guard.wait() => Some(status?),
                 () = sleep(TICK) => None,
             };
-            // Use the deadline that the guard knows.
+            // Use the deadline that was last sent to the guard.
             is_ending |= Phase::now(until, notice(self.args)) != Phase::Run;
             if let Some(status) = status {
                 return Ok(match status.code().and_then(|code| u8::try_from(code).ok()) {
@@ -131,7 +130,7 @@ impl Job<'_> {
             .args(["--notice-ms", &notice(self.args).as_millis().to_string()])
             .args(["--group", &group.to_string(), "--"])
             .args(&self.args.command)
-            // The fence is valid only in this namespace of this cluster.
+            // Pass on the cluster and the namespace, because the fence is valid only there.
             .env("HOLDFAST_ENDPOINTS", self.endpoints)
             .env("HOLDFAST_CREDENTIAL", credential)
             .env("HOLDFAST_NAMESPACE", credential::namespace(&self.args.call.namespace))

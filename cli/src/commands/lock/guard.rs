@@ -37,10 +37,10 @@ const KILL_BEFORE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(crate) struct GuardArgs {
-    /// When the lock is lost, in nanoseconds since the machine started.
+    /// When the lock expires, in nanoseconds since boot.
     #[arg(long)]
     pub(crate) until: u64,
-    /// How long before that the command is told to end, in milliseconds.
+    /// How long before being killed the command gets SIGTERM, in milliseconds.
     #[arg(long)]
     pub(crate) notice_ms: u64,
     /// The process group of the command; 0 for a new one.
@@ -104,7 +104,7 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
         .spawn()?;
     let command = Pid::from_child(&command);
     let (mut code, mut is_told) = (None, false);
-    // Processes left by an interrupted command are its unfinished work. They have until `orphans_until` to exit.
+    // An interrupted command may leave processes that are still working. They must exit by `orphans_until`.
     let (mut is_interrupted, mut orphans_until) = (false, None);
     loop {
         tokio::select! {

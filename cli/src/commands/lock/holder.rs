@@ -63,7 +63,7 @@ impl Holder<'_> {
         };
         let interrupt = Signal::INT.as_raw();
         if exit.number() == signals::exit_code(interrupt) && signals.has_seen_ctrl_c() {
-            // A shell stops a script or loop only if the child process was terminated by the signal itself.
+            // Re-raise SIGINT, because a shell aborts a script or loop only if the signal itself killed the child.
             connect::close(&self.connection.client).await;
             signal_hook::low_level::emulate_default_handler(interrupt)
                 .map_err(processes::failure)?;

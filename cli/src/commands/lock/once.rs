@@ -23,9 +23,8 @@ use crate::cluster::{Connection, connect};
 use crate::output::{Code, Failure, Outcome};
 
 const CLASS: &str = "once-per";
-/// Number of periods kept for each period length. A host repeats runs if its clock lags by more periods than this
-/// limit. A host whose clock is ahead by fewer periods than this limit runs those periods early. Those periods are then
-/// skipped when their real time comes.
+/// Number of periods kept for each period length. A host repeats runs if its clock lags by more than this many periods.
+/// A host whose clock is ahead by fewer periods runs them early, and they are skipped when their real time comes.
 const PERIODS_MAX: usize = 16;
 /// Pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(100);

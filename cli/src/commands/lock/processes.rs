@@ -68,7 +68,7 @@ impl Descendants {
     pub(super) async fn kill(&self) -> io::Result<()> {
         while reap(|_, _| ())? {
             self.chase();
-            // If there were no earlier children, a child hidden from /proc must belong to the command too.
+            // With no strangers, keep waiting: a remaining child belongs to the command even if /proc hides it.
             if !self.send(Signal::KILL)? && !self.strangers.is_empty() {
                 break;
             }
@@ -81,7 +81,7 @@ impl Descendants {
     pub(super) fn send(&self, signal: Signal) -> io::Result<bool> {
         let (ours, others) = self.search()?;
         let mut groups: BTreeSet<i32> = ours.iter().map(|it| it.group).collect();
-        // For kill(2), group 1 means every process.
+        // Exclude group 1, because kill(2) treats -1 as every process.
         groups.retain(|group| *group > 1 && *group != self.callers_group);
         for other in &others {
             groups.remove(&other.group);
@@ -152,8 +152,8 @@ impl Process {
     /// Returns `None` if the process has exited, or if `pid` is the id of a non-main thread.
     fn read(pid: i32) -> Option<Process> {
         let stat = Stat::read(pid)?;
-        // A non-main thread has no exit signal. The thread's id is not listed as pre-existing, but a signal to that id
-        // hits the whole process.
+        // Skip non-main threads, which have no exit signal. A thread's id is never in `strangers`, yet signalling that
+        // id would hit the thread's whole process.
         if stat.field(38) == Some(-1) {
             return None;
         }
@@ -173,9 +173,9 @@ fn own_group() -> Option<i32> {
 /// Returns the process group for the command. If there is a terminal, the result is this process's group. Otherwise the
 /// result is 0, which means a new group.
 ///
-/// Under cron or a service manager, this process's group is orphaned. The group would stop being orphaned while the
-/// guard's child runs in it. When that child exits, the group is orphaned again. The kernel then sends SIGHUP to the
-/// group if any member is stopped (_exit(2)).
+/// Under cron or a service manager, sharing this process's group could cause a SIGHUP. That group is orphaned, except
+/// while the guard's child runs in it. When the child exits, the group becomes orphaned again, and the kernel sends
+/// SIGHUP to the group if any member is stopped (_exit(2)).
 pub(super) fn group_for_command() -> i32 {
     fs::File::open("/dev/tty").ok().and_then(|_| own_group()).unwrap_or(0)
 }

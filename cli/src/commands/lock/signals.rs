@@ -38,7 +38,7 @@ impl Signals {
         let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
         let all = ENDING.into_iter().chain(OTHERS).map(Signal::as_raw);
         let caught = all.filter(|number| ignored & (1 << (number - 1)) == 0);
-        // Register this handler first, because handlers run in registration order.
+        // Handlers run in registration order. Register this one first, so it records a signal before the task wakes.
         let arrived = SignalsInfo::new(caught.clone())?;
         let streams = caught.map(|number| unix::signal(SignalKind::from_raw(number)));
         Ok(Signals {

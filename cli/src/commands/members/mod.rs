@@ -35,18 +35,18 @@ pub(crate) enum MembersVerb {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Print the command with which one more machine joins
+    /// Print a command that lets one new machine join the cluster
     Invite {
-        /// How long the line is valid, at most an hour
+        /// How long the invitation is valid; at most 1h
         #[arg(long, default_value = "1h", value_parser = parse_duration)]
         ttl: Duration,
     },
-    /// Let nodes with the cluster's seed join under further names, and list the admitted names
+    /// Add names under which nodes may join with the cluster's seed, and list all admitted names
     Admit {
-        /// The client addresses that the nodes advertise
+        /// The names to admit: the client addresses that the nodes advertise
         #[arg(value_delimiter = ',', value_name = "HOST:PORT")]
         names: Vec<String>,
-        /// Take these names out instead; a member stays a member
+        /// Remove these names from the list instead; existing members stay in the cluster
         #[arg(long, requires = "names")]
         revoke: bool,
     },
@@ -54,22 +54,22 @@ pub(crate) enum MembersVerb {
     Invitations,
     /// Revoke an invitation
     Revoke {
-        /// Its id, from members invite or members invitations
+        /// Id of the invitation, as printed by members invite or members invitations
         #[arg(value_parser = |id: &str| u64::from_str_radix(id, 16))]
         id: u64,
     },
-    /// Remove a node; refused if the remaining nodes could not commit
+    /// Remove a node; refused if the remaining nodes could not commit writes
     #[command(visible_aliases = ["rm", "del", "delete"])]
     Remove {
-        /// n2
+        /// The node to remove, such as n2
         node: NodeRef,
     },
-    /// Remove a dead node, and let a new one take its place: by the seed, or with the command that is printed
+    /// Remove a dead node and let a new node take its place; prints a join command unless the cluster has a seed
     Replace {
-        /// n2
+        /// The dead node, such as n2
         node: NodeRef,
     },
-    /// Move the leadership to another node
+    /// Transfer leadership to another node
     Lead {
         /// The new leader, a voter [default: the most up-to-date voter]
         node: Option<NodeRef>,
@@ -133,7 +133,7 @@ fn role(members: &Members, member: &Member) -> &'static str {
     member_role(leads, member.voter)
 }
 
-/// The applied index that a node reported to the caller or to another node. `None` if it answers neither.
+/// The applied index that a node reported to the caller or to another node. `None` if no index was reported.
 fn applied(node: &NodeView) -> Option<u64> {
     let reported = node.report.as_ref().map(|report| report.applied_index);
     node.status.as_ref().map(|status| status.applied_index).or(reported)
@@ -251,7 +251,7 @@ async fn replace(
     Ok(())
 }
 
-/// Lets a node with the seed join under the name of a removed one.
+/// Lets a new node use the seed to join under the removed node's name.
 async fn readmit(connection: &Connection, removed: &Removed, output: Output) -> Outcome<()> {
     let (Removed { name, endpoint, .. }, trust) = (removed, connection.client.trust());
     let admitted = trust.change_seed(None, std::slice::from_ref(endpoint), &[]);

@@ -1,8 +1,8 @@
 //! `holdfast backup`.
 //!
 //! Invariant: a backup gets its final name only after it is on disk and has been read back. Only then are older backups
-//! deleted, and only those that this command named for the same cluster. Output to a stream also waits until then,
-//! because a download may have to restart.
+//! deleted, and only files with a generated name for the same cluster. A stream also receives nothing until the backup
+//! has been read back, because a download may have to restart.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -37,22 +37,22 @@ pub(crate) struct BackupArgs {
     /// `--namespace` has no effect: a backup contains all namespaces.
     #[command(flatten)]
     pub(crate) call: CallArgs,
-    /// The file to write, or a directory in which the file is named by its time; - writes to stdout
+    /// The file to write, or a directory in which to create a timestamped file; - writes to stdout
     #[arg(value_name = "FILE|DIR")]
     pub(crate) to: PathBuf,
-    /// Delete older backups of this cluster in DIR, so that N remain [default: delete none]
+    /// Keep only the newest N backups of this cluster in DIR [default: keep all]
     #[arg(long, value_name = "N", conflicts_with_all = ["local", "data_dir"])]
     pub(crate) keep: Option<NonZeroUsize>,
-    /// Also restore the backup into a scratch directory beside it, and compare the digest
+    /// Test the backup: restore it into a temporary directory next to the file, and compare the digest
     #[arg(long)]
     pub(crate) verify: bool,
-    /// Read from one node, which works without a quorum but may be out of date
+    /// Read from one node; works without a quorum, but the data may be stale
     #[arg(long, conflicts_with = "data_dir")]
     pub(crate) local: bool,
-    /// Read the directory of a stopped node
+    /// Back up the data directory of a stopped node
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// With --data-dir: leave out the data that is damaged, and list it
+    /// With --data-dir: skip damaged data, and list what was skipped
     #[arg(long, requires = "data_dir")]
     pub(crate) salvage: bool,
 }
@@ -205,7 +205,7 @@ async fn download(
     }
 }
 
-/// The endpoint of a node that answers and has not been tried. With `--local` it is one that the user has named.
+/// The endpoint of an untried node that answers. With `--local`, only endpoints that the user gave are considered.
 async fn other_node(args: &BackupArgs, cluster_id: &str, tried: &[u64]) -> Outcome<Option<String>> {
     let named = endpoints::resolve(&args.call.cluster)?;
     let seen = Probe::new(&named).all(NODE_WITHIN).await;
@@ -216,8 +216,8 @@ async fn other_node(args: &BackupArgs, cluster_id: &str, tried: &[u64]) -> Outco
     }))
 }
 
-/// The error for a failed write. It names the scratch directory's parent, which for a stream differs from the
-/// destination.
+/// The error for a failed write. The error names the scratch directory's parent, because a backup to a stream is first
+/// written there.
 fn unwritten(unnamed: &Path, error: &io::Error) -> Failure {
     Failure::file("write the backup in", unnamed.ancestors().nth(2).unwrap_or(unnamed), error)
 }
@@ -252,15 +252,15 @@ impl Sink {
     }
 }
 
-/// Names a backup after the time of its data, which is old for a node that has been down. The age of local data is
-/// unknown, so its name must not sort among the others.
+/// Names a backup after the time of its data, which may be long ago if the node has been down. A `--local` backup has
+/// data of unknown age, so it gets a different prefix and sorts apart from other backups.
 fn name(args: &BackupArgs, head: &Head) -> String {
     let kind = if args.local { "local" } else { "holdfast" };
     let time = Timestamp::from_millisecond(head.unix_ms.cast_signed()).unwrap_or_default();
     format!("{kind}-{}{}", time.strftime(STAMP), ending(head))
 }
 
-/// A suffix that identifies the cluster, so that a new cluster's backups do not displace another's.
+/// A suffix that identifies the cluster, so that `--keep` never deletes another cluster's backups.
 fn ending(head: &Head) -> String {
     format!("-{:08x}.backup", crc32fast::hash(head.cluster_id.as_bytes()))
 }

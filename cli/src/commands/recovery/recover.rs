@@ -19,7 +19,7 @@ use crate::words::{clock_time, node_name};
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// The data directories that have survived; their nodes must be stopped
+    /// The surviving data directories; their nodes must be stopped
     #[arg(id = "survivors", required = true, value_name = "DIR")]
     pub(crate) dirs: Vec<PathBuf>,
     /// An empty directory for the first node of the new cluster [default: only show the plan]
@@ -28,10 +28,10 @@ pub(crate) struct RecoverArgs {
     /// Credential file, to ask running nodes whether the cluster still works [env: HOLDFAST_CREDENTIAL]
     #[arg(long, value_name = "FILE")]
     pub(crate) credential: Option<PathBuf>,
-    /// Replace a cluster that was already recovered from these directories, and lose its writes
+    /// Replace a cluster that was already recovered from these directories; that cluster's writes are lost
     #[arg(long)]
     pub(crate) again: bool,
-    /// Leave out the data that is damaged, and list it
+    /// Skip damaged data, and list what was skipped
     #[arg(long)]
     pub(crate) salvage: bool,
     #[command(flatten)]
@@ -40,8 +40,8 @@ pub(crate) struct RecoverArgs {
 
 pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
     match credential::choose(args.credential.as_deref()) {
-        // HOLDFAST_CREDENTIAL often names a file in the directory that was just moved aside. Only a node that is
-        // still running needs a credential, and `check_lost` then asks for one.
+        // HOLDFAST_CREDENTIAL often names a file in the directory that was just moved aside. Only a node that is still
+        // running needs a credential, and `check_lost` then asks the user for it.
         Err(unusable) if args.credential.is_none() => {
             output.note(&format!("going on without HOLDFAST_CREDENTIAL: {}", unusable.what));
         }
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
     }
     let mut surveys = Vec::new();
     for dir in &args.dirs {
-        // Open one at a time, because each takes as much memory as a node.
+        // Open the directories one at a time, because each takes as much memory as a node.
         let survey = |offline: Survivor| Ok(offline.survey().clone());
         surveys.push(read(dirs::data_dir(dir)?, output, survey).await?);
     }
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
     let Some(into) = &args.into else {
         let again = if args.again { " --again" } else { "" };
         let flag = if args.salvage { " --salvage" } else { "" };
-        // The other directories may have bodies that the best one has lost.
+        // The other directories may have object bodies that are missing from the best directory.
         let needed = surveys.iter().filter(|survey| *survey == best || losses != best.losses);
         let dirs = needed.map(|survey| shell::path(&survey.data_dir)).collect::<Vec<_>>().join(" ");
         let line = format!("holdfast recover {dirs} --into EMPTY-DIR{again}{flag}");
@@ -122,7 +122,7 @@ async fn read<T: Send + 'static>(
     blocking(output, "reading the directory", read).await
 }
 
-/// Searches the other directories for the bodies that the best one has lost.
+/// Searches the other directories for object bodies that are missing from the best directory.
 async fn borrow_bodies(
     args: &RecoverArgs,
     surveys: &[Survey],
@@ -157,7 +157,7 @@ fn best(surveys: &[Survey]) -> Outcome<&Survey> {
         .help("name the directories of one cluster only"))
 }
 
-/// Refuses to replace a cluster that still works: that would stop it, and lose its newer writes.
+/// Refuses to replace a working cluster, because recovery would stop that cluster and lose its newer writes.
 async fn check_lost(best: &Survey) -> Outcome<()> {
     let endpoints: Vec<String> = best.members.values().cloned().collect();
     let probe = Probe::new(&endpoints);
@@ -180,7 +180,7 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
     let leader = match leader(&answers) {
         Some(leader) => Some(leader.header.node_id),
         None if answers.is_empty() => None,
-        // A follower is ready, so the leader may be unreachable only from this machine.
+        // A ready follower suggests a leader that this machine cannot reach, so ask for the nodes' verdict.
         None => status::look(&probe).await.leader,
     };
     let Some(leader) = leader else { return Ok(()) };

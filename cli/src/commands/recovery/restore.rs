@@ -14,12 +14,12 @@ use crate::words::{clock_time, human};
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup; - reads stdin
+    /// The backup file; - reads stdin
     pub(crate) file: PathBuf,
     /// An empty directory for the first node of the new cluster
     #[arg(long, value_name = "DIR", required_unless_present = "verify")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Without --data-dir: only test the backup, in a scratch directory. Every restore compares the digest
+    /// Without --data-dir: only test the backup, in a temporary directory. A real restore always checks the digest too
     #[arg(long)]
     pub(crate) verify: bool,
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub(crate) async fn run(args: &RestoreArgs, output: Output) -> Outcome<Exit> {
 /// Restores a backup into a scratch directory.
 pub(super) async fn verify(file: &Path, scratch: &Scratch, output: Output) -> Outcome<Head> {
     let (Input { file, name }, data_dir) = (open(file)?, scratch.path().join("restored"));
-    // The scratch cluster never issues a number, so the clock can be trusted.
+    // A wrong clock is harmless here, because the scratch cluster never issues revisions or ids.
     let restore = move || recovery::restore_from(file, name.as_ref(), &data_dir, Clock::Trusted);
     Ok(blocking(output, "verifying", restore).await?.0)
 }

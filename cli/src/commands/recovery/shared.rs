@@ -11,7 +11,7 @@ use crate::output::{Outcome, Output, Progress, shell};
 /// The flag that `restore` and `recover` share.
 #[derive(Debug, Args)]
 pub(crate) struct ClockArgs {
-    /// Accept data from the future: the clock of this machine is right, and that of the old cluster was ahead
+    /// Accept data dated in the future; use if this machine's clock is right and the old cluster's clock was ahead
     #[arg(long)]
     trust_clock: bool,
 }

@@ -21,24 +21,24 @@ pub(crate) struct StateArgs {
 pub(crate) enum StateVerb {
     /// Print a value; exit 1 if it does not exist
     Get {
-        /// name or class/name; the default class is cli
+        /// The object, as name or class/name; the default class is cli
         object: ObjectName,
-        /// Key
+        /// Key within the object
         key: String,
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Write a value; exit 1 if a racing write won
+    /// Write a value; exit 1 if a concurrent write won
     #[command(visible_alias = "put")]
     Set {
-        /// name or class/name; created if it does not exist
+        /// The object, as name or class/name; created if it does not exist
         object: ObjectName,
-        /// Key
+        /// Key within the object
         key: String,
         /// JSON text, stored byte for byte; - reads stdin
         #[arg(allow_negative_numbers = true)]
         value: String,
-        /// Write only if the value has this revision; 0 means that it does not exist
+        /// Write only if the value has this revision; 0 means that it must not exist
         #[arg(long, value_name = "N", conflicts_with = "fence")]
         if_revision: Option<u64>,
         /// Write only while this claim of a change source is valid
@@ -47,56 +47,56 @@ pub(crate) enum StateVerb {
         /// Write only while this lock is held
         #[arg(long, value_name = "LOCK:FENCE", conflicts_with_all = ["fence", "if_revision"])]
         lock: Option<FenceRef>,
-        /// Store any bytes, without a check for JSON
+        /// Store any bytes, without checking that they are JSON
         #[arg(long)]
         raw: bool,
     },
     /// Write a value only if none exists; otherwise print the existing value and exit 1
     Create {
-        /// name or class/name; created if it does not exist
+        /// The object, as name or class/name; created if it does not exist
         object: ObjectName,
-        /// Key
+        /// Key within the object
         key: String,
         /// JSON text, stored byte for byte; - reads stdin
         #[arg(allow_negative_numbers = true, required_unless_present = "exec")]
         value: Option<String>,
         #[command(flatten)]
         exclusive: ExclusiveArgs,
-        /// Store any bytes, without a check for JSON
+        /// Store any bytes, without checking that they are JSON
         #[arg(long)]
         raw: bool,
     },
-    /// Add to a whole number and print the sum; nobody else's sum is lost
+    /// Atomically add to an integer value, and print the sum
     Add {
-        /// name or class/name; created if it does not exist
+        /// The object, as name or class/name; created if it does not exist
         object: ObjectName,
-        /// Key; without a value it counts as 0
+        /// Key within the object; a missing value is treated as 0
         key: String,
-        /// May be negative
+        /// The amount to add; may be negative
         #[arg(allow_negative_numbers = true, default_value_t = 1)]
         number: i64,
     },
-    /// Append text to a value, and print how long that is now
+    /// Append text to a value, and print the new length in bytes
     Append {
-        /// name or class/name; created if it does not exist
+        /// The object, as name or class/name; created if it does not exist
         object: ObjectName,
-        /// Key; without a value it counts as empty
+        /// Key within the object; a missing value is treated as empty
         key: String,
-        /// Any text; - reads stdin
+        /// The text to append; - reads stdin
         #[arg(allow_hyphen_values = true)]
         text: String,
     },
     /// Delete a value; exit 1 if it does not exist
     #[command(visible_aliases = ["rm", "delete", "remove"])]
     Del {
-        /// name or class/name
+        /// The object, as name or class/name
         object: ObjectName,
-        /// Key
+        /// Key within the object
         key: String,
     },
-    /// Print the changes of an object until interrupted
+    /// Print changes to an object until interrupted
     Watch {
-        /// name or class/name
+        /// The object, as name or class/name
         object: ObjectName,
         /// Only keys with this prefix
         #[arg(default_value = "")]
@@ -119,7 +119,7 @@ pub(crate) enum StateVerb {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Import an export, or a file of values written by hand; existing equal rows are skipped
+    /// Import an export file or a handwritten file of values; skips rows that already exist unchanged
     #[command(after_help = IMPORT_HELP)]
     Import {
         /// Input file; - reads stdin
@@ -129,10 +129,10 @@ pub(crate) enum StateVerb {
         #[arg(long, value_name = "URL")]
         from_buildbot_sql: Option<String>,
     },
-    /// List the objects, or the keys and values of one
+    /// List the objects, or the keys and values of one object
     #[command(visible_alias = "ls")]
     List {
-        /// name or class/name; lists all objects if omitted
+        /// The object, as name or class/name; lists all objects if omitted
         object: Option<ObjectName>,
         #[command(flatten)]
         read: ReadArgs,
@@ -148,7 +148,7 @@ missing objects are created:
 /// A claim of a change source or a lock: its name and the fence that was granted with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FenceRef {
-    /// May hold colons.
+    /// The name, which may contain colons.
     pub(crate) name: String,
     /// The fencing token.
     pub(crate) token: u64,

@@ -133,8 +133,7 @@ impl Python {
     }
 }
 
-/// Picks the Python interpreter. Prefers the explicitly named interpreter, then the interpreter in this command's
-/// environment, and then any other.
+/// Picks the Python interpreter: `named` if given, else `python3` next to this binary, else `python3` from `PATH`.
 fn interpreter(named: Option<OsString>, exe: io::Result<PathBuf>) -> OsString {
     if let Some(named) = named.filter(|named| !named.is_empty()) {
         return named;

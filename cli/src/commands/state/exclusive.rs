@@ -24,16 +24,16 @@ const END_WITHIN: Duration = Duration::from_secs(2);
 /// The flags of `state create --exclusive`.
 #[derive(Debug, Args)]
 pub(crate) struct ExclusiveArgs {
-    /// Run --exec to create the value, in one process of the cluster at a time; others wait
+    /// Create the value by running --exec; only one caller in the cluster runs it at a time, and the others wait
     #[arg(long, requires = "exec")]
     pub(crate) exclusive: bool,
-    /// Shell command whose output is the value; HOLDFAST_TOKEN has the token of its right to create
+    /// Shell command whose output becomes the value; gets the creator's fencing token in HOLDFAST_TOKEN
     #[arg(long, value_name = "CMD", requires = "exclusive", conflicts_with = "value")]
     pub(crate) exec: Option<String>,
-    /// How long others wait if this process dies
+    /// How long other callers wait before taking over if this process dies
     #[arg(long, requires = "exclusive", default_value = "2s", value_parser = parse_duration)]
     pub(crate) ttl: Duration,
-    /// How long to wait for other processes
+    /// How long to wait while other callers are creating the value
     #[arg(long, requires = "exclusive", default_value = "60s", value_parser = parse_duration)]
     pub(crate) wait: Duration,
 }
@@ -65,7 +65,7 @@ pub(crate) async fn create(
         Err(ExclusiveError::Call(error)) if error.reason() == Some("CREATION_LOST") => Some(error),
         Err(ExclusiveError::Call(error)) => return Err(connection.explain(&error).await),
     };
-    // The usual cause is that another client wrote the value.
+    // The right to create was lost, usually because another client wrote the value.
     if let Some(value) = connection.call(state.get(object, key)).await? {
         let (value, mod_revision, revision) = (value.bytes, value.mod_revision, value.revision);
         return Ok(Created { created: false, value, mod_revision, revision });
@@ -133,7 +133,7 @@ async fn end(child: &mut Child) {
         let _ = kill_process(pid, Signal::TERM);
     }
     if tokio::time::timeout(END_WITHIN, child.wait()).await.is_err() {
-        // An error again means that it has exited.
+        // An error means that the child has already exited.
         let _ = child.kill().await;
     }
 }

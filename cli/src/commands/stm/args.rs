@@ -18,7 +18,7 @@ pub(crate) struct StmArgs {
 pub(crate) enum StmVerb {
     /// Print the value of a variable; exit 1 if it does not exist
     Get {
-        /// Plain text or a Python literal: balance, 7, '7', ('account', 7)
+        /// The key, as plain text or a Python literal: balance, 7, '7', ('account', 7)
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         key: Key,
         #[command(flatten)]
@@ -27,13 +27,13 @@ pub(crate) enum StmVerb {
     /// Write a variable; exit 1 if --if-version does not match
     #[command(visible_alias = "set")]
     Put {
-        /// Plain text or a Python literal
+        /// The key, as plain text or a Python literal
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         key: Key,
         /// JSON text, stored byte for byte; - reads stdin
         #[arg(allow_negative_numbers = true)]
         value: String,
-        /// Write only if the variable has this version; 0 means that it does not exist
+        /// Write only if the variable has this version; 0 means that it must not exist
         #[arg(long, value_name = "N")]
         if_version: Option<u64>,
         /// Type of the value; bytes and pickle are not checked
@@ -43,7 +43,7 @@ pub(crate) enum StmVerb {
     /// Delete a variable; exit 1 if it does not exist or --if-version does not match
     #[command(visible_aliases = ["rm", "delete", "remove"])]
     Del {
-        /// Plain text or a Python literal
+        /// The key, as plain text or a Python literal
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         key: Key,
         /// Delete only if the variable has this version
@@ -53,7 +53,7 @@ pub(crate) enum StmVerb {
     /// List the keys and versions of variables
     #[command(visible_alias = "ls")]
     List {
-        /// Only texts with this prefix, or tuples that begin with these parts: ('account',)
+        /// Only text keys with this prefix, or tuple keys that begin with these parts: ('account',)
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         prefix: Option<Key>,
         #[command(flatten)]
@@ -62,21 +62,21 @@ pub(crate) enum StmVerb {
     /// Compare and write several variables in one transaction; exit 1 if a comparison fails
     #[command(after_help = TXN_HELP)]
     Txn {
-        /// Steps, one an argument; reads lines of stdin if omitted or -
+        /// The steps, one per argument; if omitted or -, reads one step per line from stdin
         #[arg(value_name = "STEP")]
         steps: Vec<String>,
     },
-    /// Print all variables at one revision
+    /// Print all variables as of a single revision
     Dump {
-        /// Only texts with this prefix, or tuples that begin with these parts
+        /// Only text keys with this prefix, or tuple keys that begin with these parts
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         prefix: Option<Key>,
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Print the changes of variables until interrupted
+    /// Print changes to variables until interrupted
     Watch {
-        /// Only texts with this prefix, or tuples that begin with these parts
+        /// Only text keys with this prefix, or tuple keys that begin with these parts
         #[arg(allow_negative_numbers = true, value_parser = parse_key)]
         prefix: Option<Key>,
         /// Start at this revision instead of now

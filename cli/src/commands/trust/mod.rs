@@ -1,7 +1,7 @@
 //! `holdfast trust`: secures a cluster, and replaces its CA.
 //!
 //! Both operations close the requesting connection, so the answer may be lost. The command therefore writes the new
-//! files first, and is done once the cluster accepts one of them.
+//! files first, and is done once the cluster accepts one of the new credentials.
 
 pub(super) mod seed;
 
@@ -36,12 +36,12 @@ pub(crate) struct TrustArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrustVerb {
-    /// Write the seed and the admin's credential of a new cluster, offline; --endpoints go into the credential
+    /// Create the seed and admin credential for a new cluster, offline; the credential records --endpoints
     New {
-        /// The directory for the files seed and admin.credential, which must not exist yet
+        /// The directory in which to write the files "seed" and "admin.credential"; neither file may exist yet
         dir: PathBuf,
     },
-    /// Switch a running cluster to TLS and credentials, for good; clients are refused until they have a file
+    /// Permanently switch a running cluster to TLS and credentials; clients are refused until they have a credential
     Secure {
         /// The admin's credential file to write, which must not exist; - writes to stdout
         #[arg(long, default_value = "admin.credential")]
@@ -49,10 +49,10 @@ pub(crate) enum TrustVerb {
     },
     /// Replace the CA, the seed and all credential files; clients are refused until they have their new file
     Renew {
-        /// The directory for the new files, which must not have such files yet
+        /// The directory for the new files; none of the files may exist yet
         #[arg(default_value = "credentials")]
         dir: PathBuf,
-        /// Write a seed for the names of the members, also if the cluster has none yet
+        /// Write a seed that admits the current members' names, even if the cluster has no seed yet
         #[arg(long)]
         seed: bool,
     },
@@ -93,7 +93,7 @@ async fn renew(args: &TrustArgs, dir: &Path, wants_seed: bool, output: Output) -
     let trust = connection.client.trust();
     let all = connection.call(trust.list()).await?.credentials;
     if wants_seed {
-        // Do this first, because a cluster with older nodes refuses it.
+        // Change the seed first, because a cluster with nodes of older releases refuses this call.
         connection.call(trust.change_seed(None, &change.members, &[])).await?;
     }
     let stored = seed::stored(&connection).await?;
@@ -152,7 +152,7 @@ impl Change {
             )),
             false => take_back(failure, &[path]),
         })?;
-        // The key of that CA has travelled in plain text.
+        // Replace the first CA at once, because its key was sent before TLS was on.
         let next = path.with_added_extension("new");
         let credential = v1::Credential { name: FIRST_ADMIN.to_owned(), ..Default::default() };
         self.renew(&admin, &[(&credential, next.clone())], None).await.map_err(|failure| {
@@ -162,8 +162,8 @@ impl Change {
         std::fs::rename(&next, path).map_err(|error| Failure::file("rename", &next, &error))
     }
 
-    /// Secures the cluster, and writes only the final credential to a stream. Until then, it is kept in a directory
-    /// that nothing else removes.
+    /// Secures the cluster, and writes only the final credential to a stream. Meanwhile the credential is kept in a
+    /// temporary directory that is not removed automatically.
     async fn secure_to_stream(&self, client: &Client, destination: &Destination) -> Outcome<()> {
         let private = std::fs::Permissions::from_mode(0o700);
         let dir =
@@ -171,7 +171,7 @@ impl Change {
         let dir =
             dir.map_err(|error| Failure::file("write in", &std::env::temp_dir(), &error))?.keep();
         let path = dir.join(file_name(FIRST_ADMIN));
-        // Removing the directory fails if a credential must be kept, and the error then names that file.
+        // On failure, remove the directory only if it is empty. The error names any credential file that was kept.
         self.secure(client, &path).await.inspect_err(|_| drop(std::fs::remove_dir(&dir)))?;
         destination.deliver(&path).map_err(|failure| {
             failure.help(format!(
@@ -226,7 +226,7 @@ impl Change {
         Ok(())
     }
 
-    /// Makes a call, and waits until the running nodes accept the credential at `path`. Returns a client with it.
+    /// Makes a call, waits until the running nodes accept the credential at `path`, and returns a client that uses it.
     async fn carry_out(
         &self,
         call: impl Future<Output = Result<(), Error>>,

@@ -46,7 +46,7 @@ const NOT_FOUND: &str = "holdfast ui has nothing at this address; if it was rest
 pub(crate) struct UiArgs {
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// Port to listen on at 127.0.0.1, such as the end of an SSH tunnel [default: a free one]
+    /// Port to listen on at 127.0.0.1, for example for an SSH tunnel [default: any free port]
     #[arg(long)]
     pub(crate) port: Option<u16>,
     /// Only print the link; do not start a browser
@@ -161,8 +161,8 @@ impl Proxy {
     }
 
     fn redeem(&self, request: &Parts) -> Response {
-        // Browsers and previews prefetch a link before the user opens it. If refused, they load it again when it is
-        // opened.
+        // Refuse prefetches by browsers and previews, which would use up the link. The browser requests the link again
+        // when the user opens it.
         if ["sec-purpose", "purpose", "x-purpose"]
             .iter()
             .any(|it| request.headers.contains_key(*it))
@@ -181,7 +181,7 @@ impl Proxy {
         (StatusCode::FORBIDDEN, text).into_response()
     }
 
-    /// Prints a link, unless the last one is still unused, so that other users cannot flood the terminal.
+    /// Prints a new link only if the previous link was used, so that other users cannot flood the terminal.
     fn print_link(&self, note: &str) {
         let Some(link) = self.access().terminal_link() else { return };
         let url = self.url(&link);

@@ -92,7 +92,7 @@ impl Nodes {
                 asking.spawn(async move { (ask(&endpoint, &target).await, endpoint) });
             }
             let Ok(next) = timeout_at(Instant::now() + NEXT_AFTER, asking.join_next()).await else {
-                // Reorder now, because the browser may give up before another node answers.
+                // Move the slow node to the back now, because the browser may give up before another node answers.
                 self.order().sort_by_key(|other| Some(other) == latest.as_ref());
                 continue;
             };
@@ -107,7 +107,7 @@ impl Nodes {
         }
     }
 
-    /// Adds the members that answer. Behind a tunnel, a member's address may lead to another cluster.
+    /// Adds the members that answer for this cluster. Behind a tunnel, a member's address may lead to another cluster.
     async fn add_members(&self) {
         let known = self.order().clone();
         let seen = Probe::new(&known).all(NEXT_AFTER).await;

@@ -16,11 +16,11 @@ pub(crate) struct BenchArgs {
     /// Unused with `--local`, which starts a temporary cluster.
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
-    /// Number of concurrent clients; a list is measured one after the other
+    /// Number of concurrent clients; a list runs one measurement for each number
     #[arg(long, value_delimiter = ',', value_name = "N,…", default_value = "1,16,64,256")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) clients: Vec<u32>,
-    /// Number of connections that the clients share, each with one session. Default is one for each client
+    /// Number of connections that the clients share; each connection has one session [default: one per client]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) connections: Option<u32>,
@@ -30,9 +30,9 @@ pub(crate) struct BenchArgs {
     /// Warm-up before each measurement
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub(crate) warm_up: Duration,
-    /// Open loop: start this many calls a second in total, whether or not earlier ones were answered,
-    /// and measure from the scheduled start. Default is a closed loop: each client starts a call when
-    /// its previous one is answered
+    /// Run an open loop: start this many calls per second in total, and measure latency from each call's scheduled
+    /// start, even if earlier calls delay it. The default is a closed loop: each client starts a call when its previous
+    /// call is answered
     #[arg(long, value_name = "CALLS/S")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) rate: Option<u32>,
@@ -47,7 +47,7 @@ pub(crate) struct BenchArgs {
     #[arg(short = 'n', long, default_value_t = 3, requires = "local")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=9))]
     pub(crate) nodes: u8,
-    /// failover: number of leaders to kill
+    /// How many times the failover workload kills the leader
     #[arg(long, value_name = "N", default_value_t = 10)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: u32,
@@ -58,17 +58,17 @@ pub(crate) struct BenchArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
-    /// One state write for three linearizable reads
+    /// One state write for every three linearizable reads
     Mixed,
     /// State writes
     State,
-    /// Claims and releases of change sources under leases, each client its own
+    /// Claims and releases under leases; clients use separate change sources
     Claim,
-    /// Commits of variables that are compared and written, each client its own
+    /// Compare-and-write commits; clients use separate variables
     Stm,
-    /// Saves of stored objects, each client its own
+    /// Saves of stored objects; clients use separate objects
     Object,
-    /// Kills of the leader: from the kill to the next acknowledged write; local clusters only
+    /// Time from killing the leader to the next acknowledged write; local clusters only
     Failover,
 }
 

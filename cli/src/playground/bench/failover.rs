@@ -40,7 +40,7 @@ pub(super) async fn run(args: &BenchArgs, target: &Target, stop: &Stop) -> Outco
 }
 
 async fn round(places: &Places, target: &Target, caller: &mut Caller) -> Outcome<Duration> {
-    // This call makes the client find the leader, which any long-running client would already know.
+    // Find the leader before measuring, as a long-running client would already have done.
     caller.call().await.map_err(|failed| failed.failure())?;
     let leader = leader_node(places).await?;
     let killed = Instant::now();

@@ -185,7 +185,7 @@ async fn wait_until(instant: Instant, stop: &Stop) {
 
 async fn collect(running: &mut JoinSet<Caller>, finished: &mut Vec<Caller>) {
     while let Some(ended) = running.join_next().await {
-        // A panic would already have ended this process.
+        // Ignore join errors, because a panic would already have ended this process.
         finished.extend(ended.ok());
     }
 }

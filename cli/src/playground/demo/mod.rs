@@ -32,7 +32,7 @@ pub(crate) struct DemoArgs {
     #[arg(short = 'n', long, default_value_t = 3,
           value_parser = clap::value_parser!(u8).range(3..=9))]
     pub(crate) nodes: u8,
-    /// Lease time of a master without a renewal
+    /// How long a master's lease lasts without a renewal
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub(crate) ttl: Duration,
 }

@@ -22,7 +22,7 @@ const KILL_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) struct DownArgs {
     #[command(flatten)]
     pub(crate) local: LocalNameArgs,
-    /// Also delete its data, logs and state file
+    /// Also delete the cluster's data, logs and state file
     #[arg(long)]
     pub(crate) purge: bool,
 }
@@ -30,11 +30,11 @@ pub(crate) struct DownArgs {
 /// How a node was stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// It was not running.
+    /// The node was not running.
     WasStopped,
-    /// It stopped when asked to.
+    /// The node stopped when asked to.
     Stopped,
-    /// It had to be killed.
+    /// The node had to be killed.
     Killed,
 }
 
@@ -153,7 +153,7 @@ pub(crate) async fn finish(node: &LocalNode, within: Duration) -> Outcome<Ended>
     Ok(Ended::Killed)
 }
 
-/// Silently stops a temporary cluster. The owner of its directory deletes that.
+/// Silently stops a temporary cluster. Deleting its directory is left to the caller.
 pub(crate) async fn tear_down(places: &Places) {
     let Ok(Some(cluster)) = LocalCluster::load(places) else { return };
     // A process that cannot be stopped has exited, or no longer belongs to this cluster.

@@ -56,7 +56,7 @@ pub(crate) struct Failover {
 }
 
 impl Failover {
-    /// One line that sums it up.
+    /// A one-line summary.
     pub(crate) fn sentence(&self) -> String {
         format!(
             "{SOURCE} went from {OWNER} to {HEIR} {} after kill -9 (lease {}, fence {} -> {}); a \
@@ -218,7 +218,7 @@ async fn check_fences(
     Ok(())
 }
 
-/// `holdfast __master`: claims a change source, reports that, and holds it until it is killed or loses its lease.
+/// `holdfast __master`: claims a change source, reports the claim, and holds it until killed or the lease is lost.
 pub(crate) async fn stand_in(args: &StandInArgs) -> Outcome<Exit> {
     let endpoints = endpoints::resolve(&args.call.cluster)?;
     let connection = Connection::to(endpoints, &args.call.namespace, args.call.timeout());

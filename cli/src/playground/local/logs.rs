@@ -22,7 +22,7 @@ const READ_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// Only this node
+    /// Print only this node's log
     pub(crate) node: Option<NodeRef>,
     #[command(flatten)]
     pub(crate) local: LocalNameArgs,

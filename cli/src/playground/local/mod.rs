@@ -43,25 +43,25 @@ pub(crate) struct LocalArgs {
 pub(crate) enum LocalVerb {
     /// Kill a node (SIGKILL)
     Kill {
-        /// n2, or leader
+        /// A node such as n2, or "leader"
         node: NodeRef,
     },
     /// Stop a node cleanly (SIGTERM)
     Stop {
-        /// n2, or leader
+        /// A node such as n2, or "leader"
         node: NodeRef,
     },
     /// Start a stopped node with its data
     Start {
-        /// n2
+        /// A node such as n2
         node: NodeRef,
     },
     /// Stop a node cleanly and start it again
     Restart {
-        /// n2, or leader
+        /// A node such as n2, or "leader"
         node: NodeRef,
     },
-    /// Restart all nodes with this program, one at a time and each when the cluster can spare it
+    /// Restart all nodes with this binary, one at a time, waiting for the cluster to be healthy at each step
     Roll {
         /// How long to wait for the cluster to be healthy, at each step
         #[arg(long, default_value = "60s", value_parser = parse_duration)]
@@ -69,21 +69,20 @@ pub(crate) enum LocalVerb {
     },
     /// Freeze a node (SIGSTOP)
     Pause {
-        /// n2, or leader
+        /// A node such as n2, or "leader"
         node: NodeRef,
     },
     /// Resume a frozen node, or all of them (SIGCONT)
     Resume {
-        /// n2
+        /// A node such as n2 [default: all frozen nodes]
         node: Option<NodeRef>,
     },
-    /// Partition the network; further partitions add up until heal
+    /// Partition the network; partitions accumulate until holdfast local heal
     Partition {
-        /// Drop only what the first group sends to the second
+        /// Block only traffic from the first group to the second
         #[arg(long)]
         one_way: bool,
-        /// Groups separated by slashes, such as n1 / n2,n3; a single group is cut off from all other
-        /// nodes
+        /// Groups of nodes separated by slashes, such as n1 / n2,n3; a single group is cut off from all other nodes
         #[arg(required = true, value_name = "NODE,… [/ NODE,…]")]
         groups: Vec<String>,
     },
@@ -91,7 +90,7 @@ pub(crate) enum LocalVerb {
     Heal,
     /// Delay all traffic between a node and the others
     Slow {
-        /// n2, or leader
+        /// A node such as n2, or "leader"
         node: NodeRef,
         /// Delay in each direction, at most 10s; 0ms removes it
         #[arg(value_parser = parse_duration)]
@@ -100,15 +99,15 @@ pub(crate) enum LocalVerb {
     /// List the nodes, like holdfast ps
     #[command(visible_aliases = ["status", "list", "ls"])]
     Ps,
-    /// Add a node: it joins as a learner, catches up, then votes
+    /// Add a node: it joins as a learner, catches up, then becomes a voter
     Join {
-        /// How long to wait for it to vote
+        /// How long to wait for the node to become a voter
         #[arg(long, default_value = "30s", value_parser = parse_duration)]
         timeout: Duration,
     },
-    /// Kill a demo master, and see another one take over its change source
+    /// Kill a demo master, and watch another master take over its change source
     Failover {
-        /// Lease time without a renewal
+        /// How long a master's lease lasts without a renewal
         #[arg(long, default_value = "1s", value_parser = parse_duration)]
         ttl: Duration,
     },

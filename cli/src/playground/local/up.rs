@@ -34,14 +34,14 @@ pub(crate) struct UpArgs {
     pub(crate) nodes: Option<u8>,
     #[command(flatten)]
     pub(crate) local: LocalNameArgs,
-    /// Client port of the first node; 0 picks free ports. Its peer port is one higher, the next node
-    /// ten higher [default: 7480 for a new cluster]
+    /// Client port of the first node; 0 picks free ports. A node's peer port is its client port plus 1, and each
+    /// further node adds 10 [default: 7480 for a new cluster]
     #[arg(long)]
     pub(crate) base_port: Option<u16>,
     /// Data directory, with one subdirectory for each node
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Connect the nodes directly, without the simulated network that partition and slow need
+    /// Connect the nodes directly, without the proxy that the partition and slow commands need
     #[arg(long)]
     pub(crate) direct: bool,
     /// How long to wait for the cluster to be ready
@@ -72,7 +72,7 @@ pub(crate) async fn run(args: &UpArgs, output: Output) -> Outcome<Exit> {
     Ok(Exit::Done)
 }
 
-/// Starts the cluster and waits until a write has reached all of it.
+/// Starts the cluster and waits until a write has reached every node.
 pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcome<Report> {
     let begin = Instant::now();
     let mut launch = Launch::prepare(places, args).await?;
@@ -99,12 +99,12 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
 struct Launch {
     cluster: LocalCluster,
     started: Vec<Started>,
-    /// There was neither a state file nor data before.
+    /// True if neither a state file nor data existed before this start.
     is_new: bool,
 }
 
 impl Launch {
-    /// Decides which nodes there will be, starts those that depend on no other, and records them.
+    /// Plans the nodes, starts each node that need not wait for another, and writes the state file.
     async fn prepare(places: &Places, args: &UpArgs) -> Outcome<Self> {
         let lock = Lock::take(places).await?;
         let loaded = LocalCluster::load(places)?;
@@ -161,7 +161,7 @@ impl Launch {
         Ok(seen)
     }
 
-    /// Marks these nodes as joined, so that they are started only from their data in future.
+    /// Marks these nodes as joined, so that later starts omit the flags that form or join a cluster.
     async fn note_joined(&mut self, places: &Places) -> Outcome<()> {
         if self.cluster.nodes.iter().all(|node| node.joined) {
             return Ok(());
@@ -221,7 +221,7 @@ fn new_cluster(places: &Places, args: &UpArgs) -> Outcome<LocalCluster> {
     Ok(cluster)
 }
 
-/// Checks an existing cluster against the options, which must not contradict it.
+/// Checks that the options do not contradict the existing cluster.
 fn known_cluster(
     places: &Places,
     mut cluster: LocalCluster,
@@ -296,7 +296,7 @@ fn require_ports(cluster: &LocalCluster) -> Outcome<()> {
 
 #[cfg(test)]
 mod tests {
-    //! How `up` combines its flags with an existing cluster.
+    //! Tests of how `up` combines its flags with an existing cluster.
 
     use super::*;
     use crate::cluster::local::ProcessId;

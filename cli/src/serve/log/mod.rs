@@ -90,7 +90,7 @@ fn levels(wanted: &str) -> Outcome<(EnvFilter, Option<&str>)> {
         wanted.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     let is_module = |part: &&str| !part.contains('=') && part.parse::<LevelFilter>().is_err();
     let doubtful = parts.iter().copied().find(is_module);
-    // A bare module name would turn off all other modules, so the typo `warning` would silence the node.
+    // A mistyped level such as `warning` parses as a module name and would silence all else, so keep the defaults.
     if parts.is_empty() || doubtful.is_some() {
         parts.insert(0, LEVELS_DEFAULT);
     }

@@ -127,7 +127,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        // The log is still needed after a panic.
+        // Ignore poisoning, because the log is still needed after a panic.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct NetworkArgs {
     pub(crate) state_dir: PathBuf,
 }
 
-/// Starts the process; it answers a moment later.
+/// Starts the network process, without waiting for it to answer.
 pub(super) fn spawn(places: &Places) -> Outcome<ProcessId> {
     let path = places.network_log();
     let open = || -> io::Result<(File, File)> {
@@ -49,7 +49,7 @@ pub(super) fn spawn(places: &Places) -> Outcome<ProcessId> {
 
 /// `holdfast __network`: relays traffic between nodes and serves control requests, until terminated.
 pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
-    // Fails only if this process already leads a session, which is the goal.
+    // `setsid` fails only if this process already leads a session, and then there is nothing to do.
     let _leads = rustix::process::setsid();
     let places = Places { state_dir: args.state_dir.clone(), ..Places::under(&args.state_dir) };
     let unable = |error: io::Error| Failure::file("listen in", &args.state_dir, &error);
