@@ -48,7 +48,7 @@ pub struct LostObject {
     bodies: Vec<Hash>,
 }
 
-/// Says how to handle the damage found in a directory.
+/// How to handle the damage found in a directory.
 #[derive(Clone, Debug, Default)]
 pub struct Salvage {
     /// Whether to continue without the lost data.
@@ -58,7 +58,7 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Creates a salvage that has no bodies from other directories yet.
+    /// Creates a `Salvage` with no bodies from other directories yet.
     pub fn new(allows_loss: bool) -> Salvage {
         Salvage { allows_loss, spares: BTreeMap::new() }
     }

@@ -219,7 +219,7 @@ impl Survivor {
     }
 }
 
-/// Preserves file ownership. Opening a directory writes files, and the node must still be able to start there.
+/// Runs `work`, then gives any files that root created to the node's user, so that the node can still start.
 fn keep_owner<T>(
     path: &Path,
     work: impl FnOnce() -> Result<T, ServeError>,

@@ -3,7 +3,7 @@
 //! The node gets the state as if from a snapshot, and a log that is purged up to that state. The node's addresses are
 //! not known yet, so the node records them at its first start, like a node that has moved.
 //!
-//! Numbering continues from the current time in microseconds since 1970 (decision 21).
+//! Revisions, ids and fences continue from the current time in microseconds since 1970 (decision 21).
 //!
 //! Invariant: IDENTITY is written last, so no node starts in a directory that a crash left unfinished.
 
@@ -23,7 +23,7 @@ use crate::serve::{ServeError, found};
 use crate::store::{Building, DataDir, Identity, LogStore, Network, StateStore, TrustFile};
 
 const NODE_ID: u64 = 1;
-/// A directory with only these entries counts as empty. The file system or a refused start creates them.
+/// A directory with only these entries counts as empty. They come from the file system or a refused start.
 const NOTHING: [&str; 3] = ["lost+found", "LOCK", "CURRENT"];
 /// Maximum time by which another machine's clock may be ahead, in milliseconds.
 const SKEW_MS_MAX: u64 = 60_000;

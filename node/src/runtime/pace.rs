@@ -7,7 +7,7 @@
 //! can be due. At all other times, openraft's timing is unchanged.
 //!
 //! openraft takes its runtime as a type and passes no configuration to the runtime, so a node's [`Pace`] is attached to
-//! the tasks that openraft spawns. The ticker is the only task that sleeps until an instant more than a moment away.
+//! the tasks that openraft spawns. The ticker is recognised as the only task whose `sleep_until` exceeds `FINEST`.
 //!
 //! openraft's core blocks for disk IO while it saves a vote, and reports nothing in the meantime. So the pace also
 //! tracks what the core may not know yet: the last leader heard from, and the term in which this node has resigned
@@ -26,8 +26,8 @@ type RaftInstant = <Base as AsyncRuntime>::Instant;
 /// Timer resolution. A sleep shorter than this cannot come from openraft's ticker task.
 const FINEST: Duration = Duration::from_millis(1);
 
-/// Extra time, beyond the minimum election timeout, in which the answer to a vote request still counts. The time is
-/// enough to open a new connection over the longest supported distance. A vote that never arrives blocks nothing.
+/// Extra time, beyond the minimum election timeout, in which the answer to a vote request is still accepted. The time
+/// is enough to open a new connection over the longest supported distance. A vote that never arrives blocks nothing.
 pub(crate) const LATE_VOTE_MAX: Duration = Duration::from_secs(3);
 
 tokio::task_local! {
@@ -135,11 +135,11 @@ impl Pace {
         let since = |at: Instant| now.saturating_duration_since(at);
         let until_heartbeat = last.sent.map(|sent| match since(sent) {
             early if early < self.heartbeat => self.heartbeat + FINEST - early,
-            // The tick that sends the next heartbeat reaches this code before the heartbeat is sent.
+            // A heartbeat is due, and the current tick is about to send it. Sleep until the following heartbeat.
             due if due < 2 * self.heartbeat => self.heartbeat + FINEST,
             _ => Duration::ZERO,
         });
-        // Leadership can be transferred to a follower at any moment, and the follower must then send heartbeats.
+        // Cap a follower's sleep: it may be handed the leadership at any moment, and must then send heartbeats.
         let longest = self.election_min.min(3 * self.heartbeat);
         let until_election = last.heard.map(|heard| longest.saturating_sub(since(heard)));
         until_heartbeat.max(until_election).unwrap_or_default()

@@ -2,7 +2,7 @@
 //!
 //! Links behave like TCP connections. A message sent on a cut link waits, and arrives late if the link heals soon.
 //! These late arrivals are the source of stale messages. If the link does not heal, the connection breaks, as it would
-//! with keep-alives.
+//! after a keep-alive timeout.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -38,7 +38,6 @@ pub(crate) struct Dialer {
     pub(super) machine: u64,
 }
 
-/// An open connection.
 #[derive(Clone)]
 pub(crate) struct Channel {
     dialer: Dialer,

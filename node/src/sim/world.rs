@@ -91,7 +91,7 @@ struct Trace {
 pub struct Lead {
     /// The node's current term.
     pub term: u64,
-    /// The leader, if the node knows one. The node names itself only once it is ready for calls.
+    /// The leader, if the node knows one. The node reports itself only once it is ready for calls.
     pub leader: Option<u64>,
 }
 
@@ -134,7 +134,7 @@ impl World {
     }
 
     /// The voters in the committed membership, as a node knows it. Empty during a membership change, while the old
-    /// voters still count.
+    /// voters are still needed for a quorum.
     #[must_use]
     pub fn settled_voters(&self, id: u64) -> Vec<u64> {
         let Some(node) = self.node(id) else { return Vec::new() };

@@ -63,7 +63,7 @@ pub enum StoreError {
         /// How much disk space is free.
         free_bytes: u64,
     },
-    /// This binary does not turn the engine's flush into a real sync.
+    /// This binary does not turn sled's flush into a real sync.
     #[error("sync-not-real: flushing a database in {} did not sync it to the disk", path.display())]
     SyncNotReal {
         /// Where the scratch database was.

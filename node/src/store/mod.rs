@@ -6,7 +6,7 @@
 //! LOCK            held by flock while a process uses the directory; contains its pid
 //! IDENTITY        which node of which cluster this is
 //! CURRENT         whether the log was created, and which state generation is in use
-//! LIFE            how often this directory was started, how the last start ended, what data was lost
+//! LIFE            how often this directory was started, whether it is a copy, what data was lost
 //! HEARD           the latest start of each other node
 //! TRUST           the private key of this node, and whether its cluster is secured
 //! EVENTS          the recent events, for the status page; never synced

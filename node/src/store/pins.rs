@@ -1,7 +1,7 @@
 //! Tracks which states are still being read, so that the bodies they refer to are kept.
 //!
-//! A reader of bodies pins the index of its state. A body that is removed at some index is deleted only when no reader
-//! has an earlier state.
+//! A reader of bodies pins the index of its state. A body that is removed at some index is deleted only when no earlier
+//! index is pinned.
 //!
 //! Invariant: only the currently published state can be pinned, and pinning takes the same lock as publishing. So once
 //! an index is published, no new pin has a lower index.

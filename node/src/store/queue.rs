@@ -210,7 +210,7 @@ impl Thread {
         Ok(Self { handle, ended })
     }
 
-    /// Waits for the thread to end. After a fault the wait is limited, because the engine may hang.
+    /// Waits for the thread to end. After a fault the wait is limited, because sled may hang.
     pub(super) fn join(self, fault: &Fault) {
         let mut hung = Duration::ZERO;
         while self.ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {

@@ -1,14 +1,14 @@
-//! Turns the engine's flush into a real sync, verifies that the flush really syncs, and records the first failed sync.
+//! Turns sled's flush into a real sync, verifies that the flush really syncs, and records the first failed sync.
 //!
 //! On Linux, sled 0.34.7 ends a flush with `sync_file_range`. That call starts write-back, but neither flushes the
-//! disk's cache nor writes metadata (see sync_file_range(2), "Warning"). After a power cut, none of sled's databases
-//! could be opened. This file defines the symbol `sync_file_range` as fdatasync(2), and the linker prefers this
+//! disk's cache nor writes metadata (see sync_file_range(2), "Warning"). As a result, no sled database could be opened
+//! after a power cut. This file defines the symbol `sync_file_range` as fdatasync(2), and the linker prefers this
 //! definition over libc's. sled orders its own writes with the same call, so the definition also makes sled's recovery
 //! correct.
 //!
 //! Invariants:
-//! - The sync itself records the first failure here, for any caller and for the whole process. The reason is that the
-//!   kernel reports a lost page only once per open file.
+//! - The first failed sync is recorded here for the whole process, whichever thread made it. The kernel reports a lost
+//!   page only once per open file, so a later sync would not see the failure.
 //! - [`prove`] refuses a binary in which the symbol resolves to another definition.
 //!
 //! This is the only file in the workspace with `unsafe` code.
@@ -27,9 +27,9 @@ use std::time::{Duration, Instant};
 use super::StoreError;
 
 static FAILED: OnceLock<String> = OnceLock::new();
-/// Number of syncs made by the engine.
+/// Number of syncs made by sled.
 static CALLS: AtomicU64 = AtomicU64::new(0);
-/// Number of syncs not made by the engine.
+/// Number of syncs made by Holdfast's own code.
 static OWN_CALLS: AtomicU64 = AtomicU64::new(0);
 static UNSAFE_NO_SYNC: AtomicBool = AtomicBool::new(false);
 /// The time that [`FINISHED_MS`] counts from.
@@ -143,7 +143,7 @@ pub fn is_unsafe_no_sync() -> bool {
     UNSAFE_NO_SYNC.load(Ordering::Relaxed)
 }
 
-/// Uses a scratch database in `dir` to check that the engine's flushes go through this module.
+/// Uses a scratch database in `dir` to check that sled's flushes go through this module.
 ///
 /// Call this once at startup, before opening other databases, because the check relies on the process-wide sync count.
 /// Blocks for a few syncs.

@@ -1,5 +1,5 @@
-//! Tests the data directory: only one process uses it at a time, its identity is unmistakable, and no database is
-//! silently recreated.
+//! Tests the data directory: only one process uses it at a time, copies are detected, and no database is silently
+//! recreated.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -155,7 +155,7 @@ fn files_that_were_put_back_in_place_are_refused() {
     drop(dir);
     open(&path).expect("open").check_place(false).expect("from now on it is here");
 
-    // IDENTITY keeps its place when it is overwritten, but LIFE is a new file after each start.
+    // Overwriting IDENTITY keeps its inode and birth time. LIFE reveals the restore, because each start recreates it.
     copy_files(&backup, &path, &["LIFE"]);
     for _ in 0..2 {
         let dir = open(&path).expect("open");

@@ -1,5 +1,5 @@
-//! Tests the Raft log on disk. The tests read entries back across restarts and at the sizes where rows are split, and
-//! count the syncs.
+//! Tests the Raft log on disk. The tests read entries back across restarts and at a range of sizes, and count the
+//! syncs.
 
 use std::io;
 use std::path::Path;

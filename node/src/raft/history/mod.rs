@@ -1,8 +1,8 @@
 //! The recently applied changes, ordered by revision. Watchers read this history.
 //!
 //! Applying an entry appends the changes of each revision. The oldest revisions are evicted when the history takes too
-//! much memory. Each watcher has its own cursor, so a slow watcher costs nothing. Changes share their bytes with the
-//! state. A watcher skips the revisions that do not concern it (`watchers.rs`).
+//! much memory. Each watcher has its own cursor, so a slow watcher costs nothing. Keys and values are shared with the
+//! state, not copied. A watcher skips the revisions that do not concern it (`watchers.rs`).
 //!
 //! Invariants:
 //! - The history has every change from `oldest` up to `newest`, the revision of the applied state.
@@ -20,7 +20,7 @@ use holdfast_machine::{Change, Event, Fault};
 
 use watchers::{Filter, Marked, Watcher, Watchers};
 
-/// Maximum size of the history in bytes. Holds a few minutes of names and values at a few thousand writes per second. A
+/// Maximum size of the history in bytes. At a few thousand writes per second, this holds a few minutes of changes. A
 /// watcher that was away for longer must reread the state.
 const BYTES_MAX: usize = 64 << 20;
 /// Memory that a change needs for pointers and counts, in bytes, in addition to its key and value.

@@ -46,7 +46,7 @@ pub(crate) struct Filter {
 pub(crate) struct Watcher {
     number: u64,
     filters: Vec<Filter>,
-    /// The first unread revision that may have a matching event. The history's lock orders all accesses.
+    /// The first unread revision that may have a matching event. Accessed only under the history's lock.
     unread: AtomicU64,
     wake: Notify,
 }
@@ -155,8 +155,8 @@ impl Watchers {
         for id in std::iter::once(0).chain((id != 0).then_some(id)) {
             key.id = id;
             name.clone_into(&mut key.name);
-            // A prefix sorts before the full name, so search backwards from the name. Each filter that is found
-            // shortens the search key for the next step.
+            // Find all filters that are prefixes of the name. Prefixes sort before the name, so search backwards. After
+            // each filter found, cut the key to the longest prefix that could still match.
             while let Some((filter, watchers)) = self.by_filter.range(..=&key).next_back()
                 && (filter.kind, filter.id, &filter.namespace) == (kind, id, &key.namespace)
             {

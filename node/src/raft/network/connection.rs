@@ -3,9 +3,9 @@
 //! A [`Link`] connects to one member for one purpose. The link tries each endpoint that the [`Roster`] has for the
 //! member, and resolves names again each time. It asks the other end to identify itself before it sends anything else.
 //!
-//! A [`Connection`] is exactly one TCP connection, because tonic would reconnect silently, perhaps to another node. The
-//! node that answered first therefore answers all calls, unless a proxy hands each call to another node. To detect such
-//! a proxy, each call names its target, and each answer names its sender.
+//! A [`Connection`] is exactly one TCP connection. It avoids tonic's silent reconnects, which could reach another node.
+//! So the node that identified itself answers all calls, unless a proxy spreads the calls over several nodes. To detect
+//! such a proxy, each call carries its target's identity, and each answer carries its sender's identity.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub(super) struct Connection {
     to: u64,
     incarnation: u64,
     nonce: u64,
-    /// Whether the other node runs a release that names the sender in each answer.
+    /// Whether the other node runs a release that identifies the sender in each answer.
     names_itself: bool,
     /// Whether this node was secured when it dialled.
     is_secured: bool,
@@ -88,8 +88,8 @@ impl Link {
         }
     }
 
-    /// Whether a connection leads to the member's newest process. Always true if the member's release does not name the
-    /// sender in its answers, because restarts of such a member cannot be detected.
+    /// Whether a connection leads to the member's newest process. Always true if the member's release does not identify
+    /// the sender in its answers, because restarts of such a member cannot be detected.
     fn leads_there(&self, connection: &Connection) -> bool {
         let newest = self.roster.nonce(self.to);
         !connection.names_itself || newest.is_none_or(|newest| newest == connection.nonce)
@@ -180,14 +180,14 @@ impl Link {
         present.take_if(|open| open.nonce == connection.nonce);
     }
 
-    /// Returns when the member at the other end of a connection has restarted.
+    /// Waits until the member at the other end of a connection has restarted.
     pub(super) async fn replaced(&self, connection: &Connection) {
         while self.leads_there(connection) {
             self.roster.renewed().await;
         }
     }
 
-    /// Returns why the node was unreachable, if that happened within the last `pause`. Redialling so soon is pointless.
+    /// Returns the error of a dial that failed within the last `pause`, so that the caller can skip redialling.
     pub(super) fn unreached_within(&self, pause: Duration) -> Option<String> {
         let unreached = locked(&self.unreached);
         let (at, cause) = unreached.as_ref()?;
@@ -196,7 +196,7 @@ impl Link {
 }
 
 impl Connection {
-    /// Names the target in a request.
+    /// Adds the target's identity to a request.
     fn addressed<T>(&self, mut request: Request<T>) -> Request<T> {
         let metadata = request.metadata_mut();
         metadata.insert(keys::TO_NODE, MetadataValue::from(self.to));

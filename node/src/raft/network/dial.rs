@@ -41,8 +41,8 @@ pub(crate) enum Expected<'a> {
 }
 
 impl Dialer {
-    /// Connects to a peer port. With TLS, also returns the key that the other end proved to own. The caller must check
-    /// that key. `step` is the timeout for each step.
+    /// Connects to a peer port. With TLS, also returns the other end's authenticated key. The caller must check that
+    /// key. `step` is the timeout for each step.
     pub(super) async fn peer(
         &self,
         endpoint: &str,
@@ -78,7 +78,7 @@ impl Dialer {
         channel(stream, settings(), STEP_MAX).await
     }
 
-    /// Returns the key that the node at a client port proves it owns; `None` if the local node is unsecured.
+    /// Returns the TLS-authenticated key of the node at a client port; `None` if the local node is unsecured.
     pub(crate) async fn key_at(&self, endpoint: &str) -> io::Result<Option<String>> {
         Ok(self.secure(reach(endpoint, None, STEP_MAX).await?, None, STEP_MAX).await?.1)
     }

@@ -16,8 +16,8 @@ use crate::raft::roster::Roster;
 use crate::runtime::{self, Instant, locked};
 use crate::security::Security;
 
-/// How long to wait before redialling an unreachable leader to forward writes. Until a dead leader is replaced, every
-/// waiting call retries repeatedly.
+/// How long to wait before redialling an unreachable leader to forward writes. Without this pause, every retry of every
+/// waiting call would dial a dead leader.
 const REDIAL_FORWARD_AFTER: Duration = Duration::from_millis(20);
 
 /// All other nodes; cheap to clone.
@@ -55,7 +55,7 @@ impl Peers {
     }
 
     /// The link that all small calls to a member share, including votes. openraft asks for a new client at each
-    /// election, and an open connection answers sooner.
+    /// election, and reusing this link saves the time to connect.
     pub(crate) fn shared_link(&self, to: u64) -> Link {
         locked(&self.links).entry(to).or_insert_with(|| self.link(to)).clone()
     }

@@ -31,7 +31,7 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of frames queued for the connection. In the simulation the sender must never block, because there is
 /// only one thread.
 const FRAMES_AHEAD: usize = if cfg!(feature = "sim") { 1 << 20 } else { 4 };
-/// Timeout for the receiver to take the next frame. The receiver has at most one 1 MiB frame to write to disk.
+/// Timeout for the receiver to take the next frame. Between two frames, it writes at most 1 MiB to disk.
 pub(super) const FRAME_MAX: Duration = Duration::from_secs(30);
 /// The time limit for building the state and making it durable after the last frame. The sender keeps its log for no
 /// longer than this ([`Transfers`](crate::raft::replication::transfers::Transfers)).
@@ -60,7 +60,7 @@ pub(super) fn frames(
     ReceiverStream::new(taken)
 }
 
-/// Wraps frames so that their progress can be watched. A receiver may answer pings without taking any frames.
+/// Counts the frames that the receiver takes. Pings cannot detect a stall: a stalled receiver may still answer them.
 pub(super) fn watched(
     frames: impl Stream<Item = peer::SnapshotFrame> + Send + 'static,
 ) -> (impl Stream<Item = peer::SnapshotFrame> + Send + 'static, Taken) {

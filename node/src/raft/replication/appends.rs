@@ -1,8 +1,8 @@
 //! A leader's stream of appends to one node, independent of the transport.
 //!
 //! Invariants:
-//! - The transport reads from a bounded channel, never from openraft's own stream. The reason is that hyper polls a
-//!   request body even after the response was dropped, and openraft shares state between one stream and the next.
+//! - The transport reads from a bounded channel, never from openraft's own stream. hyper keeps polling a request body
+//!   after the response is dropped, and would disturb state that openraft shares with its next stream.
 //! - Answers arrive in the order of the appends. Each answer is paired with the time at which its append was sent.
 //! - An inconsistent append is neither sent nor accepted.
 
@@ -47,8 +47,8 @@ pub(crate) enum Inconsistent {
     LaterCommit { term: u64, commit: u64 },
 }
 
-/// Checks an append for consistency, which openraft 0.10.0-alpha.37 does not do. The stream of an old term can pick up
-/// the commit index of the next term. A follower would then apply entries that the next term has replaced.
+/// Checks an append for consistency, which openraft 0.10.0-alpha.37 does not do. An append from an old term's stream
+/// can carry the next term's commit index. A follower would then apply entries that the next term has replaced.
 pub(crate) fn check(append: &Append) -> Result<(), Inconsistent> {
     let term = append.vote.leader_id.term;
     if let Some(commit) = append.leader_commit.filter(|commit| commit.leader_id.term > term) {

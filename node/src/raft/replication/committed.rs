@@ -1,14 +1,14 @@
 //! Protects committed entries from a leader that lacks them.
 //!
 //! Raft never elects such a leader as long as every voter keeps what it has stored. A rolled-back disk breaks that
-//! guarantee. openraft 0.10.0-alpha.37 assumes that a node's log matches the leader's up to the node's commit index. So
-//! a follower would extend its own history with entries from a different history, or replace its history with a
-//! snapshot.
+//! guarantee. openraft 0.10.0-alpha.37 assumes that a node's log matches the leader's up to the node's commit index.
+//! Without this module, a follower would extend its own history with entries from a different history, or replace its
+//! history with a snapshot.
 //!
 //! One comparison detects such a leader: each entry from the leader is compared with the last committed entry. Terms
 //! never decrease within a log, so the entry with the higher term must also have the higher index. The leader cannot
-//! replicate beyond the last committed entry without naming that entry's index. A snapshot skips entries, so the leader
-//! first sends the positions at which the term changed (`terms`).
+//! replicate beyond the last committed entry without sending a log id with that entry's index. A snapshot skips
+//! entries, so the leader first sends the positions at which the term changed (`terms`).
 //!
 //! Invariants:
 //! - An append that contradicts a committed entry never reaches openraft. The node stops, and accepts no further
@@ -68,7 +68,7 @@ impl Committed {
                 return false;
             }
         };
-        // A deposed leader may lack committed entries, and Raft refuses its appends anyway.
+        // A deposed leader may rightly lack committed entries. Pass its append on, and Raft will refuse it.
         match raft.with_raft_state(|state| state.vote_ref().leader_id.term).await {
             Ok(term) if leader.term < term => return true,
             Ok(_) => {}
@@ -98,8 +98,8 @@ impl Committed {
                 theirs.index, theirs.leader_id.term, own.index, own.leader_id.term
             )));
         }
-        // A node that has forgotten a term can become the leader of that term again, and reuse log ids for different
-        // entries.
+        // Compare the contents too. A node that has forgotten a term can lead that term again, and reuse log ids for
+        // different entries.
         let Some(first) = append.entries.first().map(|entry| entry.log_id.index) else {
             return Ok(None);
         };

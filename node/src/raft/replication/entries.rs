@@ -2,8 +2,8 @@
 //!
 //! Pitfall: until openraft has seen an answer, it awaits its backoff *inside* the request stream, before each request.
 //! If the transport fails before the stream is polled, openraft retries in a hot loop (0.8 of a core with one follower
-//! down). So the first request is pulled before dialling. The second request is pulled only after the first is
-//! answered. Otherwise a returning node would wait for another backoff.
+//! down). So this module pulls the first request before dialling, which runs the backoff. The second request is pulled
+//! only after the first is answered. Otherwise a returning node would wait for another backoff.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -1,11 +1,11 @@
 //! Sends heartbeats to one node, on one stream that stays open.
 //!
-//! openraft waits one heartbeat interval for an answer, and dates the answer to the time at which the heartbeat was
-//! sent. A round trip longer than that interval would look like silence. So heartbeats are sent without waiting for
-//! earlier answers, and openraft is given an answer whenever any new answer has arrived.
+//! openraft waits one heartbeat interval for an answer, and timestamps the answer with the heartbeat's send time. A
+//! round trip longer than that interval would look like silence. So heartbeats are sent without waiting for earlier
+//! answers, and each call from openraft returns the newest answer, even one to an earlier heartbeat.
 //!
 //! Invariant: reads do not rely on these answers. Reads wait for [`Followed`](crate::raft::roster::followed::Followed),
-//! which dates each answer to the send time of the heartbeat that it really answers.
+//! which timestamps each answer with the send time of the heartbeat that it really answers.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ impl Heartbeats {
         self.latest.changed().await.map_err(|_| ENDED)?;
         let latest = self.latest.borrow_and_update().clone().ok_or(ENDED)?;
         match latest.outcome? {
-            // openraft would take this answer for a conflict at `previous`, and conclude that the log has lost entries.
+            // This conflict is for an earlier heartbeat. openraft would place it at `previous` and infer lost entries.
             (sent, Err(StreamAppendError::Conflict(_))) if sent.previous != previous => {
                 Err("an earlier heartbeat met a conflict".to_owned())
             }

@@ -10,7 +10,7 @@ use crate::runtime::{self, Instant, locked};
 
 /// A node has caught up if a round takes at most this long. Allows several round trips at the maximum distance.
 const ROUND_MAX: Duration = Duration::from_secs(2);
-/// If the leader is silent for this long, earlier rounds no longer count.
+/// If the leader is silent for this long, earlier rounds are discarded.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// What this node knows about the leader's commit index.

@@ -26,7 +26,7 @@ pub(crate) struct Notices(watch::Sender<Awaited>);
 
 #[derive(Default)]
 struct Awaited {
-    /// An index whose commit a follower is waiting to hear about.
+    /// A follower is waiting to learn that this index is committed.
     index: u64,
     /// The followers that wait for every commit.
     watched: BTreeSet<u64>,

@@ -88,8 +88,8 @@ impl Outbox {
         self.node.peers.shared_link(self.target)
     }
 
-    /// Sends the term changes in the entries that a snapshot replaces. A node with a different history then stops
-    /// before the snapshot overwrites that history.
+    /// Sends the log ids at which the term changes in the entries that a snapshot covers. A node with a different
+    /// history then stops before the snapshot overwrites that history.
     async fn name_terms(&mut self, vote: Vote, leader_commit: Option<LogId>) -> Result<(), String> {
         let ids = self.node.log.purged_terms();
         let roster = Arc::clone(self.node.peers.roster());
@@ -154,7 +154,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        // Do not await here, because openraft can only cancel the stream.
+        // Do not await here: openraft can cancel the returned stream, but not this call.
         let answers = self.append(requests).flatten_stream();
         std::future::ready(Ok(answers.map(|answer| answer.map_err(unreachable)).boxed())).boxed()
     }

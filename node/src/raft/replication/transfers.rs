@@ -1,7 +1,7 @@
 //! Tracks outgoing snapshot transfers, and the part of the log that they still need.
 //!
 //! A node that installs a snapshot continues with the next entry. Meanwhile the other nodes keep writing, taking
-//! snapshots and purging. A hold keeps the leader from purging that entry. Without the hold, the node would need
+//! snapshots and purging. A *hold* keeps the leader from purging that entry. Without the hold, the node would need
 //! another snapshot. If writes are fast enough, the node would never catch up (N3).
 
 use std::collections::BTreeMap;

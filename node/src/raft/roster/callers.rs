@@ -12,7 +12,7 @@ pub(crate) enum Asks {
     Vote,
     /// The caller asks this node to store entries or a state.
     Store,
-    /// Any call that requires no promise from this node.
+    /// Any call that does not ask this node to vote, stand for election or store anything.
     Other,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Caller {
     pub(crate) incarnation: u64,
     /// The caller's boot count is 0 for a node in doubt, and for releases that do not count their boots.
     pub(crate) start: Start,
-    /// The target's id and incarnation; `None` for releases that name no target.
+    /// The target's id and incarnation; `None` for releases that do not send these.
     pub(crate) to: Option<(u64, u64)>,
 }
 

@@ -1,9 +1,9 @@
 //! Delays elections to suit the measured round-trip times.
 //!
 //! openraft's election timeouts are fixed. Between distant nodes, the timeouts expire before an answer can arrive.
-//! However, every election begins with a pre-vote, and a pre-vote changes nothing. So this module drops a pre-vote that
-//! is too early for the measured round-trip times, and openraft tries again later. Between nearby nodes, the election
-//! timeouts are always longer than the delay that this module requires.
+//! However, every election begins with a pre-vote, and a pre-vote changes no Raft state. So this module drops a
+//! pre-vote that is too early for the measured round-trip times, and openraft tries again later. Between nearby nodes,
+//! the election timeouts are always longer than the delay that this module requires.
 //!
 //! Only liveness depends on this module.
 
@@ -19,7 +19,7 @@ pub(crate) const LEADER_TRIPS: u32 = 4;
 /// How many round trips a node waits for a voter's answer before it asks that voter again.
 pub(crate) const ANSWER_TRIPS: u32 = 2;
 
-/// How many times a node yields to one candidate per term. A candidate that asks more often may be unable to win.
+/// How often per term a node defers its own election to one candidate. Limited, as the candidate may be unable to win.
 const YIELDS_MAX: u32 = 2;
 
 /// Decides when this node may ask for votes.
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!([2, FAR].map(|voter| candidacy.may_ask(voter, trips)), [true, false]);
     }
 
-    // Regression test: a nearby node that could not win kept the only viable candidate from standing.
+    // Regression test: a nearby node that could not win kept the only viable candidate from starting an election.
     #[test]
     fn a_node_yields_twice_to_a_candidate_for_a_term() {
         let (candidacy, sent) = (Candidacy::default(), runtime::now() - Duration::from_millis(1));

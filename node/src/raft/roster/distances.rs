@@ -14,7 +14,7 @@ use crate::runtime::{self, Instant, locked};
 const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
 /// Maximum plausible round-trip time. A slower answer indicates a stalled process, not a distant one.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// The median of three samples ignores one late answer, and adapts to a new delay within two samples.
+/// Number of samples kept. A median of three ignores one late answer, and adapts to a new delay within two samples.
 const SAMPLES: usize = 3;
 /// How long a measurement stays valid. A node that was away for longer may have moved.
 const MEASURED_FOR: Duration = Duration::from_secs(10);
@@ -117,7 +117,7 @@ impl Link {
     }
 }
 
-/// A single round trip may take 1.5 times the median.
+/// Adds a margin for jitter: a single round trip may take 1.5 times the median.
 fn with_jitter(round_trip: Duration) -> Duration {
     round_trip * 3 / 2
 }

@@ -1,10 +1,10 @@
 //! Records which nodes follow this leader, and when each was last known to do so.
 //!
-//! A read is answered once a quorum has followed the leader after the read began. openraft's own record is too inexact
-//! for reads. openraft attributes an answer to the last append that ends with the same entry (0.10.0-alpha.37,
-//! `InflightAppendQueue::drain_acked`). Also, [`heartbeats`](crate::raft::replication::heartbeats) passes late answers
-//! to openraft as if they were new. This module credits an answer only with the send time and the term of the append
-//! that it answers.
+//! A read is answered once a quorum has accepted an append that was sent after the read began. openraft's own record is
+//! too inexact for reads. openraft attributes an answer to the last append that ends with the same entry
+//! (0.10.0-alpha.37, `InflightAppendQueue::drain_acked`). Also, [`heartbeats`](crate::raft::replication::heartbeats)
+//! passes late answers to openraft as if they were new. This module matches each answer to its own append, and records
+//! that append's send time and term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -11,7 +11,7 @@ use crate::raft::storage::machine::snapshot_meta;
 use crate::runtime::locked;
 use crate::store::boot_count::Fork;
 
-/// Why a node's answer does not count.
+/// Why a node's answer is ignored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Stranger {
     #[error("{endpoint} belongs to cluster {theirs}, not to {ours}")]
@@ -121,8 +121,8 @@ impl Roster {
                 Stranger::Starting { node }
             });
         }
-        // Check for own data loss before making any call. If this node's disk was rolled back, this node must not get
-        // the member's vote or truncate the member's log.
+        // Check whether this node has lost data before it makes any call. A node whose disk was rolled back must not
+        // get the member's vote or truncate the member's log.
         if let Some(lost) = self.loss_in_answer(answer) {
             self.forget(&lost);
             return Err(Stranger::Witness { node: meant });

@@ -2,8 +2,8 @@
 //!
 //! A node remembers each other node's latest start and the end of that node's log. The leader learns the log ends from
 //! its followers' acknowledgements. Followers learn the leader's log end from the synced position that the leader
-//! reports. A start is made durable immediately. A log end is written only periodically, so after a crash a node may
-//! remember an earlier log end.
+//! reports. A peer's new start is synced to disk immediately. A log end is written only periodically, so after a crash
+//! a node may remember an earlier log end.
 
 use std::io;
 
@@ -78,7 +78,7 @@ impl Roster {
     }
 
     /// Describes the data that this node has lost, according to an answer. A node in doubt believes only a leader that
-    /// has a quorum, because the doubted directory may still be needed for a fork.
+    /// has a quorum, because accepting a loss disables a directory that a fork may still need.
     pub(crate) fn loss_in_answer(&self, answer: &peer::HelloResponse) -> Option<String> {
         let is_final = answer.standing.as_ref().is_none_or(|it| it.leader_id == answer.node_id);
         self.loss(answer.heard.as_ref().filter(|_| is_final || self.trust() != Trust::None)?)
@@ -90,7 +90,7 @@ impl Roster {
         }
         let now = Start { starts: self.own.starts, nonce: self.own.nonce };
         forgotten(now, self.began_at.get().copied(), heard).or_else(|| {
-            // A machine that was rolled back together with its RAM has not restarted, and still acts as the leader.
+            // A leader whose disk and RAM were both rolled back shows no restart, so check its current log end too.
             let (had, has) = (heard.acknowledged?, self.synced.get()?()?);
             let is_same_lead = heard.acknowledged_by == now.nonce && had.term == has.term;
             (is_same_lead && goes_to(has) < goes_to(had)).then(|| shortened(had, has))
@@ -153,8 +153,8 @@ impl Roster {
 /// Describes the data that a directory lacks, compared with what its node was known to have.
 ///
 /// A rolled-back directory resumes its boot count from the earlier state, and so reuses a count that other nodes have
-/// already seen. If the node has not restarted, the log reveals the rollback, because a log never shrinks while the
-/// same leader and term last.
+/// already seen. If the node has not restarted, the log reveals the rollback, because a log never shrinks within one
+/// leader's term.
 pub(super) fn forgotten(
     now: Start,
     began_at: Option<peer::Progress>,
@@ -172,7 +172,7 @@ pub(super) fn forgotten(
         ));
     }
     let (had, has) = (heard.acknowledged?, began_at?);
-    // Compare the logs even for a known start, because this node may learn of a start before it learns of the log.
+    // Compare the logs even if the peer knows this start: it may have recorded the start before seeing the log end.
     let is_less = now.nonce != heard.acknowledged_by && goes_to(has) < goes_to(had);
     is_less.then(|| shortened(had, has))
 }

@@ -1,17 +1,17 @@
 //! The other members: their identities, their current addresses, and what they are known to have stored.
 //!
 //! An address says nothing about which process listens there. A member is identified by its id and its incarnation. The
-//! incarnation stands for the member's data directory. Each start of that directory is identified by a boot count and a
+//! incarnation identifies the member's data directory. Each start of that directory is identified by a boot count and a
 //! nonce. The membership records an endpoint for each member. Nodes also tell each other their actual addresses, so
 //! that a member can be found even when there is no leader to record a move. Such addresses are tried but never
 //! trusted: the node that answers must identify itself.
 //!
 //! Invariants:
-//! - A node's messages count only after the node is recognised as the intended member.
-//! - A member's latest start is durable here before any message from that start counts. So a rolled-back directory is
-//!   detected, as long as one of the nodes that relied on the directory is reachable.
+//! - A node's messages are accepted only after the node is recognised as the intended member.
+//! - This node syncs a member's latest start to disk before accepting any message from that start. So a rolled-back
+//!   directory is detected, as long as one of the nodes that relied on the directory is reachable.
 //! - A node that is told it has lost data believes the report, and stops permanently.
-//! - A node in doubt leaves no trace and accuses no other node, so trying out a copy does not harm the originals.
+//! - A node in doubt is not recorded by peers and reports no peer's data loss, so a copy cannot harm the originals.
 //!
 //! An in-place rollback of a node's disk cannot be detected while all nodes that heard from that node are down
 //! (docs/operations.md).
@@ -68,7 +68,7 @@ pub(crate) struct Roster {
     synced: OnceLock<Synced>,
     /// The applied state, which records the removed nodes.
     applied: OnceLock<Arc<Applied>>,
-    /// Whether all members support feature level 2. If so, calls that name no target are refused.
+    /// Whether all members support feature level 2. If so, calls without a target id are refused.
     is_strict: AtomicBool,
     trust: RwLock<Trust>,
     /// The cluster that was recovered from this cluster. Set when the recovered cluster answers at a member's address.
@@ -92,7 +92,7 @@ pub(crate) enum Trust {
     None,
     /// The node stores what a leader sends.
     Follows,
-    /// The node votes, but does not stand for election, because it lacks the first state of its fork.
+    /// The node votes, but does not stand for election, because it lacks its fork's initial state.
     Votes,
     /// The node votes, and stands for election.
     Full,
@@ -195,7 +195,7 @@ impl Roster {
         *known = next;
     }
 
-    /// Adds a member that Raft already knows but the rest of the node does not.
+    /// Adds a member that Raft already uses, before the new membership has reached the roster.
     pub(crate) fn add_member(&self, id: u64, member: &Member) {
         let new = || Known { member: member.clone(), ..Known::default() };
         self.write().entry(id).or_insert_with(new);

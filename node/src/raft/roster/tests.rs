@@ -64,7 +64,7 @@ fn a_call_is_taken_by_whom_it_is_for_and_nobody_else() {
     let other_directory = Caller { to: Some((2, 99)), ..caller(&one, None) };
     let refused = two.admit(&other_directory, Asks::Store, false);
     assert_eq!(refused, Err(Unwelcome::OtherIncarnation { own: 2 }));
-    // Releases before level 2 name no target. They are accepted until the whole cluster is upgraded.
+    // Releases before level 2 send no target id. They are accepted until the whole cluster is upgraded.
     assert_eq!(two.admit(&caller(&one, None), Asks::Store, false), Ok(()));
     two.be_strict();
     assert_eq!(two.admit(&caller(&one, None), Asks::Store, false), Err(Unwelcome::NoTarget));
@@ -116,7 +116,7 @@ fn an_answer_counts_only_from_whom_was_asked() {
     // Until a node has read its log, nobody can tell whether the node has lost data.
     let early = peer::HelloResponse { began_at: None, ..answer };
     assert_eq!(one.recognise(2, "n2:7481", &early), Err(Stranger::Starting { node: 2 }));
-    // A leader whose call reaches the leader itself must not count the answer as a second copy.
+    // A leader that reaches itself at a member's address must not count itself as a second replica.
     let itself = one.answer(&one.greeting(Some(2)));
     let stranger = one.recognise(2, "here:7481", &itself);
     assert!(matches!(stranger, Err(Stranger::OtherNode { found: 1, meant: 2, .. })));
@@ -189,7 +189,7 @@ fn a_node_in_doubt_leaves_no_trace_and_accuses_nobody() {
     assert_eq!(one.recognise(2, "n2:7481", &answer), Err(Stranger::InDoubt { node: 2 }));
     assert_eq!((one.nonce(2), copy.start().starts), (None, 0));
     assert_eq!((answer.heard, copy.greeting(Some(1)).heard), (None, None));
-    // Once the copy stores entries, its start is recorded before those entries count.
+    // Once the copy may store entries, peers record its start before they accept its acknowledgements.
     copy.set_trust(Trust::Follows);
     assert_eq!(one.recognise(2, "n2:7481", &copy.answer(&one.greeting(Some(2)))), Ok(()));
     assert_eq!(one.nonce(2), Some(copy.own.nonce));

@@ -2,7 +2,7 @@
 //!
 //! An image shares its rows with the state that it was taken from, and does not copy bodies. The bodies of a local
 //! image stay in this node's store, which keeps them as long as the image exists. The bodies of an image from another
-//! node are in the state that is being built from that image.
+//! node are in the new generation (`Building`) that was filled as the image arrived.
 
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -240,7 +240,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let mark = {
             let mut cached = locked(&self.cached);
-            // A snapshot's last entry may count as committed before the log is purged up to that entry.
+            // Ignore a commit position beyond the log's end. It comes from a snapshot, not from this log's entries.
             let is_here = |id: &LogId| cached.last.is_some_and(|last| id.index <= last.index);
             let committed = cached.committed.filter(is_here).max(cached.purged);
             cached.purged = Some(upto);

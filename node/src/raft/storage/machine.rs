@@ -35,8 +35,8 @@ use crate::store::{Building, Pin, Pins, Row, RowChange, StateStore};
 /// Maximum number of ready entries in one run. Answers are sent after the run, so this limits how long the first entry
 /// waits for the last.
 const APPLY_RUN_MAX: usize = 64;
-/// A run of entries also ends once it reaches this many changes, or the byte limit below. The store cannot split a run,
-/// and the store's batches must be short.
+/// A run of entries also ends once it reaches this many changes, or the byte limit below. The store writes a whole run
+/// in one batch, and its batches must stay small.
 const APPLY_CHANGES_MAX: usize = 2048;
 const APPLY_BYTES_MAX: usize = 1 << 20;
 /// Digests are recorded at log indexes that are multiples of this number, so all nodes use the same indexes.

@@ -81,8 +81,8 @@ impl Replayed {
     }
 }
 
-/// An entry's time, if it has one. Returns `None` for an undecodable batch, because applying the batch reports the
-/// error.
+/// An entry's time, if it has one. Returns `None` for an undecodable batch, because the error is reported later, when
+/// the batch is applied.
 fn time(entry: &Entry) -> Option<u64> {
     let EntryPayload::Normal(batch) = &entry.payload else { return None };
     holdfast_machine::Entry::decode(&batch.0).ok().map(|batch| batch.wall_ms)

@@ -1,7 +1,7 @@
 //! The positions at which the term changes in a log, including its purged part.
 //!
-//! A snapshot names only its last entry. With the entries on both sides of each term change, the receiver can tell
-//! whether the snapshot continues the receiver's own history (`committed`).
+//! A snapshot carries only the log id of its last entry. With the entries on both sides of each term change, the
+//! receiver can tell whether the snapshot continues the receiver's own history (`committed`).
 //!
 //! Invariant: every remembered id belongs to an entry that is in this log, or was purged from it.
 //!

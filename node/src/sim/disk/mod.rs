@@ -178,7 +178,7 @@ impl DataDir {
         self.lock().boot.is_copy
     }
 
-    /// Accepts a copy if `moved` is set; see `store`. The code that starts a node checks `is_copy`.
+    /// Accepts a copy if `moved` is set; see `store`. Never refuses a copy: the startup code checks `is_copy`.
     pub(crate) fn check_place(&self, moved: bool) -> Result<(), DirError> {
         self.lock().boot.is_copy &= !moved;
         Ok(())

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::{BodyChange, DataDir, Done, Hash, Pending, Pins, Row, RowChange, StoreError};
 use crate::runtime::{self, locked};
 
-/// The interval between checkpoints of the rows, as in the real store.
+/// The interval between checkpoints of the rows.
 const CHECKPOINT_EVERY: Duration = Duration::from_millis(500);
 
 /// Removed bodies, each with the index at which it was removed.

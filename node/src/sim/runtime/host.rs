@@ -94,14 +94,13 @@ impl Drop for Entered {
     }
 }
 
-/// Each update under these locks is a single step, so a panic cannot leave a value inconsistent.
+/// Ignores poisoning: each update under these locks is a single step, so a panic leaves no inconsistent value.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 type Body = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A task.
 struct Slot {
     host: Option<Arc<Host>>,
     number: u64,

@@ -14,8 +14,8 @@ pub(crate) struct Fork {
     pub(crate) to: String,
     /// The node whose log provides the initial state.
     pub(crate) founder: u64,
-    /// The new cluster's log begins at or after this term and index. Both numbers are higher than those in any guest's
-    /// log.
+    /// The new cluster's log begins at or after this term and index. Both numbers are higher than those in the log of
+    /// any member in `guests`.
     pub(crate) term: u64,
     pub(crate) index: u64,
     /// The members that were present when the fork was decided, including the founder.
@@ -55,8 +55,9 @@ impl Fork {
         is_valid.then_some(Fork { from, to, founder, term, index, guests })
     }
 
-    /// The cluster id of a fork. The new id ends like the old id, but does not [succeed](holdfast_proto::succeeds) the
-    /// old id. So neither the original nodes nor their clients treat the fork as their cluster's replacement.
+    /// The cluster id of a fork. The new id shares its last four bytes with the old id, but does not
+    /// [succeed](holdfast_proto::succeeds) the old id. So neither the original nodes nor their clients treat the fork
+    /// as their cluster's replacement.
     pub(crate) fn id_from(old: uuid::Uuid) -> uuid::Uuid {
         let (mut new, old) = (uuid::Uuid::now_v7().into_bytes(), old.into_bytes());
         new[11] = !old[11];

@@ -1,4 +1,4 @@
-//! The file INIT, in which an empty node with a seed records the one founder that it has accepted (decision 26).
+//! The file INIT: an empty node that has a seed accepts only one founder, and records it here (decision 26).
 
 use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};

@@ -2,8 +2,8 @@
 //!
 //! The ballast is a directory of empty files with blocks allocated beyond their end (fallocate(2),
 //! `FALLOC_FL_KEEP_SIZE`). Creating the ballast writes no data, and a copy of the data directory omits the blocks. The
-//! ballast is large enough for two starts, because the process that filled the disk may also take the space that the
-//! first start leaves free.
+//! ballast is large enough for two starts, because whatever filled the disk may also consume the space released for the
+//! first start.
 
 use std::fs::{self, File};
 use std::io;
@@ -32,7 +32,7 @@ pub(super) fn make_room(dir: &Path) -> io::Result<()> {
     let freed = release(dir, START_FILES.saturating_sub(free_files(dir)?))?;
     if freed > 0 {
         tracing::warn!("the disk is full: freed {} MiB of ballast", (freed * FILE_BYTES) >> 20);
-        // ext4 reuses blocks only after their release is durable.
+        // Sync now, because ext4 reuses freed blocks only after the deletion is durable.
         sync::dir(&dir.join(NAME))?;
     }
     Ok(())

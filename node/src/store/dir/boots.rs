@@ -5,8 +5,8 @@
 //! Invariants:
 //! - A method's changes are durable when the method returns.
 //! - Reads never wait for the disk.
-//! - Once HEARD exists, LIFE records that HEARD exists. A directory from an earlier release may lack HEARD until the
-//!   directory's next start.
+//! - Once HEARD exists, LIFE records that fact, so that a deleted HEARD is detected. A directory from an earlier
+//!   release may lack HEARD until the directory's next start.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,7 +37,7 @@ pub(super) struct Boots {
 #[derive(Clone)]
 struct Own {
     boot: BootRecord,
-    /// The place of LIFE; `None` until the file exists.
+    /// The `Place` recorded in LIFE; `None` until the file exists.
     file: Option<Place>,
     /// Whether HEARD has ever existed.
     had_heard: bool,
@@ -74,7 +74,7 @@ impl DataDir {
     /// The number that distinguishes this directory from all its copies. Never 0 after the first boot.
     pub(crate) fn ticket(&self) -> Result<u64, DirError> {
         let place = Place::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
-        // Mix the volume into the ticket, because LIFE appears to be in its original place even in a btrfs snapshot.
+        // A btrfs snapshot keeps LIFE's inode and birth time, so only the volume distinguishes it from the original.
         Ok(locked(&self.boots().own).boot.ticket ^ (place.volume << 1))
     }
 

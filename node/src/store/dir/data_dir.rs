@@ -7,9 +7,9 @@
 //!   unfinished work, and is removed at the next open.
 //! - Holdfast never cleans up a directory that it did not create. Nor does it clean up a used directory whose IDENTITY
 //!   is missing.
-//! - Copies are detected: IDENTITY records the [`Place`] of the directory, and IDENTITY and LIFE each record their own
-//!   place. Copies are dangerous, because two nodes with one identity could vote twice, and an older copy has forgotten
-//!   votes.
+//! - Copies are detected: IDENTITY records the [`Place`] of the directory, and the files IDENTITY and LIFE each record
+//!   their own `Place`. Copies are dangerous, because two nodes with one identity could vote twice, and an older copy
+//!   has forgotten votes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};

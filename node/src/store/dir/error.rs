@@ -69,7 +69,7 @@ pub enum DirError {
     NoIdentity {
         /// The data directory.
         path: PathBuf,
-        /// The name of the entry that shows that a node has used the directory.
+        /// The file or subdirectory that a node left behind.
         name: String,
     },
     /// The directory was written by a newer release.
@@ -82,7 +82,7 @@ pub enum DirError {
         /// The newest format this release knows.
         supported: u32,
     },
-    /// The directory has an entry that Holdfast did not create, under a name that Holdfast reserves.
+    /// The directory contains a foreign file or subdirectory whose name Holdfast reserves.
     #[error("{} is not a data directory, but contains `{name}`", path.display())]
     Foreign {
         /// The directory.

@@ -8,8 +8,8 @@
 //! founds yes                                               `holdfast form` wrote it; the cluster has not begun
 //! ```
 //!
-//! Commit ea948bb also uses version 1. That release knows the fields in the first two lines, and refuses a directory
-//! whose place does not match. So the place is rewritten whenever it has changed.
+//! Commit ea948bb also uses version 1. That release reads only the fields in the first two lines, and refuses a
+//! directory whose place does not match. To keep that release working, the place is rewritten whenever it has changed.
 
 use std::io;
 use std::path::Path;

@@ -57,7 +57,7 @@ impl LogFormat {
 }
 
 impl Layout {
-    /// Whether no node has stored anything here.
+    /// Whether neither a log nor a state has been created.
     pub(super) fn is_empty(self) -> bool {
         self.log == LogFormat::None && self.generation == 0
     }

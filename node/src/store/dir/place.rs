@@ -2,7 +2,7 @@
 //!
 //! A [`Place`] is compared by three properties:
 //! - The *birth time* (statx(2), `btime`), which the kernel sets when the file is created and no tool can change. ext4,
-//!   XFS and btrfs store it, and overlayfs reports that of the upper layer.
+//!   XFS and btrfs store it, and overlayfs reports the upper layer's birth time.
 //! - The *inode number*, on file systems where it is stable. overlayfs with layers on several file systems gives
 //!   directories new numbers at each mount (kernel documentation, filesystems/overlayfs.rst, "Inode properties"), and
 //!   FUSE may do so too.

@@ -1,7 +1,7 @@
 //! Keeps other users out of a data directory, because the log and the state contain all data and the CA's key.
 //!
-//! The root of a volume often belongs to another user, so each file and directory below it has its own restrictive
-//! permissions. The program also sets its umask, which covers the files that sled creates.
+//! The root of a volume often belongs to another user, so the node cannot restrict it. Instead, each file and directory
+//! below it is private. The program also sets its umask, which covers the files that sled creates.
 //!
 //! Invariant: only files that a node has written are changed, and symlinks are not followed. `admin.credential` is left
 //! alone, because it was always private and the operator may have shared it.

@@ -169,7 +169,7 @@ struct InFile {
 }
 
 impl InFile {
-    /// Identifies this kind of head. The value is stored in the byte that holds the version in other heads.
+    /// The first byte of this kind of head. Other heads store their format version in that byte.
     const VERSION: u8 = 2;
     const BYTES: usize = 1 + 4 + 8 + 8;
 

@@ -69,8 +69,8 @@ fn copy_state(dir: &DataDir, number: u64) -> Result<(Building, u64), StoreError>
     if number == 0 {
         return Ok((begin().map_err(StoreError::io("write", &to))?, 0));
     }
-    // The second release wrote its row files before it migrated the log. Until the log was migrated, the first release
-    // could still use the directory.
+    // Prefer the row files only if the log was migrated too. The second release wrote the row files first, and the
+    // first release could keep changing the sled rows until the log was migrated.
     let has_files = dir.layout().log == LogFormat::Files && row_files::are_in(&path);
     let old = if sled_rows::are_in(&path) && !has_files {
         sled_rows::read(&path, dir.fault().clone())?

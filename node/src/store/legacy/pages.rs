@@ -1,8 +1,8 @@
 //! Checks the file of a sled 0.34.7 database, message by message.
 //!
 //! sled stops at the first unreadable message and assumes that a crash happened there. So one flipped bit silently
-//! discards all later writes. This check accepts an unreadable message as the end of the log only if there is no
-//! evidence that the message had reached the disk.
+//! discards all later writes. This check refuses the file if there is evidence that the unreadable message had reached
+//! the disk.
 //!
 //! sled's threads write its buffers in any order, so a crash may also leave a gap followed by intact messages. Nothing
 //! after a gap was acknowledged. But a gap looks the same as damage, so a file with either is refused.
@@ -42,7 +42,7 @@ pub(super) fn check(path: &Path, segment_bytes: usize) -> Result<(), StoreError>
     })
 }
 
-/// Finds damage in the file. Damage that a crash cannot explain is reported in preference to other damage.
+/// Finds damage in the file. If there are several findings, prefers one that a crash cannot explain.
 fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Damage>> {
     let file = File::open(path)?;
     let size = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);

@@ -25,8 +25,8 @@ const GOES_ON: u64 = u64::MAX;
 const REMOVED: u32 = u32::MAX;
 const ROW: u8 = 0;
 const BODY: u8 = 1;
-/// The highest change kind. The kinds above `BODY` say that a body may be removed or is in a file. The rows contain the
-/// same information.
+/// The highest change kind. The kinds above `BODY` say that a body may be removed or is in a file. They are ignored,
+/// because the rows contain the same information.
 const KIND_MAX: u8 = 3;
 
 /// Whether the directory of a state has row files.

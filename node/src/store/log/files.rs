@@ -139,7 +139,7 @@ impl Index {
                     file.offsets.truncate(usize::try_from(left).unwrap_or(usize::MAX));
                 }
             }
-            // The next entry may have any later index.
+            // Clear fully purged files: after a purge beyond the log's end, the next index is not consecutive.
             Kind::Purged => {
                 for file in self.0.iter_mut().filter(|file| file.end() <= index + 1) {
                     file.offsets.clear();

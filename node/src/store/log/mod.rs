@@ -7,7 +7,7 @@
 //! - `done` is called with success only after a sync that began after the job was written.
 //! - Jobs are written in call order, so that a crash leaves a prefix of them.
 //! - Entries passed to [`LogStore::append`] are readable immediately, before they are durable.
-//! - A log that lacks any synced data is not opened.
+//! - Opening fails if any synced data is missing.
 //!
 //! `tip` writes records (`frame`) to the last of the `files`, `replay` reads them when the log is opened, and `tail`
 //! keeps the newest entries in memory.

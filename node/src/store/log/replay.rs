@@ -91,12 +91,12 @@ struct Replay<'a> {
     at: Spot,
     /// The checksum of the last record.
     before: u32,
-    /// The offset up to which the last file was already synced when that file's last record was written.
+    /// The `synced` offset in the last record's header: the last file was on disk up to this offset.
     sure: u32,
 }
 
 impl Replay<'_> {
-    /// Whether the last file contains nothing that was ever synced. Never true for the first file of a log.
+    /// Whether the last file holds only unsynced data. Never true for the first file of a log.
     fn is_unfinished(&self, number: u64, bytes: &[u8]) -> bool {
         let spot = Spot { file: number, offset: 0 };
         self.at != Spot::default()

@@ -13,7 +13,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 /// Maximum size of the log entries kept in memory: the last four 1 MiB batches. An up-to-date follower has that much
-/// data in flight. A large upload cycles through all of this memory.
+/// data in flight. A large upload fills all of this memory.
 pub(super) const TAIL_BYTES_MAX: usize = 4 << 20;
 
 /// The indexes and newest entries of a log.

@@ -4,9 +4,9 @@
 //! - A record is written once, after all earlier ones, and is never rewritten.
 //! - A file is completely on disk before the next file records that file's end offset.
 //! - A sync marker (`mark` in the code) records how far the log was synced, to distinguish damage from an unfinished
-//!   write. The marker is written to two places after each sync, and is not synced itself. If the process is killed,
-//!   the file `synced` has the latest marker. Even after a power cut, the last block of the log file has the previous
-//!   marker, because the next sync covers that block.
+//!   write. After each sync, the marker is written, unsynced, to the file `synced` and to the log file's last block. If
+//!   the process is killed, `synced` has the latest marker. After a power cut, the last block has at least the previous
+//!   marker, which the latest sync made durable.
 
 use std::fs::File;
 use std::io;

@@ -123,7 +123,7 @@ impl Bodies {
         Ok(())
     }
 
-    /// Rows in a damaged page stay until the next generation.
+    /// Stages the removal of a body's rows. Rows in a damaged page stay until the next generation.
     fn stage_removal(&self, changes: &mut Changes, hash: &Hash) -> io::Result<()> {
         self.keys_of(hash)?.into_iter().flatten().for_each(|key| changes.remove(key));
         Ok(())
@@ -324,7 +324,7 @@ pub(super) mod tests {
         let hash = *blake3::hash(&small).as_bytes();
         let bodies = made(&temp);
         bodies.put(&hash, &small).expect("put");
-        // The engine mistakes damage in its last segments for the end of its log.
+        // Move the body out of the last segments, where sled would mistake damage for the end of its log.
         for number in 1..800 {
             let (hash, more) = body(ROW_BYTES_MAX / 2 + number);
             bodies.put(&hash, &more).expect("put");
@@ -332,11 +332,11 @@ pub(super) mod tests {
         bodies.sync().expect("sync");
         drop(bodies);
         let open = || Bodies::open(&path, Fault::new(Arc::new(|_| {}))).expect("open");
-        // After the database is reopened once, the engine knows the body's location without reading the body.
+        // After the database is reopened once, sled knows the body's location without reading the body.
         drop(open());
         let file = path.join("db");
         let mut database = std::fs::read(&file).expect("read");
-        // The engine may have written the body more than once.
+        // sled may have written the body more than once.
         for chunk in database.chunks_mut(1024).filter(|chunk| chunk.iter().all(|b| *b == 0xA5)) {
             chunk[0] ^= 1;
         }

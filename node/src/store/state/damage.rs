@@ -1,4 +1,4 @@
-//! Tracks bodies that the disk does not return as they were written.
+//! Tracks the bodies that are damaged on disk.
 //!
 //! Such damage affects only this node's copy of one body. Reads of that body are refused, and everything else
 //! continues. The damage is not a [`Fault`](crate::store::Fault), because a fault would stop the node at each read,

@@ -15,7 +15,7 @@
 //! sled's periodic flusher is disabled, because it syncs even when nothing was written. Without the flusher, sled still
 //! reuses space as part of its writes.
 //!
-//! Invariant: the rows and batches that one thread writes are recovered as a prefix, in call order. (sled's recovery
+//! Invariant: a crash preserves a prefix of the rows and batches that one thread wrote, in call order. (sled's recovery
 //! stops at the first hole in its log, and both sync safeguards preserve that behaviour.)
 
 use std::fs::{self, File};
@@ -103,8 +103,8 @@ impl Db {
 
     /// Opens the database in `path`, which must have been created by [`Db::create`].
     ///
-    /// Fails if the database's first row is missing. A missing first row means that the engine found nothing readable
-    /// and started from scratch.
+    /// Fails if the database's first row is missing. A missing first row means that sled found nothing readable and
+    /// started from scratch.
     pub(crate) fn open(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
         reload(&path.join("db")).map_err(StoreError::io("read", path))?;
         let db = Self::open_unmarked(path, sizes, fault)?;
@@ -170,7 +170,7 @@ impl Db {
         self.tree.range(from..to).map(|row| row.map_err(|error| self.read_error(&error)))
     }
 
-    /// Writes a row. The writes of one thread are recovered as a prefix, in order.
+    /// Writes a row. A crash preserves a prefix of each thread's writes.
     pub(crate) fn insert(&self, key: &[u8], row: &[u8]) -> io::Result<()> {
         debug_assert!(row.len() <= rows::ROW_BYTES_MAX, "a row of {} bytes", row.len());
         self.tree.insert(key, row).map(drop).map_err(|error| self.fail("write", &error))
@@ -208,9 +208,9 @@ impl Db {
 
     /// Lets sled free the pages that a batch has replaced. `changes` is the size of the batch.
     ///
-    /// sled uses crossbeam-epoch, which frees 512 objects on every 128th call, with a delay of two such rounds. A batch
-    /// counts as only one call, so this method adds calls by reading. Without these reads, every row ever written would
-    /// retain about 3 KiB.
+    /// sled uses crossbeam-epoch, which frees 512 objects on every 128th call into sled, two such rounds after their
+    /// release. A whole batch is only one call, so this method makes dummy reads. Without these reads, every row ever
+    /// written would retain about 3 KiB.
     fn free_memory(&self, changes: usize) -> io::Result<()> {
         (0..changes + 4 * 128).try_for_each(|_| self.get(MARK).map(drop))
     }
@@ -221,7 +221,7 @@ impl Db {
         self.tree.flush().map_err(|error| self.fail("flush", &error))?;
         // Do not sync the timestamps, which would cost a journal commit.
         sync::data(&self.file).map_err(|error| self.fail("sync", &error))?;
-        // Check for a fault, because a failed sync on one of the engine's own threads is reported only to that thread.
+        // Check for a fault, because a failed sync on one of sled's own threads is reported only to that thread.
         self.fault.check()
     }
 

@@ -53,7 +53,7 @@ use writer::Writer;
 /// Maximum size of the writer's queue, in bytes of rows plus weighted bytes of bodies.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// In the queue's size, one body byte counts as this many row bytes. Rows are in memory anyway, so queueing them is
-/// cheap. Bodies should use little memory, so the weight makes a few bodies fill the queue.
+/// cheap. Queued bodies take extra memory, so the weight makes a few bodies fill the queue.
 const BODY_WEIGHT: usize = 8;
 
 /// A shared handle to the state. Dropping the last clone calls [`StateStore::shutdown`].

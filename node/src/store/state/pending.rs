@@ -11,7 +11,7 @@ use super::table::Row;
 /// log from the last checkpoint, and this limit keeps the replay to a fraction of a second.
 const CHECKPOINT_CHANGES: usize = 1 << 16;
 /// A checkpoint is also due at this many distinct rows and bodies, or when their total size reaches the byte limit.
-/// While sled applies a batch, small bodies cannot be read and sled frees no memory.
+/// Batches must be small: while sled applies one, small bodies cannot be read and sled frees no memory.
 const CHECKPOINT_ROWS: usize = 4096;
 const CHECKPOINT_BYTES: usize = 2 << 20;
 /// The assumed cost of removing a stored body, whose size is not known here.

@@ -1,11 +1,11 @@
 //! Splits a value of any size into rows of at most 16 KiB, and reassembles it.
 //!
-//! A large value is split into rows of 1 KiB, because the engine's cache accounts poorly for size. The cache keeps the
+//! A large value is split into rows of 1 KiB, because sled's cache enforces its size limit poorly. The cache keeps the
 //! last page in each of its 256 shards regardless of size, and checks sizes only after 64 accesses to a shard. With
 //! large rows, a database used as much memory as was written to it.
 //!
 //! With rows above 16 KiB, a tree node (17 rows and their keys, before it splits) could exceed a quarter of the
-//! smallest segment. The engine stores such nodes in separate files that it never syncs.
+//! smallest segment. sled stores such nodes in separate files that it never syncs.
 //!
 //! The first row of a value, its *head*, holds a version, the CRC-32 of the whole value, the number of rows, the
 //! value's length, and the first bytes. The remaining rows, its *parts*, hold only bytes.
@@ -18,8 +18,8 @@ use std::path::Path;
 
 use crate::store::StoreError;
 
-/// Maximum row size. A row of this size, plus the counter that the engine puts in front, exactly fills an allocator
-/// size class. One more byte would take a fifth more memory.
+/// Maximum row size. A row of this size, plus the counter that sled puts in front, exactly fills an allocator size
+/// class. One more byte would take a fifth more memory.
 pub(crate) const ROW_BYTES_MAX: usize = (16 << 10) - 8;
 /// Maximum value size: 60 MiB, far above any limit of the upper layers.
 pub(crate) const VALUE_BYTES_MAX: usize = 60 << 20;

@@ -235,7 +235,7 @@ impl Writer {
             && pins.are_behind(*unread_from)
         {
             self.shared.readable.forget(bodies);
-            // A read in progress still holds a reference.
+            // Keep the generation while a read in progress holds a reference to it.
             if Arc::strong_count(bodies) > 1 {
                 break;
             }

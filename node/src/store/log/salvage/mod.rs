@@ -6,7 +6,7 @@
 //! - One flipped bit in a header is corrected using the header's checksum.
 //! - A damaged payload loses one record, and its header still identifies that record.
 //! - Anything else is a *gap* in the chain of records. A gap may hide votes, entries and truncations, so data before a
-//!   gap counts as current only once a later record confirms it.
+//!   gap is trusted only once a later record confirms it.
 //!
 //! Invariants:
 //! - The returned entries were all in the log at the same time.
