@@ -79,17 +79,18 @@ def call_blocking():
         next(calls)()
 
 
-def call_with_asyncio():
-    async def call():
-        state = aio.Client(endpoints, namespace=namespace, deadline=SLOW).state
-        say("ready")
-        while True:
-            await state.add(object_id, "added")
+async def keep_adding(client_class):
+    state = client_class(endpoints, namespace=namespace, deadline=SLOW).state
+    say("ready")
+    while True:
+        await state.add(object_id, "added")
 
+
+def call_with_asyncio():
     # Python ignores a handler's exception inside a finalizer, such as the previous loop's.
     gc.collect()
     # `asyncio.run` would turn Ctrl-C into a cancellation.
-    asyncio.new_event_loop().run_until_complete(call())
+    asyncio.new_event_loop().run_until_complete(keep_adding(aio.Client))
 
 
 def call_with_twisted():
@@ -97,14 +98,8 @@ def call_with_twisted():
 
     from holdfast import twisted
 
-    async def call():
-        state = twisted.Client(endpoints, namespace=namespace, deadline=SLOW).state
-        say("ready")
-        while True:
-            await state.add(object_id, "added")
-
     # Twisted's own handlers of SIGINT and SIGTERM stop the reactor.
-    reactor.callWhenRunning(lambda: defer.ensureDeferred(call()))
+    reactor.callWhenRunning(lambda: defer.ensureDeferred(keep_adding(twisted.Client)))
     reactor.run()
     sys.exit(3)
 

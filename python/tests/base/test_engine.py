@@ -36,6 +36,7 @@ from tests.support.scale import (
     scale,
     summary,
 )
+from tests.support.threads import repeating
 
 
 def _set(client, object_id, name, value):
@@ -439,23 +440,14 @@ def test_writes_go_on_when_the_leader_is_killed(electing_cluster, namespace):
 # B2
 def test_forked_children_go_on_with_sessions_of_their_own(client, object_id):
     session = client.engine.runtime.sessions._current.id
-    has_ended = threading.Event()
 
-    def keep_busy():
-        while not has_ended.is_set():
-            client.state.get(object_id, "key")
+    def read():
+        client.state.get(object_id, "key")
 
-    busy = [threading.Thread(target=keep_busy) for _ in range(2)]
-    for thread in busy:
-        thread.start()
     forks = scale(200, 10)
-    try:
+    with repeating(read), repeating(read):
         for n in range(forks):
             assert in_child(lambda n=n: _write_in_child(client, object_id, session, n)) == 0
-    finally:
-        has_ended.set()
-        for thread in busy:
-            thread.join()
     assert len(client.state.list_state(object_id)) == forks
     assert client.engine.runtime.sessions._current.id == session
 

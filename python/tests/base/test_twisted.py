@@ -21,24 +21,25 @@ from tests.support.cluster import wait_until
 from tests.support.plain import check_plain
 from tests.support.scale import HANG, NEVER, lasting
 
+REACTOR_THREAD = threading.Thread(
+    target=reactor.run, kwargs={"installSignalHandlers": False}, daemon=True
+)
+
 
 @pytest.fixture(scope="module")
-def reactor_thread():
+def _running_reactor():
     """The reactor, on a separate thread. It can run only once per process."""
-    thread = threading.Thread(
-        target=reactor.run, kwargs={"installSignalHandlers": False}, daemon=True
-    )
-    thread.start()
-    yield thread
+    REACTOR_THREAD.start()
+    yield
     reactor.callFromThread(reactor.stop)
-    thread.join(HANG)
+    REACTOR_THREAD.join(HANG)
 
 
-@pytest.fixture
-def run(cluster, namespace, reactor_thread):
-    """Runs a coroutine function with a client on the reactor."""
+def with_client(function):
+    """Makes a test that runs a coroutine function with a client on the reactor."""
 
-    def run(function):
+    @pytest.mark.usefixtures("_running_reactor")
+    def test(cluster, namespace):
         async def main():
             client = Client(cluster.endpoints, namespace=namespace)
             try:
@@ -47,12 +48,12 @@ def run(cluster, namespace, reactor_thread):
                 await client.close()
 
         def start():
-            assert threading.current_thread() is reactor_thread
+            assert threading.current_thread() is REACTOR_THREAD
             return defer.ensureDeferred(main()).addTimeout(HANG, reactor)
 
         blockingCallFromThread(reactor, start)
 
-    return run
+    return test
 
 
 # B2: a master that only checks its configuration must not choose a reactor, nor start a thread.
@@ -65,152 +66,134 @@ def test_import_and_constructor_do_nothing():
     subprocess.run([sys.executable, "-c", program], check=True, timeout=HANG)
 
 
-def test_operations_give_deferreds(run, reactor_thread):
-    async def check(client):
-        object_id = await client.state.get_object_id("a", "A")
-        fired_on = []
-        written = client.state.set(object_id, "key", b"1")
-        written.addCallback(lambda done: fired_on.append(threading.current_thread()) or done)
-        assert (await written).written
-        assert fired_on == [reactor_thread]
-        with pytest.raises(NotFound):
-            await client.state.set(999, "key", b"1")
-
-    run(check)
+@with_client
+async def test_operations_give_deferreds(client):
+    object_id = await client.state.get_object_id("a", "A")
+    fired_on = []
+    written = client.state.set(object_id, "key", b"1")
+    written.addCallback(lambda done: fired_on.append(threading.current_thread()) or done)
+    assert (await written).written
+    assert fired_on == [REACTOR_THREAD]
+    with pytest.raises(NotFound):
+        await client.state.set(999, "key", b"1")
 
 
-def test_functions_of_the_program_run_on_the_reactor(run, reactor_thread):
-    async def check(client):
-        object_id = await client.state.get_object_id("a", "A")
+@with_client
+async def test_functions_of_the_program_run_on_the_reactor(client):
+    object_id = await client.state.get_object_id("a", "A")
 
-        def create():
-            assert threading.current_thread() is reactor_thread
-            later = defer.Deferred()
-            reactor.callLater(0, later.callback, b"1")
-            return later
+    def create():
+        assert threading.current_thread() is REACTOR_THREAD
+        later = defer.Deferred()
+        reactor.callLater(0, later.callback, b"1")
+        return later
 
-        assert (await client.state.atomic_create(object_id, "key", create)).created
-        assert (await client.state.update(object_id, "key", lambda old: old + b"1")).written
+    assert (await client.state.atomic_create(object_id, "key", create)).created
+    assert (await client.state.update(object_id, "key", lambda old: old + b"1")).written
 
-        def fail(_):
-            raise ZeroDivisionError
+    def fail(_):
+        raise ZeroDivisionError
 
-        with pytest.raises(ZeroDivisionError):
-            await client.state.create_exclusive(object_id, "k2", fail)
-        assert (await client.state.get(object_id, "key")).value == b"11"
-
-    run(check)
+    with pytest.raises(ZeroDivisionError):
+        await client.state.create_exclusive(object_id, "k2", fail)
+    assert (await client.state.get(object_id, "key")).value == b"11"
 
 
-def test_cancelled_deferred_gives_its_call_up(run):
-    async def check(client):
-        object_id = await client.state.get_object_id("a", "A")
-        watch = await client.watch(StateFilter(object_id))
-        waiting = watch.next()
-        waiting.cancel()
-        with pytest.raises(defer.CancelledError):
-            await waiting
-        await client.state.set(object_id, "key", b"1")
-        assert (await watch.next()).event.value == b"1"
-        waiting = watch.next()
-        watch.close()
-        with pytest.raises(defer.CancelledError):
-            await waiting
-
-    run(check)
+@with_client
+async def test_cancelled_deferred_gives_its_call_up(client):
+    object_id = await client.state.get_object_id("a", "A")
+    watch = await client.watch(StateFilter(object_id))
+    waiting = watch.next()
+    waiting.cancel()
+    with pytest.raises(defer.CancelledError):
+        await waiting
+    await client.state.set(object_id, "key", b"1")
+    assert (await watch.next()).event.value == b"1"
+    waiting = watch.next()
+    watch.close()
+    with pytest.raises(defer.CancelledError):
+        await waiting
 
 
 # M5: renewals do not wait for the reactor.
-def test_lease_outlives_a_reactor_that_is_held_up(run):
-    async def check(client):
-        lease = await client.hold_lease("one", Instance.random(), lasting(1.0))
-        is_lost = threading.Event()
-        lease.on_lost(lambda _: is_lost.set())
-        assert not is_lost.wait(1.2 * lasting(1.0))  # the reactor does not run meanwhile
-        lease.check()
-        lost = lease.lost()
-        await client.masters.set_state(lease.master_id, False)
-        assert await lost == Loss.ENDED
-
-    run(check)
+@with_client
+async def test_lease_outlives_a_reactor_that_is_held_up(client):
+    lease = await client.hold_lease("one", Instance.random(), lasting(1.0))
+    is_lost = threading.Event()
+    lease.on_lost(lambda _: is_lost.set())
+    assert not is_lost.wait(1.2 * lasting(1.0))  # the reactor does not run meanwhile
+    lease.check()
+    lost = lease.lost()
+    await client.masters.set_state(lease.master_id, False)
+    assert await lost == Loss.ENDED
 
 
-def test_users_get_plain_ints(run):
-    async def check(client):
-        object_id = await client.state.get_object_id("a", "A")
-        check_plain(object_id, await client.state.set(object_id, "key", b"1"))
-        check_plain(await client.changesources.find_id("source"), await client.masters.find_id("m"))
-
-    run(check)
+@with_client
+async def test_users_get_plain_ints(client):
+    object_id = await client.state.get_object_id("a", "A")
+    check_plain(object_id, await client.state.set(object_id, "key", b"1"))
+    check_plain(await client.changesources.find_id("source"), await client.masters.find_id("m"))
 
 
 # L1
-def test_lock_passes_to_the_next_holder_after_the_block(run):
-    async def main(client):
-        async with await client.locks.hold("job") as first:
-            waiting = client.locks.hold("job")
-            while not (await client.locks.get("job")).waiting:
-                assert not waiting.called
-        async with await waiting as second:
-            assert second.fence.token > first.fence.token
-        assert await client.locks.get("job") is None
-
-    run(main)
+@with_client
+async def test_lock_passes_to_the_next_holder_after_the_block(client):
+    async with await client.locks.hold("job") as first:
+        waiting = client.locks.hold("job")
+        while not (await client.locks.get("job")).waiting:
+            assert not waiting.called
+    async with await waiting as second:
+        assert second.fence.token > first.fence.token
+    assert await client.locks.get("job") is None
 
 
 # L6
-def test_lock_object_is_used_like_a_deferred_lock(run):
-    async def main(client):
-        lock = client.locks.lock("job", ttl=NEVER)
-        assert await lock.acquire() is lock
-        first = lock.fence.token
-        failing = lock.run(lambda: 1 / 0)
-        second = lock.run(lambda plus: defer.succeed(lock.fence.token + plus), plus=0)
-        assert lock.locked
+@with_client
+async def test_lock_object_is_used_like_a_deferred_lock(client):
+    lock = client.locks.lock("job", ttl=NEVER)
+    assert await lock.acquire() is lock
+    first = lock.fence.token
+    failing = lock.run(lambda: 1 / 0)
+    second = lock.run(lambda plus: defer.succeed(lock.fence.token + plus), plus=0)
+    assert lock.locked
+    lock.release()
+    assert not lock.locked or lock.fence.token > first
+    with pytest.raises(ZeroDivisionError):
+        await failing
+    assert await second > first
+    with pytest.raises(RuntimeError, match="not acquired"):
         lock.release()
-        assert not lock.locked or lock.fence.token > first
-        with pytest.raises(ZeroDivisionError):
-            await failing
-        assert await second > first
-        with pytest.raises(RuntimeError, match="not acquired"):
-            lock.release()
-        acquiring = lock.acquire()
-        wait_until(lambda: lock.locked, "it is granted")  # the reactor does not run meanwhile
-        acquiring.cancel()
-        with pytest.raises(defer.CancelledError):
-            await acquiring
-        with pytest.raises(LeaseLost, match="its client was closed"):
-            await lock.run(client.close)
-
-    run(main)
+    acquiring = lock.acquire()
+    wait_until(lambda: lock.locked, "it is granted")  # the reactor does not run meanwhile
+    acquiring.cancel()
+    with pytest.raises(defer.CancelledError):
+        await acquiring
+    with pytest.raises(LeaseLost, match="its client was closed"):
+        await lock.run(client.close)
 
 
 # L6
-def test_block_is_entered_once_and_reports_a_loss(run):
-    async def main(client):
-        lock = await client.locks.hold("job")
-        releasing = lock.release()
-        with pytest.raises(LeaseLost, match="has released it"):
-            await lock.__aenter__()
-        await releasing
-        with pytest.raises(LeaseLost, match="its client was closed"):
-            async with await client.locks.hold("job"):
-                await client.close()
-        async with await client.locks.hold("job") as lock:
+@with_client
+async def test_block_is_entered_once_and_reports_a_loss(client):
+    lock = await client.locks.hold("job")
+    releasing = lock.release()
+    with pytest.raises(LeaseLost, match="has released it"):
+        await lock.__aenter__()
+    await releasing
+    with pytest.raises(LeaseLost, match="its client was closed"):
+        async with await client.locks.hold("job"):
             await client.close()
-            assert await lock.lost() == Loss.CLOSED
-
-    run(main)
+    async with await client.locks.hold("job") as lock:
+        await client.close()
+        assert await lock.lost() == Loss.CLOSED
 
 
 # As in release 0.2.0.
-def test_list_may_be_reused_once_the_call_has_returned(run):
-    async def check(client):
-        batch, is_cleared = [ObjectRow(7, "name", "Test")], threading.Event()
-        loop.here().call_soon(lambda: is_cleared.wait(HANG))
-        importing = client.state.import_rows(batch)
-        batch.clear()
-        is_cleared.set()
-        assert await importing == 1
-
-    run(check)
+@with_client
+async def test_list_may_be_reused_once_the_call_has_returned(client):
+    batch, is_cleared = [ObjectRow(7, "name", "Test")], threading.Event()
+    loop.here().call_soon(lambda: is_cleared.wait(HANG))
+    importing = client.state.import_rows(batch)
+    batch.clear()
+    is_cleared.set()
+    assert await importing == 1

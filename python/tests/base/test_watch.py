@@ -26,6 +26,7 @@ from tests.support.fork import in_child
 from tests.support.patience import hurried
 from tests.support.proxy import Flow
 from tests.support.scale import HANG, NEVER, bound, expiring, lasting, report, scale
+from tests.support.threads import begin
 
 
 # W1
@@ -161,7 +162,7 @@ def test_watch_of_an_address_that_is_none_says_so():
 
 # S5
 def test_exclusive_create_runs_in_one_place_at_a_time(cluster, client, object_id):
-    running, ran, results = threading.Lock(), [], []
+    running, ran = threading.Lock(), []
 
     def create(creator):
         assert running.acquire(blocking=False), "two run at a time"
@@ -172,13 +173,10 @@ def test_exclusive_create_runs_in_one_place_at_a_time(cluster, client, object_id
 
     def ask():
         with cluster.client(namespace=client.namespace) as own:
-            results.append(own.state.create_exclusive(object_id, "key", create))
+            return own.state.create_exclusive(object_id, "key", create)
 
-    callers = [threading.Thread(target=ask) for _ in range(scale(16, 6))]
-    for caller in callers:
-        caller.start()
-    for caller in callers:
-        caller.join()
+    callers = [begin(ask) for _ in range(scale(16, 6))]
+    results = [caller.result() for caller in callers]
     assert len(ran) == 1
     assert sorted(result.created for result in results) == [False] * (len(callers) - 1) + [True]
     assert {result.value for result in results} == {b"made"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -34,6 +34,7 @@ from tests.persistence.classes import Job
 from tests.support.cluster import wait_until
 from tests.support.proxy import Flow, Proxy
 from tests.support.scale import bound, expiring, report, scale
+from tests.support.threads import begin, repeating
 
 
 @pytest.fixture
@@ -375,37 +376,25 @@ def test_outage_is_waited_for(faulty_cluster, namespace):
     store = ClusterStore(f"holdfast://{faulty_cluster.text}/{namespace}")
     id_ = store.save(Job("root", *[Job(str(nth)) for nth in range(100)]))
     faulty_cluster.stop()
-    found = []
-
-    def load():
-        found.append(ClusterStore(f"holdfast://{faulty_cluster.text}/{namespace}").load(id_))
-
-    loader = threading.Thread(target=load)
-    loader.start()
-    loader.join(scale(20, 1))
-    assert loader.is_alive(), found
+    loader = begin(ClusterStore(f"holdfast://{faulty_cluster.text}/{namespace}").load, id_)
+    assert not wait([loader], scale(20, 1)).done, loader.result()
     faulty_cluster.up()
-    loader.join(bound(5))
-    assert len(found[0].children) == 100
-    store.save(found[0])
+    found = loader.result(bound(5))
+    assert len(found.children) == 100
+    store.save(found)
 
 
 # P3 N5: nothing is lost or torn when leaders die under large saves.
 def test_saves_go_on_when_the_leader_dies(faulty_cluster, namespace):
     uri = f"holdfast://{faulty_cluster.text}/{namespace}"
     bodies = {}
-    is_over = threading.Event()
+    one, other = ClusterStore(uri), ClusterStore(uri)
 
-    def save():
-        store = ClusterStore(uri)
-        while not is_over.is_set():
-            body = os.urandom(scale(3 << 20, 5 << 18))
-            bodies[store.save(Object("Big", body, children=[Object("C") for _ in range(9)]))] = body
+    def save(store):
+        body = os.urandom(scale(3 << 20, 5 << 18))
+        bodies[store.save(Object("Big", body, children=[Object("C") for _ in range(9)]))] = body
 
-    savers = [threading.Thread(target=save, daemon=True) for _ in range(2)]
-    for saver in savers:
-        saver.start()
-    try:
+    with repeating(lambda: save(one)), repeating(lambda: save(other)):
         for _ in range(scale(5, 1)):
             before = len(bodies)
             wait_until(lambda before=before: len(bodies) > before, "saves go on", bound(10))
@@ -414,10 +403,6 @@ def test_saves_go_on_when_the_leader_dies(faulty_cluster, namespace):
             before = len(bodies)
             wait_until(lambda before=before: len(bodies) > before + 3, "saves go on", bound(10))
             faulty_cluster.up()
-    finally:
-        is_over.set()
-    for saver in savers:
-        saver.join()
     store = ClusterStore(uri)
     assert store.list(class_name="Big") == sorted(bodies)
     for id_, body in bodies.items():

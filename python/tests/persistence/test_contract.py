@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import threading
 
 import pytest
 
@@ -23,6 +22,7 @@ from tests.persistence.classes import Job
 from tests.support.cluster import wait_until
 from tests.support.fork import start_for_result
 from tests.support.scale import scale
+from tests.support.threads import begin, repeating
 
 LOWEST = "1000000000000000"
 
@@ -339,19 +339,15 @@ def test_plain_objects_of_all_sizes(open_store, size):
 
 # P1
 def test_ids_of_stores_that_save_together_differ(open_store):
-    found: list[str] = []
     per_thread = scale(500, 50)
 
     def save(store):
-        found.extend([store.save(Object("Job")) for _ in range(per_thread)])
+        return [store.save(Object("Job")) for _ in range(per_thread)]
 
     stores = [open_store(), open_store()]
-    threads = [threading.Thread(target=save, args=(store,)) for store in stores * 2]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert len(set(found)) == 4 * per_thread
+    savers = [begin(save, store) for store in stores * 2]
+    found = {id_ for saver in savers for id_ in saver.result()}
+    assert len(found) == 4 * per_thread
 
 
 # P1 P4 G4: a forked child never uses the ids that its parent has reserved.
@@ -380,18 +376,14 @@ def test_tree_is_seen_whole(open_store):
     root = Job("0", *children)
     id_ = writer.save(root)
     loads = []
-    done = threading.Event()
+    reader = open_store()
 
     def look():
-        store = open_store()
-        while not done.is_set():
-            store.invalidate_cache()
-            found = store.load(id_)
-            loads.append({found.command, *(child.command for child in found.children)})
+        reader.invalidate_cache()
+        found = reader.load(id_)
+        loads.append({found.command, *(child.command for child in found.children)})
 
-    reader = threading.Thread(target=look)
-    reader.start()
-    try:
+    with repeating(look):
         for nth in range(scale(200, 20)):
             for job in (root, *children):
                 job.command, job.changed = str(nth), True
@@ -399,9 +391,6 @@ def test_tree_is_seen_whole(open_store):
             # Each save overlaps a load, and no load is overtaken so often that it gives up.
             ended = len(loads)
             wait_until(lambda ended=ended: len(loads) > ended, "a load ends")
-    finally:
-        done.set()
-        reader.join()
     assert [seen for seen in loads if len(seen) != 1] == []
 
 

@@ -9,26 +9,21 @@ import pytest
 from holdfast.persistence import LoadError
 from tests.persistence.classes import Job, Locked
 from tests.support.scale import bound, scale
+from tests.support.threads import begin
 
 THREADS = 4
 
 
 def in_threads(work):
     """Runs a function in several threads that start together; returns their results."""
-    results = []
     start = threading.Barrier(THREADS)
 
     def run():
         start.wait()
-        results.append(work())
+        return work()
 
-    threads = [threading.Thread(target=run, daemon=True) for _ in range(THREADS)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(bound(20))
-    assert len(results) == THREADS
-    return results
+    running = [begin(run) for _ in range(THREADS)]
+    return [one.result(bound(20)) for one in running]
 
 
 def test_threads_that_load_at_once_get_the_same_objects(open_store):

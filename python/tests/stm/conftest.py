@@ -1,18 +1,15 @@
-"""Stores in the test's namespace, and background threads for tests."""
+"""Stores in the test's namespace."""
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
-from concurrent.futures import Future
-from typing import Any, Callable, TypeVar
+from typing import Any, Callable
 
 import pytest
 
 from holdfast.stm import Store
 from tests.support.cluster import Cluster
 
-T = TypeVar("T")
 Stores = Callable[..., Store]
 
 
@@ -33,17 +30,3 @@ def stores(cluster: Cluster, namespace: str) -> Iterator[Stores]:
 @pytest.fixture
 def store(stores: Stores) -> Store:
     return stores()
-
-
-def begin(function: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:
-    """Runs a function on a thread that blocks nothing, even if it never ends."""
-    future: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(function(*arguments, **options))
-        except BaseException as error:
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return future

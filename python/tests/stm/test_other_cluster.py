@@ -12,12 +12,12 @@ from holdfast.stm import (
     Store,
     Transaction,
 )
-from tests.stm.conftest import begin
 from tests.support.cluster import wait_until
 from tests.support.patience import hurried
 from tests.support.place import Place
 from tests.support.proxy import Flow
 from tests.support.scale import HANG, expiring
+from tests.support.threads import begin
 
 pytestmark = pytest.mark.usefixtures("slow_nodes")
 

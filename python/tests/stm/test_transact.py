@@ -27,14 +27,20 @@ from holdfast.stm import (
 from holdfast.stm.key import encode
 from holdfast.stm.reading import until
 from holdfast.stm.transaction import Interrupt, Run
-from tests.stm.conftest import Stores, begin
+from tests.stm.conftest import Stores
 from tests.stm.workers import COMPARING, increment, is_applied
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, bound, expiring, report, scale
+from tests.support.threads import begin, repeating
 
 SNAPSHOTS = [Isolation.SERIALIZABLE_SNAPSHOT, Isolation.SERIALIZABLE]
 THREADS = 8
 INCREMENTS = scale(250, 12)
+
+
+@pytest.fixture
+def other(stores: Stores) -> Store:
+    return stores()
 
 
 def put(store: Store, **values: Any) -> None:
@@ -132,9 +138,10 @@ def test_write_skew_is_only_there_where_it_may_be(store: Store, isolation: Isola
 
 
 @pytest.mark.parametrize("isolation", Isolation)
-def test_only_snapshots_never_see_what_never_was(stores: Stores, isolation: Isolation) -> None:
+def test_only_snapshots_never_see_what_never_was(
+    store: Store, other: Store, isolation: Isolation
+) -> None:
     """Another writer changes both variables between the two reads."""
-    store, other = stores(), stores()
     put(other, x=1, y=1)
     seen: list[tuple[int, int]] = []
 
@@ -151,8 +158,7 @@ def test_only_snapshots_never_see_what_never_was(stores: Stores, isolation: Isol
 
 
 # Reads stay valid while others write different variables.
-def test_run_goes_on_if_what_it_read_still_holds(stores: Stores) -> None:
-    store, other = stores(), stores()
+def test_run_goes_on_if_what_it_read_still_holds(store: Store, other: Store) -> None:
     put(other, x=1, y=1)
     runs = 0
 
@@ -179,8 +185,7 @@ def test_what_is_only_written_is_compared_once_it_is_read(store: Store) -> None:
         commit.commit()
 
 
-def test_function_that_swallows_an_interrupt_runs_again(stores: Stores) -> None:
-    store, other = stores(), stores()
+def test_function_that_swallows_an_interrupt_runs_again(store: Store, other: Store) -> None:
     put(other, x=1, y=1)
     runs = 0
 
@@ -204,8 +209,9 @@ def test_function_that_swallows_an_interrupt_runs_again(stores: Stores) -> None:
 
 # T4: blocking retry, on a watch.
 @pytest.mark.parametrize("watched", [1, 100])
-def test_retry_waits_until_something_that_was_read_changes(stores: Stores, watched: int) -> None:
-    store, other = stores(), stores()
+def test_retry_waits_until_something_that_was_read_changes(
+    store: Store, other: Store, watched: int
+) -> None:
     ended: list[float] = []
 
     def function(transaction: Transaction) -> Any:
@@ -244,8 +250,7 @@ def test_timeout_ends_the_wait_for_a_change(store: Store) -> None:
     assert timeout <= time.monotonic() - begun < bound(2)
 
 
-def test_change_that_came_before_the_wait_is_not_missed(stores: Stores) -> None:
-    store, other = stores(), stores()
+def test_change_that_came_before_the_wait_is_not_missed(store: Store, other: Store) -> None:
     runs = 0
 
     def function(transaction: Transaction) -> Any:
@@ -262,8 +267,7 @@ def test_change_that_came_before_the_wait_is_not_missed(stores: Stores) -> None:
 
 
 # It was read at a later revision than the rest, and the watch starts at the earliest revision.
-def test_change_that_was_read_is_none_to_wake_for(stores: Stores) -> None:
-    store, other = stores(), stores()
+def test_change_that_was_read_is_none_to_wake_for(store: Store, other: Store) -> None:
     put(other, x=1)
     runs = 0
     has_read = threading.Event()
@@ -294,8 +298,7 @@ def test_retry_of_what_has_read_nothing_is_refused(store: Store) -> None:
 
 # The last run may get no response in the remaining time, so its outcome is unknown. But it was
 # overtaken too.
-def test_transaction_that_others_always_overtake_ends_in_time(stores: Stores) -> None:
-    store, other = stores(), stores()
+def test_transaction_that_others_always_overtake_ends_in_time(store: Store, other: Store) -> None:
     overtaken = 0
 
     def function(transaction: Transaction) -> None:
@@ -338,32 +341,25 @@ def test_delete_says_whether_it_was_there(store: Store) -> None:
 
 
 # T5: the whole snapshot is at one revision, whatever is committed meanwhile.
-def test_snapshots_are_of_one_revision(stores: Stores) -> None:
-    store, other = stores(), stores()
-    over = threading.Event()
+def test_snapshots_are_of_one_revision(store: Store, other: Store) -> None:
+    rounds = 0
 
-    def write() -> int:
-        rounds = 0
-        while not over.is_set():
-            rounds += 1
-            put(other, a=rounds, b=rounds, c=rounds)
-        return rounds
+    def write() -> None:
+        nonlocal rounds
+        rounds += 1
+        put(other, a=rounds, b=rounds, c=rounds)
 
-    writing = begin(write)
-    try:
+    with repeating(write):
         seen = set()
         while len(seen) < scale(200, 20):
             values = store.snapshot().values()
             assert len(set(values.values())) <= 1, values
             seen.update(values.values())
-    finally:
-        over.set()
-    assert writing.result(HANG) >= len(seen)
+    assert rounds >= len(seen)
 
 
 # The inner function reads through the enclosing transaction, which cannot continue.
-def test_interrupt_ends_the_transaction_that_it_is_of(stores: Stores) -> None:
-    store, other = stores(), stores()
+def test_interrupt_ends_the_transaction_that_it_is_of(store: Store, other: Store) -> None:
     put(other, x=1)
     runs = {"outer": 0, "inner": 0, "reached": 0}
 

@@ -23,7 +23,7 @@ from holdfast._wire.cluster_pb2 import CloseSessionRequest
 from holdfast.stm import BusyRetry, CommitUncertain, Store, Transaction, Writes
 from holdfast.stm.store import BUDGET
 from tests.stm import workers
-from tests.stm.conftest import Stores, begin
+from tests.stm.conftest import Stores
 from tests.stm.workers import ACCOUNTS, commit_certainly, increment, is_applied, settle, spawn
 from tests.support.cluster import LATE_ELECTIONS, Cluster, freeze, run_cluster, wait_until
 from tests.support.fork import in_child
@@ -31,6 +31,7 @@ from tests.support.hidden import HiddenCluster
 from tests.support.patience import hurried
 from tests.support.proxy import Flow, Proxy
 from tests.support.scale import HANG, NEVER, bound, expiring, report, scale
+from tests.support.threads import begin
 
 PROCESSES = 8
 AT_FIRST = 1_000

@@ -23,12 +23,12 @@ wait = Reactor.wait
 
 
 @pytest.fixture
-def other(tmp_path: Path, template: Path) -> Iterator[Master]:
-    """Another master, whose database assigns different ids."""
+def theirs(tmp_path: Path, template: Path, client: Client) -> Iterator[ChangeSourcesConnector]:
+    """The connector of another master, whose database assigns different ids."""
     with running_master(tmp_path, template, "other") as one:
         insert(one, one.db.model.masters, **master_row(40, "unrelated"))
         insert(one, one.db.model.changesources, id=50, name="unrelated", name_hash="x")
-        yield one
+        yield ChangeSourcesConnector(one.db.changesources, client)
 
 
 @pytest.fixture
@@ -189,9 +189,8 @@ def test_what_has_no_row_cannot_be_claimed(sources: ChangeSourcesConnector) -> N
 
 # C6
 def test_a_release_never_frees_a_successors_claim(
-    sources: ChangeSourcesConnector, other: Master, client: Client
+    sources: ChangeSourcesConnector, theirs: ChangeSourcesConnector
 ) -> None:
-    theirs = ChangeSourcesConnector(other.db.changesources, client)
     source, masterid = find(sources, "s", "m")
     their_source, their_masterid = find(theirs, "s", "other")
     wait(sources.setChangeSourceMaster, source, masterid)
@@ -234,9 +233,8 @@ def test_whatever_goes_wrong_reads_as_already_claimed(master: Master) -> None:
 
 # B4
 def test_masters_meet_by_name_under_ids_of_their_own(
-    sources: ChangeSourcesConnector, other: Master, client: Client
+    sources: ChangeSourcesConnector, theirs: ChangeSourcesConnector
 ) -> None:
-    theirs = ChangeSourcesConnector(other.db.changesources, client)
     source, masterid = find(sources, "s", "m")
     their_source, their_masterid = find(theirs, "s", "other")
     assert (source, masterid) != (their_source, their_masterid)
@@ -244,7 +242,7 @@ def test_masters_meet_by_name_under_ids_of_their_own(
     with pytest.raises(ChangeSourceAlreadyClaimedError, match="s is owned by m"):
         wait(theirs.setChangeSourceMaster, their_source, their_masterid)
     # The owner is shown with its id in the database that is queried.
-    shown = wait(other.db.masters.getMaster, owner(theirs, their_source))
+    shown = wait(theirs.db.masters.getMaster, owner(theirs, their_source))
     assert (shown.name, shown.active) == ("m", False)
     # A change source that only the other master has is also listed, and can be looked up.
     listed = wait(theirs.getChangeSources)
@@ -257,9 +255,8 @@ def test_masters_meet_by_name_under_ids_of_their_own(
 
 # C4
 def test_of_many_that_claim_at_once_one_owns(
-    sources: ChangeSourcesConnector, other: Master, client: Client
+    sources: ChangeSourcesConnector, theirs: ChangeSourcesConnector
 ) -> None:
-    theirs = ChangeSourcesConnector(other.db.changesources, client)
     wins = []
     for attempt in range(scale(200, 10)):
         source, masterid = find(sources, f"s{attempt}", "m")
@@ -275,6 +272,6 @@ def test_of_many_that_claim_at_once_one_owns(
         won = wait(both)
         assert sum(won) == 1, attempt
         wins.append(won[0])
-        shown = wait(other.db.masters.getMaster, owner(theirs, their_source))
+        shown = wait(theirs.db.masters.getMaster, owner(theirs, their_source))
         assert shown.name == ("m" if won[0] else "other")
     report("change sources claimed by two masters at once, one owner", len(wins))

@@ -115,8 +115,7 @@ class Both:
         here = (table.c.objectid == objectid) & (table.c.name == key)
         with master.db.pool.engine.begin() as connection:
             connection.execute(table.delete().where(here))
-            row = {"objectid": objectid, "name": key, "value_json": text}
-            connection.execute(table.insert().values(**row))
+        insert(master, table, objectid=objectid, name=key, value_json=text)
 
 
 @pytest.fixture
@@ -428,12 +427,11 @@ def test_long_names_are_cut_alike_in_all_methods(
 
 # S4
 def test_one_of_many_creates_and_all_get_that_value(
-    tmp_path: Path, template: Path, cluster: Cluster, namespace: str
+    tmp_path: Path, template: Path, client: Client
 ) -> None:
     masters = 5
-    with cluster.client(namespace=namespace) as client:
-        for attempt in range(scale(20, 2)):
-            with_databases(tmp_path, template, client, masters, attempt)
+    for attempt in range(scale(20, 2)):
+        with_databases(tmp_path, template, client, masters, attempt)
 
 
 def with_databases(
