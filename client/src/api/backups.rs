@@ -39,18 +39,17 @@ impl Backups {
     /// Begins a backup at one revision, while writes continue. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn take(&self) -> Result<Backup, Error> {
         let read = self.client.read_options();
         let opened = self.client.read(proto::TakeBackupRequest { read }).await?;
         Ok(Backup(Parts::new("the backup", opened, self.client.pool())))
     }
 
-    /// Tells the cluster that a backup has been stored. The cluster reports this in its status and metrics. Safe to
-    /// repeat.
+    /// Records that a backup has been stored, for the cluster's status and metrics. Safe to repeat.
     ///
     /// # Errors
-    /// As for any write; refused as `UPGRADE_PENDING` while a node runs an older release.
+    /// The common write errors (see `Client`). Refused as `UPGRADE_PENDING` while a node runs an older release.
     pub async fn note(&self) -> Result<(), Error> {
         self.client.administer(proto::NoteBackupRequest {}).await.map(drop)
     }
@@ -58,7 +57,7 @@ impl Backups {
     /// The time of the last [`Backups::note`], in milliseconds since 1970; `None` if there was none.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn last_unix_ms(&self) -> Result<Option<u64>, Error> {
         let read = self.client.read_options();
         let unix_ms = self.client.read(proto::GetLastBackupRequest { read }).await?.unix_ms;

@@ -1,7 +1,7 @@
 //! Change sources: each is owned by at most one live master.
 //!
 //! Every grant has a *token*: the revision that granted it. Tokens rise with every grant and are never reused. A write
-//! that carries the token as its [`Fence`](crate::Fence) is refused once the claim has moved.
+//! that carries the token as its [`Fence`](crate::Fence) is refused once that claim has ended.
 //!
 //! The change sources of one *group* have the same owner. They are granted and freed together, in one step and under
 //! one token.
@@ -22,7 +22,7 @@ pub struct ChangeSources {
 /// A change source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeSource {
-    /// The object's id, which is positive and never reused.
+    /// The change source's id, which is positive and never reused.
     pub id: i64,
     /// The change source's name, unique within the namespace.
     pub name: String,
@@ -59,7 +59,7 @@ pub enum Claimed {
     AlreadyClaimed(Claimant),
 }
 
-/// The result of a claim that waits until the change source is free.
+/// The result of a claim that queues if the change source is already owned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Awaited {
     /// The change source was granted under this token.
@@ -86,7 +86,7 @@ impl ChangeSources {
     /// Returns the id of a change source. A change source that does not exist is created without an owner.
     ///
     /// # Errors
-    /// As for any write.
+    /// The common write errors (see `Client`).
     pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
         let request = proto::FindChangeSourceIdRequest {
             context: None,
@@ -100,7 +100,7 @@ impl ChangeSources {
     /// the change source is already owned, even by the same master.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE` or `UNKNOWN_MASTER`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE` or `UNKNOWN_MASTER`.
     pub async fn set_master(&self, change_source: i64, master: i64) -> Result<Claimed, Error> {
         let response = self.set(change_source, Some(master)).await?;
         match response.outcome {
@@ -114,10 +114,10 @@ impl ChangeSources {
         }
     }
 
-    /// Takes a change source from its current owner.
+    /// Frees a change source, whichever master owns it.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`.
     pub async fn unset_master(&self, change_source: i64) -> Result<(), Error> {
         self.set(change_source, None).await.map(drop)
     }
@@ -125,7 +125,7 @@ impl ChangeSources {
     /// Returns a change source, or `None` if it does not exist. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn get(&self, change_source: i64) -> Result<Option<ChangeSource>, Error> {
         Ok(self.read(change_source, false).await?.changesource.map(ChangeSource::from))
     }
@@ -134,16 +134,16 @@ impl ChangeSources {
     /// answering node runs a release that does not report the queue. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn waiting(&self, change_source: i64) -> Result<Option<Vec<u64>>, Error> {
         Ok(self.read(change_source, true).await?.line.map(|queue| queue.lease_ids))
     }
 
-    /// Lists the change sources of the namespace by id. `active` selects the owned (true) or the free ones (false).
-    /// `master` selects the change sources of one owner. Linearizable.
+    /// Lists the change sources of the namespace, ordered by id. `active` selects only owned (true) or only free
+    /// (false) change sources. `master` selects the change sources of one owner. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn list(
         &self,
         active: Option<bool>,
@@ -163,7 +163,7 @@ impl ChangeSources {
     /// token. [`LeaseHolder::claim`](crate::LeaseHolder::claim) also checks that the lease is live.
     ///
     /// # Errors
-    /// As for any write; refused as `LEASE_LOST` if the lease has ended.
+    /// The common write errors (see `Client`). Refused as `LEASE_LOST` if the lease has ended.
     pub async fn claim(&self, lease: u64, change_source: i64) -> Result<Claimed, Error> {
         let request = proto::ClaimRequest {
             context: None,
@@ -184,7 +184,7 @@ impl ChangeSources {
     /// Releases a claim if it is still held under this token. Returns whether the claim was released.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`.
     pub async fn release(&self, change_source: i64, token: u64) -> Result<bool, Error> {
         let request = proto::ReleaseRequest {
             context: None,
@@ -201,7 +201,7 @@ impl ChangeSources {
     /// [`LeaseHolder::await_claim`]: crate::LeaseHolder::await_claim
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`, `LEASE_LOST`, `TOO_MANY_CLAIMS`,
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`, `LEASE_LOST`, `TOO_MANY_CLAIMS`,
     /// `TOO_MANY_WAITERS` or `TOO_MANY_PLACES`.
     pub async fn await_claim(&self, lease: u64, change_source: i64) -> Result<Awaited, Error> {
         Ok(self.await_claim_at(lease, change_source).await?.0)
@@ -235,7 +235,7 @@ impl ChangeSources {
     /// Leaves the queue, and returns whether the lease was waiting. A claim granted in the meantime is kept.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`.
     pub async fn stop_awaiting(&self, lease: u64, change_source: i64) -> Result<bool, Error> {
         let request = proto::StopAwaitingRequest {
             context: None,
@@ -250,8 +250,8 @@ impl ChangeSources {
     /// source from its current group. Returns whether anything changed. A group has at most 256 members.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CHANGE_SOURCE` or `TOO_MANY_MEMBERS`. Refused as `CHANGE_SOURCE_IN_USE` if
-    /// the change source or the group to join is owned.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE` or `TOO_MANY_MEMBERS`. Refused as
+    /// `CHANGE_SOURCE_IN_USE` if the change source or the group to join is owned.
     pub async fn set_group(&self, change_source: i64, group: Option<&str>) -> Result<bool, Error> {
         let request = proto::SetGroupRequest {
             context: None,

@@ -47,8 +47,7 @@ pub struct NodeStatus {
     pub version: String,
     /// Digest of the state at `applied_index`, 32 bytes.
     pub state_digest: Vec<u8>,
-    /// Wall-clock time at which the leader was elected, in milliseconds since 1970; 0 if unknown. For
-    /// display only.
+    /// Wall-clock time of the leader's election, in milliseconds since 1970; 0 if unknown. For display only.
     pub leader_since_unix_ms: u64,
     /// Number of log syncs since the node started.
     pub log_syncs: u64,
@@ -71,11 +70,11 @@ pub enum Role {
     Unknown,
     /// Proposes entries.
     Leader,
-    /// Votes and follows.
+    /// Replicates the leader's log, and votes.
     Follower,
     /// Asks for votes.
     Candidate,
-    /// Follows without a vote.
+    /// Replicates the leader's log, but does not vote.
     Learner,
 }
 
@@ -92,7 +91,7 @@ pub struct Member {
     pub voter: bool,
     /// Whether the member is the leader.
     pub leader: bool,
-    /// Last log index known to be replicated to this member. Only the leader reports the index; other nodes give 0.
+    /// Last log index known to be replicated to this member. Always 0 unless the answering node is the leader.
     pub matched_index: u64,
     /// Time since the leader last heard from this member. Only the leader reports this time.
     pub silent: Option<Duration>,
@@ -112,8 +111,7 @@ pub struct Members {
 pub struct JoinRequest {
     /// The requested node id; 0 lets the cluster choose.
     pub node_id: u64,
-    /// Random number, created once for each data directory. Repeating a join with the same number changes
-    /// nothing.
+    /// Random number that identifies the data directory. Repeating a join with the same number changes nothing.
     pub incarnation: u64,
     /// The address at which clients reach the node, as `host:port`.
     pub client_endpoint: String,
@@ -165,15 +163,15 @@ impl Cluster {
     /// Lists the members. Linearizable, so it needs a quorum.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn members(&self) -> Result<Members, Error> {
         self.members_with(false).await
     }
 
-    /// Lists the members as one node knows them; the list may be out of date.
+    /// Lists the members from one node's local state, which may be out of date.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn members_local(&self) -> Result<Members, Error> {
         self.members_with(true).await
     }
@@ -181,7 +179,7 @@ impl Cluster {
     /// Adds a node as a learner. The node becomes a voter once it has caught up, unless it asked to stay a learner.
     ///
     /// # Errors
-    /// As for any write.
+    /// The common write errors (see `Client`).
     pub async fn join(&self, request: JoinRequest) -> Result<Joined, Error> {
         let request = proto::JoinRequest {
             node_id: request.node_id,
@@ -197,7 +195,7 @@ impl Cluster {
     /// Removes a node from the cluster.
     ///
     /// # Errors
-    /// As for any write; refused as `QUORUM_AT_RISK` if the remaining nodes could not commit.
+    /// The common write errors (see `Client`). Refused as `QUORUM_AT_RISK` if the remaining nodes could not commit.
     pub async fn remove(&self, node_id: u64) -> Result<(), Error> {
         self.client.administer(proto::RemoveMemberRequest { node_id }).await.map(drop)
     }
@@ -205,7 +203,7 @@ impl Cluster {
     /// Transfers leadership to the given voter, or to the most up-to-date voter if `node_id` is `None`.
     ///
     /// # Errors
-    /// As for any write.
+    /// The common write errors (see `Client`).
     pub async fn move_lead(&self, node_id: Option<u64>) -> Result<(), Error> {
         let request = proto::MoveLeadRequest { node_id: node_id.unwrap_or(0) };
         self.client.administer(request).await.map(drop)
@@ -278,7 +276,7 @@ impl From<proto::Member> for Member {
 numbered! {
     OpenSessionRequest {}
     OpenSessionResponse {}
-    // Callers that renew or close a session already know the session's cluster.
+    // Session ids need no check here, because the caller sends these requests only to the session's cluster.
     KeepSessionRequest {}
     KeepSessionResponse {}
     CloseSessionRequest {}

@@ -48,7 +48,7 @@ impl Numbered for proto::Fence {
     fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64)) {
         match self.lock.is_empty() {
             true => self.changesource_id.each(Sort::ChangeSource, each),
-            // A lock's name could exist in any cluster, so check the token instead of the name.
+            // A lock name is valid in any cluster. Only the token ties this fence to one cluster.
             false => self.token.each(Sort::Revision, each),
         }
     }

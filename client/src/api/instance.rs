@@ -1,8 +1,8 @@
 //! The secret of a running installation, which lets the cluster distinguish a restart from a second instance.
 //!
 //! A restarted master gets the lease for its name at once, because it presents the secret of the live lease. Another
-//! installation with the same name has to wait. So two running programs must never hold the same secret, even if a
-//! directory was copied or a second program was started in it.
+//! installation with the same name has to wait. Two running programs with the same secret could take each other's
+//! lease, so they must never share a secret, even if a directory was copied or a second program was started in it.
 //!
 //! The secret file records where it was created: machine id, device and inode. The program holds an exclusive lock
 //! (`flock(2)`) on the file while it runs. If the file is locked by another program, or is not where it was created,
@@ -123,7 +123,7 @@ impl Instance {
                 return Ok(Instance { origin: Origin::Unlocked, ..Instance::random() });
             }
             let place = Place::of(&file, machine).map_err(|e| failed("look at", path, e))?;
-            // The previous lock holder may have replaced the file.
+            // Another program may have replaced the file between our opening and locking it.
             if !place.is_at(path) {
                 continue;
             }
@@ -248,7 +248,7 @@ fn replace(path: &Path, machine: &str, secret: &[u8; 32]) -> Result<File, Instan
         Ok(file)
     });
     written.map_err(|e| {
-        // A leftover file is harmless, and the first error is the one to report.
+        // Ignore a failed removal: a leftover file is harmless, and the earlier error matters more.
         let _ = std::fs::remove_file(&aside);
         failed("write", path, e)
     })
@@ -272,8 +272,8 @@ fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Identifies this machine by its machine id (see `machine-id(5)`). Falls back to the boot id, and then to a one-off
-/// value. A secret that cannot be tied to a machine is thus never reused.
+/// Identifies this machine by its machine id (see `machine-id(5)`), or else by its boot id. If both are missing,
+/// returns a one-off value that matches no secret file, so the stored secret is not reused.
 fn machine_id() -> String {
     ["/etc/machine-id", "/proc/sys/kernel/random/boot_id"]
         .iter()

@@ -20,9 +20,9 @@ pub struct Masters {
 /// A master.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Master {
-    /// The object's id, which is positive and never reused.
+    /// The master's id, which is positive and never reused.
     pub id: i64,
-    /// The change source's name, unique within the namespace.
+    /// The master's name, unique within the namespace.
     pub name: String,
     /// Whether the master is active. A master becomes active through a lease or [`Masters::set_state`].
     pub active: bool,
@@ -30,8 +30,7 @@ pub struct Master {
     pub lease: Option<u64>,
     /// Time until the lease expires by the cluster's clock; zero without a lease.
     pub lease_remaining: Duration,
-    /// When the master was last active, by the leader's wall clock, in milliseconds since 1970. For display
-    /// only.
+    /// When the master was last active, in milliseconds since 1970 on the leader's wall clock. For display only.
     pub last_active_unix_ms: u64,
     /// Number of change sources that the master owns.
     pub claims: u32,
@@ -53,7 +52,7 @@ pub struct Lease {
 pub struct Renewal {
     /// How long the lease lasts, counted from before the renewal was sent.
     pub ttl: Duration,
-    /// The sequence number of the renewal. Each lease counts its renewals from 1.
+    /// The sequence number of the renewal. The first renewal of each lease has number 1.
     pub number: u64,
 }
 
@@ -91,7 +90,7 @@ impl Masters {
     /// Returns the id of a master. A master that does not exist is created as inactive.
     ///
     /// # Errors
-    /// As for any write.
+    /// The common write errors (see `Client`).
     pub async fn find_id(&self, name: &str) -> Result<i64, Error> {
         let request = proto::FindMasterIdRequest {
             context: None,
@@ -105,7 +104,7 @@ impl Masters {
     /// the master's state changed.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_MASTER` if the master does not exist.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_MASTER` if the master does not exist.
     pub async fn set_state(&self, master: i64, active: bool) -> Result<bool, Error> {
         let request = proto::SetMasterStateRequest {
             context: None,
@@ -119,7 +118,7 @@ impl Masters {
     /// Returns a master, or `None` if it does not exist. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn get(&self, master: i64) -> Result<Option<Master>, Error> {
         let request = proto::GetMasterRequest {
             read: self.client.read_options(),
@@ -129,10 +128,10 @@ impl Masters {
         Ok(self.client.read(request).await?.master.map(Master::from))
     }
 
-    /// Lists all masters of the namespace by id. Linearizable.
+    /// Lists all masters of the namespace, ordered by id. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn list(&self) -> Result<Vec<Master>, Error> {
         let read = self.client.read_options();
         let request = proto::ListMastersRequest { read, namespace: self.namespace() };
@@ -144,10 +143,10 @@ impl Masters {
     /// instance ends at once, with all its claims. A lease of another instance has to expire first. `ttl` is 500 ms to
     /// 24 h, in whole milliseconds.
     ///
-    /// The ttl counts from before this call was sent.
+    /// The caller must measure the ttl from a time before it sent this call.
     ///
     /// # Errors
-    /// As for any write; refused as `BAD_TTL` if `ttl` is out of range.
+    /// The common write errors (see `Client`). Refused as `BAD_TTL` if `ttl` is out of range.
     pub async fn open_lease(
         &self,
         name: &str,
@@ -162,7 +161,7 @@ impl Masters {
     /// means no grace period. Only a [`LeaseHolder`](crate::LeaseHolder) attaches leases.
     ///
     /// # Errors
-    /// As [`Masters::open_lease`]; refused as `OUT_OF_BOUNDS` if `grace` is out of range.
+    /// The same errors as [`Masters::open_lease`]. Refused as `OUT_OF_BOUNDS` if `grace` is out of range.
     pub async fn open_lease_with_grace(
         &self,
         name: &str,
@@ -202,7 +201,7 @@ impl Masters {
     /// Renews this lease. Nothing more is sent once the future is dropped.
     ///
     /// # Errors
-    /// As for any write; refused as `LEASE_LOST` once the lease has ended.
+    /// The common write errors (see `Client`). Refused as `LEASE_LOST` once the lease has ended.
     pub async fn keep_alive(&self, lease: u64) -> Result<Renewal, Error> {
         self.renew(lease, false).await
     }
@@ -211,7 +210,7 @@ impl Masters {
     /// while its lease is not attached to a node, because no node would notice the holder's death.
     ///
     /// # Errors
-    /// As [`Masters::keep_alive`]; refused as `NO_GRACE` if the lease has no grace.
+    /// The same errors as [`Masters::keep_alive`]. Refused as `NO_GRACE` if the lease has no grace.
     pub async fn keep_within_grace(&self, lease: u64) -> Result<Renewal, Error> {
         self.renew(lease, true).await
     }
@@ -227,7 +226,7 @@ impl Masters {
     /// Ends a lease and releases all its claims at once; returns the number of claims.
     ///
     /// # Errors
-    /// As for any write; refused as `LEASE_LOST` if the lease has already ended.
+    /// The common write errors (see `Client`). Refused as `LEASE_LOST` if the lease has already ended.
     pub async fn close_lease(&self, lease: u64) -> Result<u32, Error> {
         let request = proto::CloseLeaseRequest {
             context: None,

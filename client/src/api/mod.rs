@@ -1,6 +1,6 @@
 //! One facade for each service of the cluster, with the types of its arguments and results.
 //!
-//! A facade makes single calls and renews nothing. The `lease` module adds the methods that renew a lease.
+//! A facade makes individual calls and runs no background renewals. The `lease` module adds the methods that do.
 
 mod backups;
 mod change_sources;

@@ -36,7 +36,7 @@ impl Trust {
     /// Lists the credentials and the invitations. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn list(&self) -> Result<proto::ListTrustResponse, Error> {
         self.client.read(proto::ListTrustRequest {}).await
     }
@@ -44,7 +44,8 @@ impl Trust {
     /// Adds a credential.
     ///
     /// # Errors
-    /// As for any write; refused as `CREDENTIAL_EXISTS` if a credential of that name exists with another token.
+    /// The common write errors (see `Client`). Refused as `CREDENTIAL_EXISTS` if a credential of that name exists with
+    /// another token.
     pub async fn add(&self, credential: proto::Credential, token: &Token) -> Result<(), Error> {
         let (credential, token_hash) = (Some(credential), token.hash().to_vec());
         self.client
@@ -56,7 +57,7 @@ impl Trust {
     /// Removes a credential, and ends its streams.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CREDENTIAL` or `LAST_ADMIN`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CREDENTIAL` or `LAST_ADMIN`.
     pub async fn remove(&self, name: &str) -> Result<(), Error> {
         self.client
             .administer(proto::RemoveCredentialRequest { name: name.to_owned() })
@@ -67,7 +68,7 @@ impl Trust {
     /// Gives a credential an additional token. All tokens of the credential share its sessions and leases.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_CREDENTIAL`, `MEMBER_AWAY` or `UPGRADE_PENDING`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_CREDENTIAL`, `MEMBER_AWAY` or `UPGRADE_PENDING`.
     pub async fn rotate(&self, name: &str, token: &Token) -> Result<(), Error> {
         let (name, token_hash) = (name.to_owned(), token.hash().to_vec());
         self.client.administer(proto::RotateCredentialRequest { name, token_hash }).await.map(drop)
@@ -76,7 +77,7 @@ impl Trust {
     /// Retires all tokens of a credential except the newest, and closes the connections that use the retired tokens.
     ///
     /// # Errors
-    /// As [`Trust::rotate`]; refused as `BAD_REQUEST` if this client uses one of the tokens to retire.
+    /// The same errors as [`Trust::rotate`]. Refused as `BAD_REQUEST` if this client uses one of the tokens to retire.
     pub async fn finish_rotation(&self, name: &str) -> Result<(), Error> {
         self.client
             .administer(proto::FinishRotationRequest { name: name.to_owned() })
@@ -87,7 +88,7 @@ impl Trust {
     /// Invites one node to join with this join line. The invitation is valid for at most an hour.
     ///
     /// # Errors
-    /// As for any write.
+    /// The common write errors (see `Client`).
     pub async fn invite(&self, line: &JoinLine, ttl: Duration) -> Result<(), Error> {
         let ttl_ms = millis(ttl);
         let secret_hash = line.secret.hash().to_vec();
@@ -97,15 +98,16 @@ impl Trust {
     /// Revokes an invitation.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_INVITATION`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_INVITATION`.
     pub async fn revoke(&self, id: u64) -> Result<(), Error> {
         self.client.administer(proto::RevokeInvitationRequest { id }).await.map(drop)
     }
 
-    /// Secures a cluster. The key of this CA travels in plain text, so call [`Trust::renew`] next.
+    /// Secures a cluster. This call sends the CA's key in plain text, so replace the CA with [`Trust::renew`] next.
     ///
     /// # Errors
-    /// As for any write. The nodes close this client's connections, possibly before the call is answered.
+    /// The common write errors (see `Client`). The nodes close this client's connections, possibly before the call is
+    /// answered.
     pub async fn secure(&self, authority: proto::Authority, admin: &Token) -> Result<(), Error> {
         let (authority, token_hash) = (Some(authority), admin.hash().to_vec());
         self.client.administer(proto::SecureRequest { authority, token_hash }).await.map(drop)
@@ -114,7 +116,8 @@ impl Trust {
     /// Replaces the CA. Each credential's token is replaced by the token in the new credential file.
     ///
     /// # Errors
-    /// As for any write. The nodes close this client's connections, possibly before the call is answered.
+    /// The common write errors (see `Client`). The nodes close this client's connections, possibly before the call is
+    /// answered.
     pub async fn renew(
         &self,
         authority: proto::Authority,
@@ -135,10 +138,10 @@ impl Trust {
         self.client.ask(endpoint, proto::InitRequest::default()).await
     }
 
-    /// The names that the cluster's seed admits. Linearizable.
+    /// Returns the names of the nodes that may join with the cluster's seed. Linearizable.
     ///
     /// # Errors
-    /// As for any read; refused as `UNIMPLEMENTED` by a release without seeds.
+    /// The common read errors (see `Client`). Refused as `UNIMPLEMENTED` by a release without seeds.
     pub async fn seed(&self) -> Result<proto::GetSeedResponse, Error> {
         self.client.read(proto::GetSeedRequest {}).await
     }
@@ -146,7 +149,7 @@ impl Trust {
     /// Changes the list of names that the seed admits. Also replaces the seed's secret if a new secret is given.
     ///
     /// # Errors
-    /// As for any write; refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.
+    /// The common write errors (see `Client`). Refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.
     pub async fn change_seed(
         &self,
         secret: Option<&Token>,

@@ -47,11 +47,11 @@ pub(crate) struct Refusal {
 pub(crate) enum Reach {
     /// The refusal depends only on the request, so every attempt is refused.
     Request,
-    /// The refusal was decided when the write was applied. Every resent attempt goes through the log. If the refused
-    /// attempt went through the log, the refusal is stored under the write's seq, and every attempt gets the same
-    /// answer.
+    /// The refusal was decided when the write was applied. If the refused attempt went through the log, the cluster
+    /// stores the refusal under the write's seq and returns it for every attempt. A resent attempt always goes through
+    /// the log, but a first attempt may not.
     Outcome,
-    /// The cluster has forgotten the session or the seq, so no attempt will be answered again.
+    /// The cluster has forgotten the session or the seq, so no further attempt can return the write's outcome.
     Forgotten,
     /// The refusal applies only to this attempt. Another attempt may have a different outcome.
     Copy,
@@ -150,7 +150,7 @@ impl Answer {
     }
 }
 
-/// The reach that is safe to assume if the node runs an older release and reports no reach.
+/// Infers a safe `Reach` for a refusal from an older node, which does not report the reach.
 fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     match (reason, code) {
         ("OVERLOADED" | "OTHER_CLUSTER", _) | (_, Code::Unavailable) => "node",
@@ -160,8 +160,8 @@ fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     }
 }
 
-/// Whether this status requires a new connection. Either the current connection failed, or the credential file may have
-/// been replaced.
+/// Whether the client must reconnect after this status: the connection broke, or authentication failed. Reconnecting
+/// reads the credential file again, which helps if the file has been replaced.
 pub(crate) fn spoils_connection(status: &Status) -> bool {
     status.code() == Code::Unauthenticated
         || (has_source::<tonic::transport::Error>(status)

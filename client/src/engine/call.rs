@@ -7,9 +7,9 @@
 //!
 //! Invariants:
 //! - All attempts of a write carry the same seq. All but the first are flagged as resent.
-//! - The leader may answer the first attempt without a log entry, and would then still apply a resent attempt that
-//!   arrives later. So the answer to the first attempt is the result only if no other attempt can be in flight.
-//!   Otherwise the call waits for the answer to a resent attempt.
+//! - The leader may answer the first attempt without a log entry. It then has no record of the write, and would apply a
+//!   resent attempt that arrives later. So the answer to the first attempt is final only if no other attempt can be in
+//!   flight. Otherwise the call waits for the answer to a resent attempt.
 //! - *Definitely not applied* is reported only if every attempt got a definite answer, or if one refusal holds for all
 //!   attempts (`answer::Reach`). An attempt counts as sent once it is handed to a connection, even if no byte has left.
 //! - Nothing is sent after the deadline. After a refusal, nothing is sent while attempts are still in flight. Shortly
@@ -36,15 +36,15 @@ use super::retry::backoff;
 use super::rpc::{self, Call};
 use crate::ground::{Deadline, Error};
 
-/// Maximum size in bytes of a request that is hedged early. Larger requests are slow to send over a slow link.
+/// Maximum size in bytes of a request that is hedged early. A larger request may be slow merely because of its size.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 /// Fraction of a first run's time in which nodes may execute an attempt. A node without a leader holds the attempt for
 /// almost this whole period. The rest of the run leaves time for the node's "not applied" answer to arrive. Without
 /// that answer, the outcome would be unknown.
 const FIRST_SHARE: f64 = 0.8;
-/// Length of a run's closing period as a fraction of the run, capped at `CLOSING_MAX`. If an attempt is sent in this
-/// period, the node's rejection might arrive too late. The outcome would then be *unknown* instead of *definitely not
-/// applied*.
+/// Fraction of a run, at its end, in which a write is resent only if an attempt was lost. Capped at `CLOSING_MAX`. The
+/// rejection of such a late attempt might arrive after the deadline, which would make the outcome *unknown* instead of
+/// *definitely not applied*.
 const CLOSING_SHARE: f64 = 0.1;
 const CLOSING_MAX: Duration = Duration::from_millis(100);
 
@@ -53,7 +53,7 @@ const CLOSING_MAX: Duration = Duration::from_millis(100);
 pub(crate) enum Run {
     /// The call's only run, which keeps trying until the deadline.
     Only,
-    /// A short first run, without hedging. The client waits for an answer longer than a node holds an attempt.
+    /// A short first run, without hedging. Attempts time out before the run ends, so that a rejection arrives in time.
     First,
     /// A later run. Attempts of an earlier run may be in flight or may have been executed.
     Further,
@@ -77,8 +77,8 @@ pub(crate) async fn run<C: Call>(
     result
 }
 
-/// Like [`run`], for a call that may take several runs. Earlier runs count as one lost attempt. All attempts are
-/// therefore flagged as resent, and the call is never reported as definitely not applied. `stamp(attempt, resent)`
+/// Like [`run`], for a call that may take several runs. `Run::Further` treats the earlier runs as one lost attempt: it
+/// flags all attempts as resent, and assumes that the call may already have been applied. `stamp(attempt, resent)`
 /// fills in each attempt when it is sent.
 pub(crate) async fn run_again<C: Call>(
     pool: &Pool,

@@ -28,11 +28,15 @@ const SPARES_MAX: usize = 16;
 /// # Calls
 ///
 /// Every call is tried on all endpoints, the leader first, until a node answers or the time-out passes. Reads are
-/// linearizable unless their name says `local`. A write is applied at most once, even if it was sent several times.
+/// linearizable unless their name contains `local`. A write is applied at most once, even if it was sent several times.
+///
+/// The *common read errors* are `Error::Unavailable` and `Error::Refused`. The *common write errors* are
+/// `Error::NotApplied`, `Error::OutcomeUnknown`, `Error::SessionExpired` and `Error::Refused`.
 ///
 /// Dropping the future of a write cancels it. Nothing more is sent, and the outcome is unknown if the write was already
-/// sent. A request still in flight may be applied until the cluster answers a later write that began with no other
-/// write pending. After that, the cluster refuses the request as stale.
+/// sent. The cluster may still apply a cancelled write that is in flight. That risk ends once a later write is
+/// answered, provided that no other write was pending when the later write began. From then on, the cluster refuses the
+/// cancelled write as stale.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -70,7 +74,7 @@ impl Client {
         Client::connect_with(config, None)
     }
 
-    /// As [`Client::connect`]. With a credential, the client uses TLS and never plain text.
+    /// Like [`Client::connect`]. With a credential, the client uses TLS and never plain text.
     ///
     /// ```no_run
     /// use holdfast_client::{Client, ClientConfig, Credential};
@@ -136,7 +140,7 @@ impl Client {
         self.shared.closing.subscribe()
     }
 
-    /// Returns the time of the first call to this method.
+    /// Returns when runtime shutdown began, which is taken to be the first call of this method.
     pub(crate) fn exit_began(&self) -> BootTime {
         *self.shared.exit_began.get_or_init(BootTime::now)
     }
@@ -174,7 +178,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unavailable`] if no node answered: the sessions then expire by themselves.
     pub async fn close(&self) -> Result<(), Error> {
-        // Other tasks may keep dropping locks. A lock that is not freed here expires after its TTL.
+        // Limit the wait, because other tasks may keep dropping locks. Any remaining lock expires after its TTL.
         let _ = tokio::time::timeout(self.call_timeout, self.shared.closing.closed()).await;
         let mut sessions = std::mem::take(&mut *locked(&self.shared.spares));
         sessions.extend(self.shared.sessions.take());
@@ -217,7 +221,7 @@ impl Client {
             match self.read(proto::ListMembersRequest { read }).await {
                 Err(error) if error.reason() == Some("TWO_CLUSTERS") => return Err(error),
                 Err(error @ Error::Unavailable { .. }) => return Err(error.before_sending()),
-                // Send the change anyway, to any node that answers.
+                // Other errors of the read do not prevent the admin call.
                 Ok(_) | Err(_) => {}
             }
         }

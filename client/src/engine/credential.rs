@@ -37,7 +37,7 @@ impl Credential {
     /// or not set.
     ///
     /// # Errors
-    /// As [`Credential::read`].
+    /// The same errors as [`Credential::read`].
     pub fn from_env() -> io::Result<Option<Credential>> {
         std::env::var_os("HOLDFAST_CREDENTIAL")
             .filter(|path| !path.is_empty())
@@ -59,7 +59,7 @@ impl Credential {
 
     /// Opens one connection. The channel never reconnects, so that every new connection reads the file again.
     pub(crate) async fn connect(&self, address: &str, target: &Endpoint) -> io::Result<Channel> {
-        // A pipe can be read only once, and a file may be missing while it is replaced.
+        // Fall back to the first content read: a pipe can be read only once, and a file may briefly be missing.
         let file = match self.path.is_file() {
             true => CredentialFile::read(&self.path)?,
             false => self.file().clone(),

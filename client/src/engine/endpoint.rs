@@ -74,7 +74,7 @@ struct State {
     silent_until: Option<Instant>,
     /// The cluster that last answered at this address.
     cluster: Option<ClusterId>,
-    /// The most recent cluster that answered at this address while the client was using that cluster.
+    /// Like `cluster`, but updated only by answers from the cluster that the client is using at the time.
     own_cluster: Option<ClusterId>,
 }
 
@@ -172,7 +172,7 @@ impl Endpoint {
         connection.boxed().shared()
     }
 
-    /// Records how long a call waited for the current connection. Only the first report counts.
+    /// Records how long a call waited for the current connection. Later reports for that connection are ignored.
     pub(crate) fn note_connecting(&self, connecting: Range<Instant>) {
         locked(&self.state).connecting.get_or_insert(connecting);
     }
@@ -226,7 +226,7 @@ impl Endpoint {
     }
 
     /// Records a failure or timeout, so that other endpoints are preferred for a while. Failures while the endpoint is
-    /// already avoided do not count again, because they come from calls that began earlier.
+    /// already avoided do not extend that period, because they come from calls that began earlier.
     pub(crate) fn mark_bad(&self) {
         let now = Instant::now();
         let mut state = locked(&self.state);
@@ -256,7 +256,7 @@ impl Endpoint {
         locked(&self.state).cluster.clone()
     }
 
-    /// The most recent cluster that answered at this address while the client was using that cluster.
+    /// Like `cluster`, but considers only answers from the cluster that the client was using at the time.
     pub(crate) fn own_cluster(&self) -> Option<ClusterId> {
         locked(&self.state).own_cluster.clone()
     }

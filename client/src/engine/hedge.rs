@@ -1,11 +1,11 @@
 //! Request hedging: decides when a call makes another attempt in parallel.
 //!
-//! With the default `attempt_timeout`, the delay before the second attempt depends on the measured latency. A frozen
-//! leader then delays a call little longer than an election takes. Distant nodes and slow disks cause few extra
-//! attempts.
+//! With the default `attempt_timeout`, the delay before the second attempt adapts to the measured latency. On a fast
+//! cluster the delay is short, so a frozen leader costs a call little more than one election. With distant nodes or
+//! slow disks the delay is longer, which avoids most needless attempts.
 //!
 //! Invariants:
-//! - No attempt is sent later than `attempt_timeout` requires. A non-default `attempt_timeout` is used exactly.
+//! - `attempt_timeout` sets the latest time for each attempt. With a non-default value, no attempt is sent early.
 //! - Only the second attempt can be sent early.
 //! - An endpoint is marked as failed only after `attempt_timeout` without an answer.
 
@@ -62,7 +62,7 @@ impl Latencies {
 
     fn note(&self, class: Class, took: Duration, term: u64) {
         let mut peaks = locked(&self.peaks);
-        // The first answer of a term may have waited for the election.
+        // Ignore the first answer of a new term, because its latency may include the election.
         if peaks.term.replace(term).is_some_and(|before| term > before) {
             return;
         }
@@ -119,7 +119,7 @@ impl<'a> Hedge<'a> {
         let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
         let position = found.expect("only an attempt that was sent lands");
         let (_, sent) = self.in_flight.remove(position);
-        // An attempt that overtakes an older one may have waited for an election.
+        // Measure only the oldest attempt. If a newer attempt finishes first, its latency may include an election.
         if let (0, Some(class), Some(term)) = (position, self.class, term) {
             let left = endpoint.connecting().map_or(sent, |connecting| connecting.end.max(sent));
             self.latencies.note(class, now.saturating_duration_since(left), term);
@@ -137,8 +137,8 @@ impl<'a> Hedge<'a> {
         Some(latest.min(connecting.end.max(*sent) + (latency * MARGIN).max(EARLY_MIN)))
     }
 
-    /// Allows another attempt, unless that attempt was postponed. A new connection or an answer to another call can
-    /// postpone the attempt.
+    /// Allows another attempt if it is still due. A new connection, or a latency measured by another call, may have
+    /// moved the due time since the timer was set.
     pub(crate) fn wake(&mut self, now: Instant) {
         if self.due().is_none_or(|due| now < due) {
             return;

@@ -1,9 +1,9 @@
 //! Orders the transactions of one program that touch the same variables.
 //!
 //! Each variable has a local read-write lock. A transaction takes the locks of all variables it touched, in key order
-//! to avoid deadlock. Locks are granted first come, first served. The variables of a transaction are known only after
-//! it has run. But if the first variable that a transaction reads is locked for writing, the transaction queues for
-//! that lock before reading.
+//! to avoid deadlock. Locks are granted first come, first served. A transaction normally takes its locks after it has
+//! run, because only then are its variables known. The exception is its first read: if that variable is locked for
+//! writing, the transaction queues for the lock before reading.
 //!
 //! The locks are only an optimisation, since the cluster decides whether a transaction is applied. A transaction that
 //! has waited too long therefore continues without its locks.
@@ -126,7 +126,7 @@ impl Drop for Turn {
         let names: Vec<Name> = self.held.drain(..).map(|(name, ..)| name).collect();
         let mut places = locked(&self.queue.places);
         for name in names {
-            // Every other holder or waiter also has a reference to the lock.
+            // Every holder and waiter has a reference to the lock, so a count of 1 means that the lock is unused.
             if places.get(&name).is_some_and(|place| Arc::strong_count(place) == 1) {
                 places.remove(&name);
             }

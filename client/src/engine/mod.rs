@@ -1,6 +1,6 @@
 //! [`Client`], and the machinery that finds a node to answer each call.
 //!
-//! - Calls: `client` is the entry point. `call` sends attempts until `progress` has a result. `hedge` times the
+//! - Calls: `client` is the entry point. `call` sends attempts until `progress` has a result. `hedge` schedules the
 //!   attempts, and `answer` parses their statuses. `rpc` defines the calls as types, and `parts` reads streamed
 //!   answers. `retry` holds the retry state that calls share with watches and uploads.
 //! - Sessions: `session` gives each write a seq, and `pending` resends a write under its seq.

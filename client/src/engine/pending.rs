@@ -64,8 +64,7 @@ impl<W: Write> Pending<W> {
     pub(crate) async fn send(&mut self, nth: Run, deadline: Deadline) -> Sent<W::Response> {
         loop {
             match self.send_in_session(nth, deadline).await {
-                // Do not restart a write that carries ids or revisions, which may mean something else in the new
-                // cluster.
+                // Restart only a write without ids or revisions, which could mean something else in the new cluster.
                 Sent::Decided(Err(error)) if error.is_of_other_cluster() && !self.has_numbers => {
                     match Pending::begin(&self.client, self.request.clone(), deadline).await {
                         Ok(anew) => *self = anew,
@@ -108,14 +107,14 @@ impl<W: Write> Pending<W> {
         }
     }
 
-    /// Whether the client has switched to another cluster, which does not know the write.
+    /// Whether the client has switched to another cluster, which has no record of the write.
     pub(crate) fn is_cluster_replaced(&self) -> bool {
         self.client.pool().other_cluster(self.session.cluster.as_ref()).is_some()
     }
 
-    /// Tries to send the write until `budget` expires. If an attempt may have been sent by that time, keeps trying
-    /// until `deadline`. May be called again until the write is decided. An undecided write does not block later
-    /// writes, because later writes use a new session.
+    /// Sends the write. Gives up when `budget` expires if the write was definitely not applied, and otherwise keeps
+    /// trying until `deadline`. May be called again until the write is decided. An undecided write does not block later
+    /// writes, because they use a new session.
     pub(crate) async fn send_within(
         &mut self,
         budget: Deadline,
@@ -147,7 +146,7 @@ impl<W: Write> Pending<W> {
 }
 
 /// A guard that switches to a new session if the write is undecided, even when the future is dropped. Otherwise the
-/// undecided write's seq would block the 256th later write.
+/// undecided write would block the session, which issues only 256 seqs starting at its oldest pending seq.
 struct LeaveIfOpen<'a, W> {
     pending: &'a mut Pending<W>,
 }

@@ -6,7 +6,7 @@
 //!
 //! If a node does not support these streams, each call is sent separately.
 //!
-//! A stream names the cluster that its calls are for, and the node checks this when the stream opens. Calls for another
+//! A stream carries the id of its target cluster, which the node checks when the stream opens. Calls for another
 //! cluster use a separate stream.
 //!
 //! Invariant: every call on a stream gets either an answer or the stream's final status.

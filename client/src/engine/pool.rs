@@ -197,7 +197,7 @@ impl Pool {
         locked(&self.known).tracker.of_watch(watched, request)
     }
 
-    /// Remembers the numbers in an answer, if they must be distinguished from another cluster's numbers.
+    /// Records the numbers in an answer. Needed only after the client has switched clusters.
     pub(crate) fn learn(&self, header: &Header, answer: &impl Numbered) {
         locked(&self.known).tracker.learn(header, answer);
     }

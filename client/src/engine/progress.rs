@@ -118,7 +118,7 @@ impl<'a, R: Headed> Progress<'a, R> {
             && self.attempts.by_address.keys().all(is_untrusted)
     }
 
-    /// Whether this is a write or admin call with no lost attempt.
+    /// Whether this write or admin call can still end as *definitely not applied*, because no attempt was lost.
     pub(super) fn may_end_not_applied(&self) -> bool {
         self.kind != Kind::Read && self.lost == 0
     }
@@ -136,7 +136,7 @@ impl<'a, R: Headed> Progress<'a, R> {
                 Ok(()) => {
                     endpoint.mark_good();
                     self.is_final = self.kind != Kind::Write || was_resent;
-                    // Keep the answer, but count the attempt as lost from now on.
+                    // Count the attempt as lost until `verdict` accepts the stored answer as final.
                     self.lost += 1;
                     self.note(endpoint.address(), None, STRAY.to_owned());
                     self.answered = Some(response);
@@ -170,7 +170,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         Ok(())
     }
 
-    /// Records the answer to an attempt that is not known to have been executed.
+    /// Records an unsuccessful attempt: refused, redirected, not sent, or with an unknown outcome.
     pub(super) fn take_answer(
         &mut self,
         endpoint: &Endpoint,
@@ -216,7 +216,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         }
     }
 
-    /// Returns the call's error if the last refusal decides the call.
+    /// Returns the call's error if the last refusal is enough to end the call.
     fn refusal_stands(&mut self) -> Option<Error> {
         let (refusal, was_resent) = self.refused.as_ref()?;
         let reach = refusal.reach;

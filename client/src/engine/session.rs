@@ -6,9 +6,9 @@
 //! Invariants:
 //! - A seq is issued once. `first_incomplete` is the lowest seq whose write is still pending. A write is pending until
 //!   it is cancelled or returns to its caller, even with an unknown outcome.
-//! - Once a later write has reported `first_incomplete`, the cluster refuses delayed attempts with a lower seq. Only a
-//!   write that goes through the log can report `first_incomplete`. So if a write may have left attempts in flight,
-//!   later writes are flagged as resent until one of them is answered.
+//! - Each write reports `first_incomplete`, and the cluster then refuses delayed attempts with a lower seq. The report
+//!   takes effect only if the write goes through the log, which the resent flag forces. So if a finished write may
+//!   still have attempts in flight, later writes are flagged as resent until one of them is answered.
 //! - At most [`UNDECIDED_MAX`] seqs lie between `first_incomplete` and the next seq.
 //! - A write begins only if its session will outlive the write's maximum duration. The session's age is measured on
 //!   CLOCK_BOOTTIME, starting just before the first attempt of the last open or keep-alive call. Writes do not reset
@@ -170,7 +170,7 @@ impl Session {
     /// Allocates a seq for a new write. Waits while too many writes are undecided.
     pub(crate) async fn allot(self: &Arc<Session>, deadline: Deadline) -> Result<Seq, Error> {
         let allot = async {
-            // The semaphore is never closed, so this cannot fail. Without a permit, the write would just wait below.
+            // The semaphore is never closed, so this cannot fail. The loop below enforces the limit in any case.
             let permit = self.permits.clone().acquire_owned().await.ok();
             loop {
                 let moved = self.moved.notified();
@@ -251,7 +251,7 @@ pub(crate) struct Seq {
     session: Arc<Session>,
     /// The value of `first_incomplete` when the seq was allocated. Set only if all attempts go through the log.
     told: Option<u64>,
-    /// Whether it is certain that no attempt of the write will be executed from now on.
+    /// Whether the write has a definite result, so that none of its attempts can still be executed.
     is_decided: bool,
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -271,7 +271,7 @@ impl Seq {
     pub(crate) fn decide(mut self, was_carried_out: bool) {
         self.is_decided = true;
         if !was_carried_out {
-            // A node may have refused the write without a log entry.
+            // A refused write may have no log entry, so the cluster may not have recorded `first_incomplete`.
             self.told = None;
         }
     }
@@ -339,8 +339,7 @@ mod tests {
         Ok(())
     }
 
-    // G4: after a write is cancelled, a later write is answered only once the cluster is certain to refuse the
-    // cancelled write's attempts.
+    // G4: by the time a later write is answered, the cluster refuses all attempts of a cancelled write.
     #[tokio::test]
     async fn writes_after_one_given_up_go_through_the_log() -> Result<(), Error> {
         let session = session(600 * SECOND);

@@ -55,7 +55,7 @@ impl ClientConfig {
 }
 
 impl Default for ClientConfig {
-    /// As [`ClientConfig::new`], for a node at `127.0.0.1:7480`.
+    /// Like [`ClientConfig::new`], for a node at `127.0.0.1:7480`.
     fn default() -> ClientConfig {
         ClientConfig {
             endpoints: vec!["127.0.0.1:7480".to_owned()],

@@ -12,13 +12,12 @@ use tonic::Code;
 /// Why a call failed. If a node was involved, the variant carries the header of the node's answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The cluster refused the call: it was definitely not applied, and the same call will be refused
-    /// again.
+    /// The cluster refused the call. The call was definitely not applied, and would be refused again.
     #[error("{message}")]
     Refused {
         /// Stable name of the reason, such as `UNKNOWN_OBJECT`.
         reason: String,
-        /// The class of the reason.
+        /// The gRPC status code, which groups similar reasons.
         code: Code,
         /// A human-readable message: what was refused, and what to do.
         message: String,

@@ -5,9 +5,9 @@
 //! one. An answer proves that the message was sent before the node saw a break. The holder then counts down the grace
 //! period, minus a margin, starting just before it sent that message.
 //!
-//! A node can shorten the lease only if the node was told of the latest renewal. So after a broken connection, the
-//! holder first renews the lease. No node knows of that renewal, so the countdown stops. The countdown restarts when
-//! the holder reports the renewal to another node.
+//! A node can shorten the lease only if the holder has reported the latest renewal to that node. So after a broken
+//! connection, the holder first renews the lease. No node can shorten the lease after this unreported renewal, so the
+//! countdown stops. The countdown restarts when the holder reports the renewal to another node.
 //!
 //! While the lease is detached, no node would notice the holder's death. The holder therefore renews only for the grace
 //! period, as often as needed. Once another node has answered, the holder renews for the full TTL again.
@@ -143,7 +143,7 @@ impl Attachment {
         let is_foreign =
             matches!(&answer, Answer::Elsewhere { reason, .. } if reason == "OTHER_CLUSTER");
         match self.held.client.pool().hear(endpoint, answer) {
-            // A node of another cluster cannot say whether the lease's own cluster will shorten the lease.
+            // The answer came from another cluster, so the lease's own cluster may still shorten the lease.
             Answer::Elsewhere { .. } if is_foreign => Ended::Broken,
             Answer::Elsewhere { .. } => Ended::Stopping,
             Answer::Refused(_) | Answer::Unknown { .. } | Answer::NotSent { .. } => Ended::Broken,
@@ -205,7 +205,6 @@ impl Attachment {
     }
 }
 
-/// Returns the future's result, or `None` on timeout.
 async fn within<F: Future>(span: Duration, future: F) -> Option<F::Output> {
     tokio::time::timeout(span, future).await.ok()
 }

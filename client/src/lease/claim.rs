@@ -24,7 +24,7 @@ impl Grantable for Source {
     }
 
     fn grant_in(_: &Event) -> Option<u64> {
-        // The event names the master, but not the master's lease.
+        // The event lacks the lease id, so the grant could be for another lease of the same master.
         None
     }
 

@@ -63,7 +63,7 @@ impl Closing {
             runtime.shutdown_background();
             closed.map(drop).map_err(io::Error::other)
         };
-        // This thread may be inside a runtime, and runtimes cannot be nested.
+        // Use a new thread, because this thread may be inside a runtime and runtimes cannot be nested.
         let thread = std::thread::Builder::new().spawn(close)?;
         thread.join().map_err(|_| io::Error::other("the thread has panicked"))?
     }

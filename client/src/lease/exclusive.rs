@@ -65,8 +65,8 @@ pub struct Creator {
 }
 
 impl Creator {
-    /// The token of the right to create. The token increases with each new creator of a value, so that late effects of
-    /// an earlier callback can be recognised.
+    /// The token of the right to create. Each new creator of a value gets a higher token, so a lower token identifies a
+    /// late side effect of an earlier creator.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.right.token
@@ -245,7 +245,7 @@ struct Caller {
 impl Caller {
     /// Waits for the value or for the right to create the value. Returns `None` on timeout.
     async fn wait(&self) -> Result<Option<Outcome>, Error> {
-        // No callback has run yet, so no value was written.
+        // Report an unknown outcome as not applied: the callback has not run, so this caller wrote no value.
         self.wait_in_queue().await.map_err(|error| match error {
             Error::OutcomeUnknown { cause, header } | Error::Unavailable { cause, header } => {
                 Error::NotApplied { cause, header }
@@ -286,8 +286,7 @@ impl Caller {
                     }
                     place = Some(own);
                 }
-                // The queue entry expires after `WAIT_MIN`, but the caller may get the right to create before that
-                // time.
+                // Even a zero wait queues for `WAIT_MIN`. The guard gives up a right that is granted in that time.
                 Status::Waiting { token } if self.options.wait.is_zero() => {
                     place = Some(self.place(token));
                 }
@@ -316,8 +315,7 @@ impl Caller {
         Ok(None)
     }
 
-    /// Returns a client for one call. If the caller has a waiting time, the call's timeout is limited to the remaining
-    /// waiting time.
+    /// Returns the key with a client for one call. A non-zero wait limits the call's timeout to the time left.
     fn client(&self) -> Key {
         if self.options.wait.is_zero() {
             return self.key.clone();

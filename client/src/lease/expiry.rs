@@ -19,8 +19,7 @@ use crate::ground::{BootTime, locked};
 
 /// Longest sleep between two checks of the clock.
 const TICK: Duration = Duration::from_millis(100);
-/// Fixed part of the margin for drift between the client's and the cluster's clocks. The margin also includes 1 % of
-/// the TTL.
+/// Fixed part of the margin for clock drift between client and cluster. The other part is 1 % of the TTL.
 const MARGIN: Duration = Duration::from_millis(10);
 
 /// Why a lease ended.
@@ -84,8 +83,7 @@ impl Expiry {
         self.if_live(now, |status| status.until = status.until.max(until))
     }
 
-    /// Caps the renewal deadline at `until`, unless the lease is lost by `now`. Returns whether the lease is still
-    /// live.
+    /// Caps the renewal deadline at `until`, unless the lease is lost by `now`. Returns whether the lease is live.
     pub(super) fn shorten(&self, now: BootTime, until: BootTime) -> bool {
         self.if_live(now, |status| status.until = status.until.min(until))
     }
@@ -123,7 +121,7 @@ impl Expiry {
         self.wait(None, TICK).await.expect("only a loss ends this wait")
     }
 
-    /// Like [`Expiry::lost`], but relies on another task to check the clock. Even a thousand waiters are thus cheap.
+    /// Like [`Expiry::lost`], but leaves polling the clock to another task, so that many waiters cost little.
     pub(super) async fn found_lost(&self) -> Loss {
         self.wait(None, Duration::MAX).await.expect("only a loss ends this wait")
     }
@@ -143,8 +141,7 @@ impl Expiry {
             }
             let until = self.until();
             let left = at.map_or(until, |at| at.min(until)).since(now);
-            // The sender lives as long as `self`, so `changed` cannot fail. A timeout only means that the clock must be
-            // checked again.
+            // `changed` cannot fail, because `self` owns the sender. After a timeout, the loop checks the clock again.
             let _ = tokio::time::timeout(left.min(tick), told.changed()).await;
         }
     }
@@ -192,7 +189,7 @@ mod tests {
         assert_eq!(expiry.loss_at(start), None);
         // The reply arrives at or after the expiry, before the clock was checked.
         assert!(!expiry.extend(end, end + Duration::from_secs(3600)));
-        // The loss is permanent, even if a later check passes an earlier time.
+        // The loss is permanent, even if a later check uses an earlier clock reading.
         assert_eq!(expiry.loss_at(start), Some(Loss::Expired));
         assert_eq!(expiry.until(), end);
     }

@@ -1,6 +1,6 @@
 //! A lock that this program holds, and its lease.
 //!
-//! Invariant: a lock counts as lost before any request that frees it is sent.
+//! Invariant: the holder marks a lock as lost before it sends any request that frees the lock.
 
 use tokio::runtime::Handle;
 
@@ -21,7 +21,7 @@ pub struct HeldLock {
     lease: LockLease,
 }
 
-/// A lease for one lock. The lease is closed on drop, so that a caller that is gone does not block waiters.
+/// A lease for one lock. The lease is closed on drop, so that a cancelled caller does not block waiters.
 #[derive(Debug)]
 pub(super) struct LockLease {
     /// The lease holder. `None` only while the `LockLease` is being consumed.
@@ -71,11 +71,11 @@ impl HeldLock {
         self.lease().lost().await
     }
 
-    /// Frees the lock at once. First stop everything that depends on the lock.
+    /// Frees the lock at once. Before calling this method, stop all work that depends on the lock.
     ///
     /// # Errors
-    /// As for any write. After such an error, the lock becomes free when its ttl has passed. [`Error::LeaseLost`] if
-    /// the lock was already lost.
+    /// The common write errors (see `Client`). After such an error, the lock becomes free when its ttl has passed.
+    /// [`Error::LeaseLost`] if the lock was already lost.
     pub async fn release(self) -> Result<(), Error> {
         self.lease.close().await
     }

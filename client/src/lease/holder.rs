@@ -33,8 +33,7 @@ use crate::api::{AnyFence, Claimed, Grant, HeldBy, Instance, Lease, OpenedLease,
 use crate::engine::Client;
 use crate::ground::{Applied, BootTime, Deadline, Error};
 
-/// Shortest TTL that the cluster grants. A request for a shorter TTL is still sent, so that the cluster can refuse the
-/// request.
+/// Shortest TTL that the cluster grants. The client leaves it to the cluster to refuse a shorter TTL.
 const TTL_MIN: Duration = Duration::from_millis(500);
 
 /// A master's live lease. A background task renews the lease at intervals of one third of the ttl.
@@ -59,10 +58,10 @@ pub enum Opened {
 
 impl LeaseHolder {
     /// Opens a lease and keeps it alive; see [`Masters::open_lease`](crate::Masters::open_lease). Retries
-    /// within the client's call time-out if an answer arrives too late to be useful.
+    /// within the client's call time-out if the lease has already expired when the grant arrives.
     ///
     /// # Errors
-    /// As for any write.
+    /// The common write errors (see `Client`).
     pub async fn open(
         client: &Client,
         name: &str,
@@ -80,7 +79,8 @@ impl LeaseHolder {
     /// lost. So choose a `grace` well above the length of an election and of short network failures.
     ///
     /// # Errors
-    /// As for any write; refused as `OUT_OF_BOUNDS` if `grace` is neither zero nor 500 ms to `ttl`.
+    /// The common write errors (see `Client`). Refused as `OUT_OF_BOUNDS` if `grace` is neither zero nor 500 ms to
+    /// `ttl`.
     pub async fn open_with_grace(
         client: &Client,
         name: &str,
@@ -94,7 +94,7 @@ impl LeaseHolder {
     /// Opens a lease that holds only locks, and keeps it alive. A `grace` of zero means no grace period.
     ///
     /// # Errors
-    /// As [`LeaseHolder::open_with_grace`].
+    /// The same errors as [`LeaseHolder::open_with_grace`].
     pub async fn open_for_locks(
         client: &Client,
         ttl: Duration,
@@ -116,14 +116,14 @@ impl LeaseHolder {
         // Use a separate session, so that renewals never queue behind the program's writes.
         let own = client.with_own_session();
         let deadline = Deadline::after(client.call_timeout());
-        // The error of an attempt that may have been granted a lease. This error takes precedence over later errors.
+        // Set if a failed attempt may still have opened a lease. This error is returned in place of later errors.
         let mut doubt: Option<Error> = None;
         loop {
             if let Err(error) = own.with_timeout(deadline.remaining()).open_session().await {
                 return Err(doubt.unwrap_or(error));
             }
             let began = BootTime::now();
-            // Wait at most one TTL, because the lease would already have expired when a later answer arrived.
+            // Wait at most one TTL. A grant that takes longer has expired by the time it arrives.
             let timeout = deadline.remaining().min(ttl.max(TTL_MIN));
             let caller = own.with_timeout(timeout);
             let opened = match master {
@@ -191,7 +191,7 @@ impl LeaseHolder {
         self.check().is_ok()
     }
 
-    /// As [`LeaseHolder::is_live`], for use with `?`.
+    /// Like [`LeaseHolder::is_live`], for use with `?`.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] once the lease is no longer held.
@@ -206,9 +206,8 @@ impl LeaseHolder {
         self.held.expiry.lost().await
     }
 
-    /// The time at which the lease will be lost unless another answer arrives. A lease needs answers to its renewals. A
-    /// lease with a grace period also needs confirmations of its connection. For a lost lease, returns the time of the
-    /// loss.
+    /// The time at which the lease will be lost unless the cluster confirms another renewal. With a grace period, a
+    /// node must also keep confirming the connection. For a lost lease, returns the time of the loss.
     #[must_use]
     pub fn lost_at(&self) -> BootTime {
         self.held.expiry.until()
@@ -217,7 +216,8 @@ impl LeaseHolder {
     /// Claims a change source. Repeating the claim returns the same token.
     ///
     /// # Errors
-    /// As for any write; [`Error::LeaseLost`] if the lease is lost before or during the call.
+    /// The common write errors (see `Client`). Also [`Error::LeaseLost`] if the lease is lost before or during the
+    /// call.
     pub async fn claim(&self, change_source: i64) -> Result<Claimed, Error> {
         let client = self.held.client();
         let sources = client.change_sources();
@@ -241,7 +241,7 @@ impl LeaseHolder {
     /// the queue. [`Locks::hold`](crate::Locks::hold) opens a lease for one lock.
     ///
     /// # Errors
-    /// As [`Locks::hold`](crate::Locks::hold).
+    /// The same errors as [`Locks::hold`](crate::Locks::hold).
     pub async fn acquire(&self, name: &str, slots: &Slots) -> Result<Grant, Error> {
         queue::wait(&self.held, LockRequest::new(name, slots)).await
     }
@@ -249,7 +249,7 @@ impl LeaseHolder {
     /// Takes a lock under this lease if the lock is free; otherwise returns `None`.
     ///
     /// # Errors
-    /// As [`LeaseHolder::acquire`].
+    /// The same errors as [`LeaseHolder::acquire`].
     pub async fn try_acquire(&self, name: &str, slots: &Slots) -> Result<Option<Grant>, Error> {
         self.ask(&LockRequest::new(name, slots), false).await.map(Asked::granted)
     }
@@ -280,7 +280,7 @@ impl LeaseHolder {
     /// Releases a claim if it is still held under this token. Returns whether the claim was released.
     ///
     /// # Errors
-    /// As [`LeaseHolder::claim`].
+    /// The same errors as [`LeaseHolder::claim`].
     pub async fn release(&self, change_source: i64, token: u64) -> Result<bool, Error> {
         let client = self.held.client();
         self.held.guard(client.change_sources().release(change_source, token)).await
@@ -289,7 +289,8 @@ impl LeaseHolder {
     /// Overwrites a value under a fence; see [`State::set_fenced`](crate::State::set_fenced).
     ///
     /// # Errors
-    /// As for any write; [`Error::LeaseLost`] if the lease is lost before or during the call.
+    /// The common write errors (see `Client`). Also [`Error::LeaseLost`] if the lease is lost before or during the
+    /// call.
     pub async fn set_fenced(
         &self,
         object: i64,
@@ -301,12 +302,12 @@ impl LeaseHolder {
         self.held.guard(client.state().set_fenced(object, name, bytes, fence)).await
     }
 
-    /// Ends the lease and releases all its claims at once; returns the number of claims. First stop everything that
-    /// depends on the claims, because the lease counts as lost as soon as this method is called.
+    /// Ends the lease and releases all its claims at once. Returns the number of claims. This method marks the lease as
+    /// lost immediately, so stop all work that depends on the claims before calling it.
     ///
     /// # Errors
-    /// As for any write. After such an error, the lease expires by itself. [`Error::LeaseLost`] if the lease was
-    /// already lost.
+    /// The common write errors (see `Client`). After such an error, the lease expires by itself. [`Error::LeaseLost`]
+    /// if the lease was already lost.
     pub async fn close(self) -> Result<u32, Error> {
         self.check()?;
         self.held.expiry.end(Loss::Closed);
@@ -328,7 +329,7 @@ impl LeaseHolder {
 impl Drop for LeaseHolder {
     fn drop(&mut self) {
         self.held.expiry.end(Loss::Closed);
-        // A blocked runtime may not have run the renewal task since the loss.
+        // Log the loss here too, because a blocked runtime may have kept the renewal task from logging it.
         self.held.log_loss();
         self.renewals.abort();
         if let Some(attachment) = &self.attachment {

@@ -27,7 +27,7 @@ pub(super) struct LockRequest {
     pub(super) share: Option<Share>,
     /// The requester's label; `None` means the name of the program.
     pub(super) label: Option<String>,
-    /// The lease under which the wait began, if that lease has since been lost; otherwise 0.
+    /// If the waiter lost its lease and is rejoining the queue, the lease that it first queued with; otherwise 0.
     pub(super) first_lease: u64,
 }
 
@@ -89,7 +89,7 @@ impl LockRequest {
         }
     }
 
-    /// Returns the capacity and the weight, or `None` for a slot request. A lock with one slot is exclusive.
+    /// Returns the capacity and the weight, or `None` if the request is sent as slots (one slot if exclusive).
     fn units(&self) -> Option<(u64, u64)> {
         match (self.capacity, self.share) {
             (None, None | Some(Share::All)) => None,
@@ -159,8 +159,7 @@ impl Grantable for LockRequest {
     }
 }
 
-/// Older nodes refuse a request with a capacity. Converts that refusal into the one that newer nodes give during an
-/// upgrade.
+/// Converts an older node's refusal of a capacity into `UPGRADE_PENDING`, which newer nodes return during an upgrade.
 fn explain_old_node(error: Error) -> Error {
     let is_about_slots = matches!(&error, Error::Refused { reason, fields, .. }
         if reason == "OUT_OF_BOUNDS" && fields.get("field").is_some_and(|field| field == "slots"));

@@ -58,7 +58,7 @@ impl Locks {
     /// Holds a lock once; see [`NamedLock::hold`].
     ///
     /// # Errors
-    /// As [`NamedLock::hold`].
+    /// The same errors as [`NamedLock::hold`].
     pub async fn hold(&self, name: &str, options: &LockOptions) -> Result<HeldLock, Error> {
         self.lock(name).options(options).hold().await
     }
@@ -66,7 +66,7 @@ impl Locks {
     /// Holds a lock once, if it is free within `wait`; see [`NamedLock::try_hold`].
     ///
     /// # Errors
-    /// As [`NamedLock::hold`].
+    /// The same errors as [`NamedLock::hold`].
     pub async fn try_hold(
         &self,
         name: &str,
@@ -79,7 +79,7 @@ impl Locks {
     /// Holds a lock once, if it is free before `give_up` completes; see [`NamedLock::hold_unless`].
     ///
     /// # Errors
-    /// As [`NamedLock::hold`].
+    /// The same errors as [`NamedLock::hold`].
     pub async fn hold_unless(
         &self,
         name: &str,
@@ -139,9 +139,9 @@ impl NamedLock {
     /// Waits until the lock is free, first come, first served, and holds it. Dropping the future leaves the queue.
     ///
     /// # Errors
-    /// As for any write. Refused as `OTHER_SLOTS` while the lock is in use with different slots or a different
-    /// capacity, or as `TOO_MANY_AT_LOCK`. A capacity or weight is refused as `UPGRADE_PENDING` while a node runs a
-    /// release that does not support it.
+    /// The common write errors (see `Client`). Refused as `OTHER_SLOTS` while the lock is in use with different slots
+    /// or a different capacity, or as `TOO_MANY_AT_LOCK`. A capacity or weight is refused as `UPGRADE_PENDING` while a
+    /// node runs a release that does not support it.
     pub async fn hold(&self) -> Result<HeldLock, Error> {
         let held = self.hold_unless(std::future::pending()).await?;
         Ok(held.expect("the wait has no end"))
@@ -151,7 +151,7 @@ impl NamedLock {
     /// lock did not become free in time.
     ///
     /// # Errors
-    /// As [`NamedLock::hold`].
+    /// The same errors as [`NamedLock::hold`].
     pub async fn try_hold(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
         match wait.is_zero() {
             true => self.hold_unless(std::future::ready(())).await,
@@ -159,11 +159,11 @@ impl NamedLock {
         }
     }
 
-    /// As [`NamedLock::hold`], but leaves the queue and returns `None` when `give_up` completes. A lock that is already
-    /// free is always granted.
+    /// Like [`NamedLock::hold`], but leaves the queue and returns `None` when `give_up` completes. A lock that is
+    /// already free is always granted.
     ///
     /// # Errors
-    /// As [`NamedLock::hold`].
+    /// The same errors as [`NamedLock::hold`].
     pub async fn hold_unless(
         &self,
         give_up: impl Future<Output = ()>,

@@ -197,8 +197,8 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
         let span = *wanted.borrow_and_update();
         wait = tokio::select! {
             biased;
-            // The renewal in flight has the wrong span, so drop it. The dropped renewal becomes stale once the next
-            // renewal is answered.
+            // Cancel the renewal in flight, because it asks for the old span. Once the next renewal is answered, the
+            // cluster refuses the cancelled renewal as stale.
             _ = wanted.changed() => {
                 wanted.mark_changed();
                 continue;

@@ -52,7 +52,7 @@ impl FromStr for Id {
 
     fn from_str(text: &str) -> Result<Id, BadId> {
         let bad = || BadId(text.to_owned());
-        // An id has only one valid spelling, although integer parsing accepts several.
+        // Accept exactly 16 digits. Integer parsing alone would also accept a `+` or leading zeros.
         if text.len() != DIGITS || !text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(bad());
         }

@@ -1,13 +1,11 @@
-//! A cache of ids that were taken from a store but not yet used. The ids are valid only in the cluster that issued
-//! them.
+//! A cache of ids that were reserved but not yet used. The ids are valid only in the cluster that issued them.
 
 use std::ops::Range;
 
 use super::id::Id;
 use crate::engine::ClusterId;
 
-/// Maximum number of blocks to keep; excess blocks are discarded. The limit is reached only when many callers need new
-/// ids at once.
+/// Maximum number of blocks to keep; the rest are discarded. Reached only when many callers need new ids at once.
 const BLOCKS_MAX: usize = 64;
 
 /// The unused parts of id blocks.

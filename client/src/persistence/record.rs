@@ -10,8 +10,7 @@ use super::error::Error;
 use super::id::Id;
 use super::persistable::Persistable;
 
-/// Maximum body size in bytes, including references (64 MiB). A node accepts a body of this size, and a client can hold
-/// such a body in memory.
+/// Maximum body size in bytes, including references (64 MiB). Nodes accept this size, and it fits in a client's memory.
 pub(crate) const BODY_BYTES_MAX: usize = 64 << 20;
 /// Longest name of a class or a metadata entry, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
@@ -84,8 +83,7 @@ impl Encoded {
         )
     }
 
-    /// Completes the record with the ids of its children. The number of ids must equal the number of children given
-    /// when the object was encoded.
+    /// Completes the record with the ids of its children. Pass one id for each child declared to `Encoded::of`.
     pub(super) fn with_children(self, children: impl IntoIterator<Item = Id>) -> Record {
         let Encoded { mut record, children: expected } = self;
         let mut references = Vec::with_capacity(expected * REFERENCE_BYTES + record.body.len());

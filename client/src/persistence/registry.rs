@@ -42,7 +42,7 @@ pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
             known,
         });
     };
-    // A constructor may make other stores.
+    // Release the lock first, because a constructor may itself call `make_store`.
     drop(constructors);
     constructor(&uri)
 }

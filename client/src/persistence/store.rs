@@ -58,10 +58,10 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// id of another store; [`Error::Unavailable`].
     fn save<'a>(&'a self, object: &'a dyn Persistable) -> BoxFuture<'a, Result<Id, Error>>;
 
-    /// As [`Store::save`], but stores the top-level object under the given id. The object's own id does not change.
+    /// Like [`Store::save`], but stores the top-level object under the given id. The object's own id does not change.
     ///
     /// # Errors
-    /// As [`Store::save`].
+    /// The same errors as [`Store::save`].
     fn replace<'a>(
         &'a self,
         id: Id,
@@ -93,7 +93,7 @@ pub trait Store: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// An error is the last item of the stream. The stream can fail with any error of [`Store::list`]. The stream fails
-    /// with [`Error::BrokenOff`] if it cannot continue from the state in which the listing began.
+    /// with [`Error::BrokenOff`] if it was interrupted and the store has changed since the listing began.
     fn ids(&self, filter: Filter) -> BoxStream<'_, Result<Id, Error>> {
         let _unused = filter;
         cannot(self.name(), "list")

@@ -40,7 +40,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// The object that was loaded.
+    /// The root: the object whose id was passed to the load.
     ///
     /// # Panics
     /// Never: a tree always has its root.
@@ -67,7 +67,7 @@ impl Tree {
         self.objects.len()
     }
 
-    /// Returns the object that was loaded, without the others.
+    /// Returns the root object, and discards the rest of the tree.
     ///
     /// # Panics
     /// Never: a tree always has its root.

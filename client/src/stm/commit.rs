@@ -132,7 +132,8 @@ impl Plan {
         }
     }
 
-    /// Returns the variables whose modification revision must have changed if this plan was applied.
+    /// Returns the existing variables that the plan both read and writes, each with the modification revision that was
+    /// read. Applying the plan changes all these revisions.
     fn telling(&self) -> Vec<(Key, u64)> {
         let seen = |key: &Key| self.comparisons.get(key)?.mod_revision.filter(|seen| *seen > 0);
         self.writes.keys().filter_map(|key| Some((key.clone(), seen(key)?))).collect()
@@ -266,7 +267,7 @@ impl Commit {
         };
         let result = match pending.send_within(budget, deadline).await {
             Sent::Open(cause) => return Err(CommitError::CommitUncertain { cause }),
-            // The variables of another cluster say nothing about this commit.
+            // After a switch of cluster, reading the variables cannot reveal the outcome of this commit.
             Sent::Forgotten(cause)
                 if !pending.is_cluster_replaced() && self.is_unapplied(deadline).await =>
             {

@@ -160,7 +160,7 @@ impl Prefix {
     /// only themselves.
     ///
     /// # Errors
-    /// As [`Key::new`].
+    /// The same errors as [`Key::new`].
     pub fn of(part: impl Into<Part>) -> Result<Prefix, KeyError> {
         let part = part.into();
         let mut bytes = Key::new(part.clone())?.as_bytes().to_vec();

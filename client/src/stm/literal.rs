@@ -105,7 +105,7 @@ impl Key {
     /// may contain spaces, or everything up to the first whitespace.
     ///
     /// # Errors
-    /// As for parsing a word.
+    /// Fails if the first word is a malformed literal or is not a valid key.
     pub fn split_from(text: &str) -> Result<(Key, &str), KeyError> {
         if begins_literal(text) {
             let mut reader = Reader::of(text);

@@ -168,7 +168,7 @@ impl Collection {
     /// decides whether unchanged copies are written.
     ///
     /// # Errors
-    /// As [`Value::commit`].
+    /// The same errors as [`Value::commit`].
     pub async fn commit(&mut self) -> Result<u64, CommitError> {
         self.members.commit(&self.store).await
     }

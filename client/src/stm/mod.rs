@@ -125,7 +125,7 @@ impl Store {
     /// value. Linearizable; writes nothing.
     ///
     /// # Errors
-    /// As for any read; [`Error::Unavailable`] after the budget if no node can be reached.
+    /// The common read errors (see `Client`). Also [`Error::Unavailable`] after the budget if no node can be reached.
     pub async fn usevar(&self, key: &Key) -> Result<Value, Error> {
         let (_, mut variables) =
             commit::read_within(&self.client, self.budget, std::slice::from_ref(key)).await?;
@@ -136,7 +136,7 @@ impl Store {
     /// Reads several variables at one revision and returns local copies. Linearizable; writes nothing.
     ///
     /// # Errors
-    /// As [`Store::usevar`]; refused as `TRANSACTION_TOO_LARGE` above 4,096 keys or 8 MiB.
+    /// The same errors as [`Store::usevar`]. Refused as `TRANSACTION_TOO_LARGE` above 4,096 keys or 8 MiB.
     pub async fn using(&self, keys: impl IntoIterator<Item = Key>) -> Result<Collection, Error> {
         let keys: Vec<Key> = keys.into_iter().collect();
         let (_, variables) = commit::read_within(&self.client, self.budget, &keys).await?;
@@ -146,7 +146,7 @@ impl Store {
     /// Reads several variables at one revision, in the requested order. Linearizable.
     ///
     /// # Errors
-    /// As for any read; refused as `TRANSACTION_TOO_LARGE` above 4,096 keys or 8 MiB.
+    /// The common read errors (see `Client`). Refused as `TRANSACTION_TOO_LARGE` above 4,096 keys or 8 MiB.
     pub async fn read(&self, keys: impl IntoIterator<Item = Key>) -> Result<Snapshot, Error> {
         self.read_with(keys, false).await
     }
@@ -154,7 +154,7 @@ impl Store {
     /// Like [`Store::read`], but reads the answering node's local state, which may be out of date. Needs no quorum.
     ///
     /// # Errors
-    /// As [`Store::read`].
+    /// The same errors as [`Store::read`].
     pub async fn read_local(&self, keys: impl IntoIterator<Item = Key>) -> Result<Snapshot, Error> {
         self.read_with(keys, true).await
     }
@@ -169,7 +169,7 @@ impl Store {
         Ok(Snapshot { revision, variables })
     }
 
-    /// Commits a copy, like [`Value::commit`]. The name follows Axon's store.
+    /// Commits a copy, like [`Value::commit`]. Named after the method of Axon's store.
     ///
     /// # Errors
     /// See [`CommitError`].
@@ -177,7 +177,7 @@ impl Store {
         value.commit().await
     }
 
-    /// Commits copies, like [`Collection::commit`]. The name follows Axon's store.
+    /// Commits copies, like [`Collection::commit`]. Named after the method of Axon's store.
     ///
     /// # Errors
     /// See [`CommitError`].
@@ -194,7 +194,7 @@ impl Store {
     /// Deletes a variable, whatever its value; returns whether it existed.
     ///
     /// # Errors
-    /// As [`Store::transact`].
+    /// The same errors as [`Store::transact`].
     pub async fn delete(&self, key: &Key) -> Result<bool, TransactError<Interrupt>> {
         self.transact(|transaction| async move {
             let was_there = transaction.get_content(key).await?.is_some();
@@ -224,7 +224,7 @@ impl Store {
         self.transact_with(TransactOptions::default(), function).await
     }
 
-    /// As [`Store::transact`], with options.
+    /// Like [`Store::transact`], with options.
     ///
     /// # Errors
     /// See [`TransactError`].
@@ -242,7 +242,7 @@ impl Store {
     /// Reads all variables with their values, at one revision.
     ///
     /// # Errors
-    /// As [`Store::snapshot`].
+    /// The same errors as [`Store::snapshot`].
     pub async fn dump(&self) -> Result<Snapshot, Error> {
         self.snapshot(&Prefix::all()).await
     }
@@ -250,7 +250,7 @@ impl Store {
     /// Reads the variables whose keys start with a prefix, with their values, at one revision.
     ///
     /// # Errors
-    /// As for any read; [`Error::Unavailable`] if the stream broke.
+    /// The common read errors (see `Client`). Also [`Error::Unavailable`] if the stream broke.
     pub async fn snapshot(&self, prefix: &Prefix) -> Result<Snapshot, Error> {
         self.collect(prefix, false).await
     }
@@ -258,16 +258,16 @@ impl Store {
     /// Reads the keys that start with a prefix, in order, at one revision.
     ///
     /// # Errors
-    /// As [`Store::snapshot`].
+    /// The same errors as [`Store::snapshot`].
     pub async fn keys(&self, prefix: &Prefix) -> Result<Vec<Key>, Error> {
         let Snapshot { variables, .. } = self.versions(prefix).await?;
         Ok(variables.into_iter().map(|variable| variable.key).collect())
     }
 
-    /// As [`Store::snapshot`], without the values.
+    /// Like [`Store::snapshot`], without the values.
     ///
     /// # Errors
-    /// As [`Store::snapshot`].
+    /// The same errors as [`Store::snapshot`].
     pub async fn versions(&self, prefix: &Prefix) -> Result<Snapshot, Error> {
         self.collect(prefix, true).await
     }
@@ -275,7 +275,7 @@ impl Store {
     /// Like [`Store::snapshot`], but returns a stream, so that the variables need not all fit in memory.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn list(&self, prefix: &Prefix) -> Result<Listing, Error> {
         Listing::open(&self.client, prefix, false).await
     }

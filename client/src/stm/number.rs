@@ -16,7 +16,7 @@ use num_bigint::{BigInt, BigUint, Sign};
 
 use super::key::{KeyError, Part, Reader};
 
-/// Maximum number of bits in an int. A key has room for only about 7,100 bits, but trailing zeros take no space.
+/// Maximum number of bits in an int. Exceeds the roughly 7,100 bits that fit in a key, as trailing zeros are omitted.
 pub(super) const INT_BITS_MAX: u64 = 8192;
 
 pub(super) const NEGATIVE_INFINITY: u8 = 0x10;

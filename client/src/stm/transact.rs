@@ -22,8 +22,7 @@ use crate::ground::{Cause, Deadline, Error};
 
 /// First pause after a conflict, with jitter. The pause doubles, up to 64 times this value.
 const CONFLICT_PAUSE: Duration = Duration::from_micros(500);
-/// First pause while the cluster is unreachable or has no leader, with jitter. The pause doubles, up to 64 times this
-/// value.
+/// First pause while the cluster is unreachable or has no leader, with jitter. Doubles, up to 64 times this value.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
 /// Maximum number of watch filters when waiting for a change. If more are needed, all variables are watched.
 const FILTERS_MAX: usize = 64;
@@ -56,8 +55,7 @@ pub enum TransactError<E> {
     /// A read failed; nothing was written.
     #[error(transparent)]
     Read(Error),
-    /// The commit was refused, or other transactions kept interfering until the time-out; nothing was
-    /// written.
+    /// Nothing was written: the commit was refused, or other transactions kept interfering until the time-out.
     #[error(transparent)]
     Commit(CommitError),
     /// The last run may have been applied, or may still be applied. Committing again resolves the outcome.
@@ -68,8 +66,7 @@ pub enum TransactError<E> {
         /// The error of the last attempt.
         cause: Error,
     },
-    /// The function called [`Transaction::retry`] without having read anything, so there is no change to
-    /// wait for.
+    /// The function called [`Transaction::retry`] before reading any variable, so there is no change to wait for.
     #[error("the transaction waits for a change, but has read nothing")]
     NothingRead,
 }
@@ -232,7 +229,7 @@ impl Runner<'_> {
         self.turn = None;
         let change = changed(&self.store.client, &run.reads, oldest);
         let changed = if let Some(timeout) = self.options.timeout {
-            // For a single-run transaction, the deadline applies only to calls to the cluster, not to this wait.
+            // A zero timeout must not wait here, although `self.deadline` then allows a full call time-out.
             let deadline = self.deadline.at_most(timeout);
             tokio::select! {
                 changed = change => changed,

@@ -37,7 +37,7 @@ pub enum Isolation {
 }
 
 /// Why a run of a transaction cannot continue. The function must return the interrupt at once. The result of the run is
-/// then ignored, unless the interrupt is [`Interrupt::Codec`]. That interrupt counts as an error of the function.
+/// then ignored. The exception is [`Interrupt::Codec`], which is treated as the function's own error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Interrupt {
     /// A variable that was read has changed: the function runs again.
@@ -98,7 +98,7 @@ impl Transaction {
                     let found = found.into_iter().map(|found| (found.key.clone(), found));
                     run.beforehand = found.collect();
                 }
-                // The values do not fit into one response.
+                // Skip the prefetch, because the values do not fit into one response.
                 Err(error) if error.reason() == Some("TRANSACTION_TOO_LARGE") => {}
                 Err(error) => return Err(error),
             }
@@ -129,7 +129,8 @@ impl Transaction {
     /// Reads a variable and decodes its value from JSON; `None` if it does not exist.
     ///
     /// # Errors
-    /// As [`Transaction::get_content`]; [`Interrupt::Codec`] if the value has another type or codec.
+    /// The same errors as [`Transaction::get_content`]. Also [`Interrupt::Codec`] if the value has another type or
+    /// codec.
     pub async fn get<T: DeserializeOwned>(&self, key: &Key) -> Result<Option<T>, Interrupt> {
         let content = self.get_content(key).await?;
         Ok(content.as_ref().map(Content::parse).transpose()?)
@@ -195,7 +196,7 @@ impl Transaction {
         let (revision, found) = self.read(keys).await?;
         {
             let mut run = self.run();
-            // An absent variable has no revision, so there is no way to tell when it was deleted.
+            // Whether the variable is unchanged since `at`. An absent variable fails: it may have been deleted since.
             let was_so = |found: &Variable, at| found.mod_revision > 0 && found.mod_revision <= at;
             let is_consistent = run.snapshot.is_none_or(|at| {
                 revision == at || revision > at && found.iter().all(|found| was_so(found, at))
@@ -209,7 +210,7 @@ impl Transaction {
         self.extend_snapshot(revision, found).await
     }
 
-    /// Adds variables that were read at a later revision, provided that all reads are still valid at one revision.
+    /// Adds variables that were read after the snapshot, and advances the snapshot. Fails if any read is stale.
     async fn extend_snapshot(&self, read_at: u64, found: Vec<Variable>) -> Result<(), Interrupt> {
         loop {
             let mut all: BTreeSet<Key> = self.run().reads.keys().cloned().collect();
@@ -218,7 +219,7 @@ impl Transaction {
             let read = commit::read_versions(&self.client, &asked).await;
             let (revision, now) = read.map_err(Interrupt::Read)?;
             let mut run = self.run();
-            // The function may have read more variables concurrently.
+            // Check again if the function read more variables while the versions were being fetched.
             if !run.reads.keys().all(|key| all.contains(key)) {
                 continue;
             }
@@ -256,7 +257,7 @@ impl Run {
     fn note(&mut self, revision: u64, found: Vec<Variable>, keeps_reads: bool) {
         self.oldest = Some(self.oldest.map_or(revision, |oldest| oldest.min(revision)));
         for found in found {
-            // The function may read one variable twice at the same time.
+            // If the function reads one variable twice concurrently, cached reads keep the first result.
             if !(keeps_reads && self.reads.contains_key(&found.key)) {
                 self.reads.insert(found.key.clone(), found);
             }
@@ -279,7 +280,7 @@ impl Run {
 
     pub(super) fn plan(&self, isolation: Isolation, writes: Writes) -> Plan {
         let mut plan = Plan::new();
-        // Never skip the write of a variable that the commit does not compare, because the variable may have changed.
+        // A write can be skipped only if the commit compares its variable. Otherwise the value may have changed.
         let compared = match isolation {
             Isolation::ReadCommitted => &BTreeMap::new(),
             Isolation::SerializableSnapshot

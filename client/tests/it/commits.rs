@@ -182,7 +182,7 @@ async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error>
         let error = in_time(x.commit()).await.expect_err("the session is gone");
         match was_applied {
             false => assert!(matches!(&error, CommitError::BusyRetry { .. }), "{error:?}"),
-            // The variable's change could also be another client's write.
+            // The outcome stays uncertain, because another client could have changed the variable.
             true => {
                 assert!(matches!(&error, CommitError::CommitUncertain { .. }), "{error:?}");
                 assert!(error.to_string().contains("read the variables again"), "{error}");

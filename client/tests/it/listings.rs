@@ -62,7 +62,7 @@ async fn listing_that_breaks_before_its_first_record_is_begun_anew() {
     assert_eq!(listed_after(&node), [0; 2 * 3]);
 }
 
-// P2 P6: every node has the same objects at the same revision.
+// P2 P6: a listing can resume on any node, because all nodes have the same objects at a given revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_goes_on_at_its_revision() {
     let (node, store) = cluster().await;

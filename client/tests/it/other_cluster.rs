@@ -1,5 +1,4 @@
-//! A client belongs to one cluster and names that cluster in its calls. If the cluster is replaced, the client switches
-//! to the new one. // G4, G5
+//! A client sends its cluster's id with its calls, and switches clusters if that cluster is replaced. // G4, G5
 
 use std::time::Duration;
 

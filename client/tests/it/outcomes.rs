@@ -22,8 +22,7 @@ async fn silence_until_the_deadline_is_unknown() {
     assert!(error.to_string().contains(&format!("{}: no answer", node.address)), "{error}");
 }
 
-// G5: the error keeps the last answer of an endpoint that then went silent, because that answer may explain the
-// failure.
+// G5: if an endpoint answers and then goes silent, the error keeps that answer, which may explain the failure.
 #[tokio::test]
 async fn silence_does_not_hide_what_was_said_before() {
     let node = Node::start(1).await;
@@ -52,7 +51,7 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
     assert!(seen[1..].iter().all(|attempt| attempt.is_resent()));
 }
 
-// G5: the rejection of an attempt sent just before the deadline would arrive too late.
+// G5: no attempt is sent just before the deadline, because its rejection would arrive too late.
 #[tokio::test]
 async fn late_no_is_not_followed_by_another_attempt() {
     let (node, gate) = (Node::start(1).await, Gate::default());

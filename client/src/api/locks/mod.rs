@@ -61,7 +61,7 @@ pub struct Grant {
 /// A lock that is held or waited for. [`LockUse`] also identifies the holders and waiters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lock {
-    /// The name of the master.
+    /// The name of the lock.
     pub name: String,
     /// How many holders the lock can have.
     pub slots: Slots,
@@ -94,15 +94,15 @@ impl Locks {
     /// Returns a lock, or `None` if it has no holders or waiters. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn get(&self, name: &str) -> Result<Option<Lock>, Error> {
         Ok(self.describe(name).await?.map(Lock::from))
     }
 
-    /// Lists the locks that are held or waited for, by name.
+    /// Lists the locks that have holders or waiters, ordered by name.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn list(&self) -> Result<Vec<Lock>, Error> {
         Ok(self.describe_all().await?.into_iter().map(Lock::from).collect())
     }
@@ -110,7 +110,7 @@ impl Locks {
     /// Like [`Locks::get`], but also returns the lock's capacity and details about its holders and waiters.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn describe(&self, name: &str) -> Result<Option<LockUse>, Error> {
         let (read, namespace) = (self.client.read_options(), self.namespace());
         let request = proto::GetLockRequest { read, namespace, name: name.to_owned() };
@@ -120,7 +120,7 @@ impl Locks {
     /// Like [`Locks::list`], but also returns each lock's capacity and details about its holders and waiters.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn describe_all(&self) -> Result<Vec<LockUse>, Error> {
         let (mut locks, mut after_name) = (Vec::<LockUse>::new(), String::new());
         loop {
@@ -139,7 +139,7 @@ impl Locks {
     /// lease, and learns of the loss only when a write under the token is refused.
     ///
     /// # Errors
-    /// As for any write.
+    /// The common write errors (see `Client`).
     pub async fn release(&self, name: &str, token: u64) -> Result<bool, Error> {
         let (namespace, name) = (self.namespace(), name.to_owned());
         let request = proto::ReleaseLockRequest { context: None, namespace, name, token };

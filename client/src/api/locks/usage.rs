@@ -10,7 +10,7 @@ use super::{Grant, Lock, LockHolder, Slots};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockUse {
-    /// The name of the master.
+    /// The name of the lock.
     pub name: String,
     /// Maximum number of holders. For a lock with a capacity, this number is the capacity, but at most 1,024.
     pub slots: Slots,

@@ -30,7 +30,7 @@ impl Locks {
     /// Watches one lock or all locks, starting at a revision. Without a revision, the watch starts now.
     ///
     /// # Errors
-    /// As [`Client::watch`](crate::Client::watch).
+    /// The same errors as [`Client::watch`](crate::Client::watch).
     pub async fn watch(
         &self,
         name: Option<&str>,
@@ -52,7 +52,7 @@ impl LockWatch {
     /// Waits for the next change and returns it.
     ///
     /// # Errors
-    /// As [`Watch::next`].
+    /// The same errors as [`Watch::next`].
     pub async fn next(&mut self) -> Result<LockChange, Error> {
         loop {
             let proto::WatchEvent { revision, event } = self.0.next_event().await?;

@@ -8,24 +8,26 @@ use crate::api::fence::AnyFence;
 use crate::ground::Error;
 
 impl State {
-    /// Adds to an integer, and returns the sum. A key without a value counts as 0. The integer is stored as JSON.
+    /// Adds to an integer, and returns the sum. A missing value is treated as 0. The integer is stored as JSON.
     ///
     /// The cluster does the addition, so concurrent calls all take effect without waiting for each other. Use this for
     /// counters that many callers update.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, as `NOT_A_NUMBER` if the value is
-    /// not a 64-bit integer, and as `NUMBER_TOO_LARGE` if the sum would overflow. A node whose release lacks this call
-    /// refuses it as `UNIMPLEMENTED`. While such a node runs, the other nodes refuse the call as `UPGRADE_PENDING`.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist, as
+    /// `NOT_A_NUMBER` if the value is not a 64-bit integer, and as `NUMBER_TOO_LARGE` if the sum would overflow. A node
+    /// whose release lacks this call refuses it as `UNIMPLEMENTED`. While such a node runs, the other nodes refuse the
+    /// call as `UPGRADE_PENDING`.
     pub async fn add(&self, object: i64, name: &str, number: i64) -> Result<i64, Error> {
         let response = self.edit(object, name, Edit::Add(number), None).await?;
         Ok(response.sum.unwrap_or_default())
     }
 
-    /// As [`State::add`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::add`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As [`State::add`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
+    /// The same errors as [`State::add`]. Refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST` once the
+    /// lock is lost.
     pub async fn add_fenced(
         &self,
         object: i64,
@@ -37,13 +39,14 @@ impl State {
         Ok(response.sum.unwrap_or_default())
     }
 
-    /// Appends to a value, and returns its new length in bytes. A key without a value counts as empty. Concurrent
+    /// Appends to a value, and returns its new length in bytes. A missing value is treated as empty. Concurrent
     /// appends all take effect. Each call costs as much as writing the whole value, so spread data that keeps growing
     /// over many keys.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, and as `VALUE_TOO_LARGE` if the
-    /// value would exceed 1 MiB. Refused like [`State::add`] while a node runs an older release.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist, and as
+    /// `VALUE_TOO_LARGE` if the value would exceed 1 MiB. Refused like [`State::add`] while a node runs an older
+    /// release.
     pub async fn append(
         &self,
         object: i64,
@@ -53,10 +56,11 @@ impl State {
         Ok(self.edit(object, name, Edit::Append(bytes.into()), None).await?.length)
     }
 
-    /// As [`State::append`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::append`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As [`State::append`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
+    /// The same errors as [`State::append`]. Refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST` once
+    /// the lock is lost.
     pub async fn append_fenced(
         &self,
         object: i64,

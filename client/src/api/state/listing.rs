@@ -28,11 +28,11 @@ pub struct Page<T> {
 }
 
 impl State {
-    /// Lists all objects of the namespace by id. Reads several pages, each of them linearizable; later
-    /// pages may or may not include changes made in the meantime.
+    /// Lists all objects of the namespace, ordered by id. Each page is a separate linearizable read, so later pages may
+    /// include changes made during the listing.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn list_objects(&self) -> Result<Vec<Object>, Error> {
         let mut objects = Vec::new();
         loop {
@@ -50,7 +50,7 @@ impl State {
     /// 1,000; 0 means 1,000. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn list_objects_page(&self, after: i64, limit: u32) -> Result<Page<Object>, Error> {
         let request = proto::ListObjectsRequest {
             read: self.client.read_options(),
@@ -71,11 +71,11 @@ impl State {
         })
     }
 
-    /// Lists all key/value pairs of an object by name. Reads several pages, each of them linearizable;
-    /// later pages may or may not include changes made in the meantime.
+    /// Lists all key/value pairs of an object, ordered by name. Each page is a separate linearizable read, so later
+    /// pages may include changes made during the listing.
     ///
     /// # Errors
-    /// As for any read; refused as `UNKNOWN_OBJECT` if the object does not exist.
+    /// The common read errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist.
     pub async fn list(&self, object: i64) -> Result<Vec<StateItem>, Error> {
         let mut items: Vec<StateItem> = Vec::new();
         loop {
@@ -93,7 +93,7 @@ impl State {
     /// `limit` is 1 to 1,000; 0 means 1,000. A page also ends after 1 MiB of values. Linearizable.
     ///
     /// # Errors
-    /// As [`State::list`].
+    /// The same errors as [`State::list`].
     pub async fn list_page(
         &self,
         object: i64,

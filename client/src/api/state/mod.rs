@@ -3,8 +3,8 @@
 //! Objects are identified by `(name, class)`. The cluster treats values as bytes, and Buildbot's masters store JSON in
 //! them by convention. Each key records the revision that last wrote it.
 //!
-//! The cluster limits values to 1 MiB and names to 1 KiB. The client checks only the value size, because a very large
-//! value would be rejected before the node could check it.
+//! The cluster limits values to 1 MiB and names to 1 KiB. The client also checks the value size, because the transport
+//! would reject a very large value before the node could report the limit.
 
 mod edit;
 pub(super) mod listing;
@@ -24,7 +24,7 @@ const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Number of retries without a pause. After a failed comparison, the leader reserves the next write of the value for
 /// the caller, provided that the caller retries at once.
 pub(crate) const ROUNDS_AT_ONCE: u32 = 3;
-/// First pause after a failed comparison in [`State::update`]. The pause doubles, up to 64 times this value.
+/// Base of the random pause after a failed comparison in [`State::update`]. The limit doubles from 8 to 64 times this.
 const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 
 /// Object state of one namespace. See [`Client::state`](crate::Client::state).
@@ -95,7 +95,8 @@ impl State {
     /// always have the same id.
     ///
     /// # Errors
-    /// As for any write; refused as `NAME_EMPTY` or `NAME_TOO_LONG` if a name is not 1 to 1,024 bytes long.
+    /// The common write errors (see `Client`). Refused as `NAME_EMPTY` or `NAME_TOO_LONG` if a name is not 1 to 1,024
+    /// bytes long.
     pub async fn get_object_id(&self, name: &str, class_name: &str) -> Result<i64, Error> {
         let request = self.object_request(name, class_name, false);
         Ok(self.client.write(request).await?.object_id)
@@ -104,7 +105,7 @@ impl State {
     /// Returns the id of an object, or `None` if it does not exist. Linearizable; creates nothing.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn find_object_id(&self, name: &str, class_name: &str) -> Result<Option<i64>, Error> {
         match self.client.read(self.object_request(name, class_name, true)).await {
             Ok(response) => Ok(Some(response.object_id)),
@@ -116,7 +117,7 @@ impl State {
     /// Returns the value of a key, or `None` if the key or the object does not exist. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn get(&self, object: i64, name: &str) -> Result<Option<Value>, Error> {
         self.get_with(object, name, false).await
     }
@@ -124,7 +125,7 @@ impl State {
     /// Like [`State::get`], but reads the answering node's local state, which may be out of date. Needs no quorum.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn get_local(&self, object: i64, name: &str) -> Result<Option<Value>, Error> {
         self.get_with(object, name, true).await
     }
@@ -133,7 +134,7 @@ impl State {
     /// Linearizable.
     ///
     /// # Errors
-    /// As for any read; refused if there are more than 256 names.
+    /// The common read errors (see `Client`). Refused if there are more than 256 names.
     pub async fn get_many(&self, object: i64, names: &[&str]) -> Result<Vec<StateItem>, Error> {
         let request = proto::GetStateManyRequest {
             read: self.client.read_options(),
@@ -149,8 +150,8 @@ impl State {
     /// acknowledged before this call started does not count as concurrent.
     ///
     /// # Errors
-    /// As for any write; refused as `UNKNOWN_OBJECT` if the object does not exist, and as `VALUE_TOO_LARGE` above 1
-    /// MiB.
+    /// The common write errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist, and as
+    /// `VALUE_TOO_LARGE` above 1 MiB.
     pub async fn set(
         &self,
         object: i64,
@@ -163,7 +164,7 @@ impl State {
     /// Overwrites a value only if the key has this `mod_revision`; 0 means that the key must not exist.
     ///
     /// # Errors
-    /// As [`State::set`].
+    /// The same errors as [`State::set`].
     pub async fn set_if(
         &self,
         object: i64,
@@ -174,10 +175,11 @@ impl State {
         self.set_with(object, name, bytes.into(), Some(if_revision), None).await
     }
 
-    /// As [`State::set`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::set`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As [`State::set`]; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
+    /// The same errors as [`State::set`]. Refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST` once the
+    /// lock is lost.
     pub async fn set_fenced(
         &self,
         object: i64,
@@ -188,10 +190,10 @@ impl State {
         self.set_with(object, name, bytes.into(), None, Some(fence.into())).await
     }
 
-    /// Writes a value only if the key has none, and returns the current value.
+    /// Writes a value only if the key does not exist, and returns the current value.
     ///
     /// # Errors
-    /// As [`State::set`].
+    /// The same errors as [`State::set`].
     pub async fn create(
         &self,
         object: i64,
@@ -201,10 +203,10 @@ impl State {
         self.create_with(object, name, bytes.into(), None, None).await
     }
 
-    /// As [`State::create`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::create`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As [`State::set_fenced`].
+    /// The same errors as [`State::set_fenced`].
     pub async fn create_fenced(
         &self,
         object: i64,
@@ -219,7 +221,7 @@ impl State {
     /// their `create` at the same time, all get the value that was written first.
     ///
     /// # Errors
-    /// As [`State::set`].
+    /// The same errors as [`State::set`].
     pub async fn atomic_create<B: Into<Vec<u8>>>(
         &self,
         object: i64,
@@ -239,7 +241,8 @@ impl State {
     /// the last run of `change` has been applied. Nothing is written if `change` returns the value unchanged.
     ///
     /// # Errors
-    /// As [`State::set`]; [`Error::NotApplied`] if concurrent writes kept interfering until the time-out.
+    /// The same errors as [`State::set`]. Also [`Error::NotApplied`] if concurrent writes kept interfering until the
+    /// time-out.
     pub async fn update<B: Into<Vec<u8>>>(
         &self,
         object: i64,
@@ -276,15 +279,16 @@ impl State {
     /// Deletes a value; returns whether it existed.
     ///
     /// # Errors
-    /// As for any write.
+    /// The common write errors (see `Client`).
     pub async fn delete(&self, object: i64, name: &str) -> Result<bool, Error> {
         self.delete_with(object, name, None).await
     }
 
-    /// As [`State::delete`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::delete`], but only if the caller still owns a change source, or holds a lock.
     ///
     /// # Errors
-    /// As for any write; refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`.
+    /// The common write errors (see `Client`). Refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`
+    /// once the lock is lost.
     pub async fn delete_fenced(
         &self,
         object: i64,

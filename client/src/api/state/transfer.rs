@@ -61,7 +61,7 @@ impl State {
     /// and their values. Linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// The common read errors (see `Client`).
     pub async fn export(&self) -> Result<Export, Error> {
         let (read, namespace) = (self.client.read_options(), self.namespace());
         let opened = self.client.read(proto::ExportRequest { read, namespace }).await?;
@@ -74,7 +74,7 @@ impl State {
     /// plus 40 bytes.
     ///
     /// # Errors
-    /// As for any write. Refused as:
+    /// The common write errors (see `Client`). Refused as:
     /// - `IMPORT_CONFLICT` if a row conflicts with an existing one. See the fields `nth` (counted from 0), `row` and
     ///   `found`.
     /// - `UNKNOWN_OBJECT` if a value comes before its object.
@@ -146,7 +146,7 @@ fn from_wire(row: proto::Row) -> Option<Row> {
 numbered! {
     ExportRequest {}
     ExportResponse {}
-    // The cluster adopts the ids in imported rows, so the client does not check them.
+    // Imported ids are meant to come from another cluster, so the client does not check their origin.
     ImportRequest {}
     ImportResponse {}
 }

@@ -73,7 +73,7 @@ pub enum Event {
     },
     /// A master was created or changed.
     Master {
-        /// The id, which an import preserves.
+        /// The master's id.
         id: i64,
         /// The name.
         name: String,
@@ -86,7 +86,7 @@ pub enum Event {
     },
     /// A change source was created or changed.
     ChangeSource {
-        /// The id, which an import preserves.
+        /// The change source's id.
         id: i64,
         /// The name.
         name: String,

@@ -1,6 +1,6 @@
 //! Watches, which deliver every change in a namespace in order, even if nodes fail.
 //!
-//! A watch has one open stream, to any node that accepts it, and a cursor after the last change delivered. When the
+//! A watch has one open stream to a node, and a cursor that points just past the last delivered change. When the
 //! stream breaks or stalls, the watch resumes from its cursor, on another node if possible.
 //!
 //! Invariants:

@@ -4,8 +4,8 @@
 //! are asked once for their cluster id. If an id differs, the call fails and names both clusters. Without this check, a
 //! program would use one of the two clusters at random.
 //!
-//! Endpoints that answer much more slowly than the first are skipped, so that they delay no call. A slow first answer
-//! may have waited for an election, so the node that gave it is asked again to measure the round-trip time.
+//! The check skips endpoints that answer much more slowly than the first, so that they delay no call. If the first
+//! answer was slow, an election may have delayed it. The check then asks that node again to measure the round trip.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +32,7 @@ const ROUND_TRIPS: u32 = 4;
 /// How long a failed check is cached before the endpoints are asked again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// What is known about the endpoints of a client.
+/// The state of a client's check that its endpoints belong to one cluster.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointCheck {
     is_certain: AtomicBool,
@@ -111,7 +111,7 @@ async fn ask_for_cluster(
     let ask = async {
         let connection = endpoint.connection().await.ok()?;
         let answer = rpc::send(&connection, proto::StatusRequest {}, wait, None).await;
-        // Most clients never use this connection again.
+        // Drop the connection, because most clients never use it again.
         endpoint.forget(&connection);
         Some(answer.ok()?.header?.cluster_id)
     };

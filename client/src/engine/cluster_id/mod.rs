@@ -1,6 +1,6 @@
 //! Ensures that a client talks to only one cluster at a time.
 //!
-//! `tracker` knows the client's cluster, and notices when another one replaces it. `check` makes sure that the
+//! `tracker` records the client's cluster, and detects when that cluster is replaced. `check` makes sure that the
 //! configured endpoints belong to one cluster. `numbers` keeps ids of a replaced cluster out of the new one.
 
 pub(super) mod check;
@@ -12,13 +12,13 @@ use std::sync::Arc;
 use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
 
-/// The metadata key that names a call's cluster. Any other cluster refuses the call.
+/// The metadata key for the id of a call's target cluster. Any other cluster refuses the call.
 const CLUSTER: &str = "holdfast-cluster";
 
 /// A cluster id, in the text form that nodes use.
 pub(crate) type ClusterId = Arc<str>;
 
-/// Wraps a message, or a stream of messages, in a request that names its cluster.
+/// Wraps a message, or a stream of messages, in a request that carries the target cluster's id.
 pub(crate) fn meant_for<T>(cluster: Option<&ClusterId>, message: T) -> Request<T> {
     let mut request = Request::new(message);
     // Real cluster ids are always valid metadata text.

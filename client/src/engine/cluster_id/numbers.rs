@@ -1,6 +1,6 @@
 //! Tracks numbers that are valid in only one cluster: ids, leases and revisions.
 //!
-//! Every cluster counts from 1, so the numbers of two clusters look alike. A client that has only ever talked to one
+//! All clusters number from 1, so a number does not reveal its cluster. A client that has only ever talked to one
 //! cluster accepts any number from its program. After switching clusters, the client accepts only numbers that the new
 //! cluster has returned. The program must look up all other numbers again.
 //!
@@ -11,8 +11,7 @@
 
 use std::collections::BTreeMap;
 
-/// Maximum number of ranges to remember (a few megabytes). Ids are mostly consecutive, so even a long listing needs
-/// only a few ranges.
+/// Maximum number of ranges to remember (a few megabytes). Ids are mostly consecutive, so few ranges are needed.
 const RANGES_MAX: usize = 100_000;
 
 /// What a number identifies.
@@ -74,7 +73,7 @@ impl KnownNumbers {
         if self.has(sort, first, last) {
             return;
         }
-        // If no more ranges fit, treat the numbers in the gap as returned, so that no returned number is forgotten.
+        // At the limit, extend a range across the gap. This accepts extra numbers, but never forgets a valid number.
         let is_full = self.ranges.len() >= RANGES_MAX;
         let (mut first, mut last) = (first, last);
         match self.before(sort, first) {

@@ -2,12 +2,12 @@
 //!
 //! The client adopts the first cluster that answers. Calls carry that cluster's id, and any other cluster refuses them.
 //! The client switches to a new cluster at the same addresses when all of these hold:
-//! - Most of the configured endpoints answer for the new cluster.
-//! - At least one of those endpoints used to answer for the old cluster.
-//! - No endpoint answers for the old cluster.
+//! - Most of the configured endpoints report the new cluster's id.
+//! - At least one endpoint that reports the new id used to report the old id.
+//! - No reachable endpoint still reports the old id.
 //!
-//! The client does not switch while the old cluster might merely be unreachable. The client always prefers a recovered
-//! cluster to the original cluster.
+//! The client does not switch while the old cluster might merely be unreachable. As an exception to these rules, the
+//! client always switches to a cluster that was recovered from its current cluster.
 //!
 //! Invariants:
 //! - A client never returns to a cluster that it has left. So it does not alternate between two clusters that share an
@@ -63,7 +63,7 @@ impl Tracker {
         self.present = None;
     }
 
-    /// Records that the node at `source`, one of `endpoints`, answered for `cluster`.
+    /// Records that `source`, which is one of `endpoints`, reported the cluster id `cluster`.
     pub(crate) fn hear(
         &mut self,
         cluster: &str,
@@ -151,8 +151,7 @@ impl Tracker {
     }
 }
 
-/// Whether cluster `new` has replaced cluster `old`. Returns true if `new` was recovered from `old`. Also returns true
-/// if `new` answers at the addresses of `old`, and no endpoint answers for `old`.
+/// Whether cluster `new` has replaced cluster `old`, by the rules in the module documentation.
 fn is_replaced(old: &ClusterId, new: &ClusterId, endpoints: &[Arc<Endpoint>]) -> bool {
     if succeeds(new, old) || succeeds(old, new) {
         return succeeds(new, old);

@@ -86,7 +86,7 @@ impl ClusterStore {
         detail: Detail,
         read: fn(proto::ObjectRecord) -> Result<T, Error>,
     ) -> BoxStream<'_, Result<T, Error>> {
-        // No object has an empty class name, but the cluster would treat an empty name as "list all".
+        // An empty class name must match nothing, but the cluster would treat it as "list all".
         let is_empty = filter.class_name.as_deref() == Some("");
         let listing = (!is_empty).then(|| Listing::new(filter, detail));
         stream::unfold(listing, move |listing| async move {

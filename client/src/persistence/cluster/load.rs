@@ -39,8 +39,7 @@ impl ClusterStore {
                 Tried::Changed => {}
                 Tried::Absent { id, parent } => {
                     absent += 1;
-                    // Do not retry if the root is missing: the root is read first, so no stale parent can explain its
-                    // absence.
+                    // A retry helps only if a stale parent refers to the missing object, and the root has no parent.
                     if parent.is_none() || absent == ABSENT_MAX {
                         return Err(Error::Load { id, parent, store: self.inner.name.clone() });
                     }
@@ -53,7 +52,7 @@ impl ClusterStore {
     /// Loads an object without the objects that it refers to.
     ///
     /// # Errors
-    /// As [`Store::load`](crate::persistence::Store::load).
+    /// The same errors as [`Store::load`](crate::persistence::Store::load).
     pub async fn load_alone(&self, id: Id) -> Result<Stored, Error> {
         let Level { mut found, .. } = self.fetch(&self.session(), &[id]).await?;
         let absent = || Error::Load { id, parent: None, store: self.inner.name.clone() };
@@ -142,7 +141,7 @@ enum Tried {
     Absent { id: Id, parent: Option<Id> },
 }
 
-/// Whether to retry: the stream broke or was not read in time, and the request itself was not refused.
+/// Whether the error is worth a retry: true if the stream broke or was read too slowly.
 pub(super) fn is_worth_another(error: &CallError) -> bool {
     matches!(error, CallError::Unavailable { .. }) || error.reason() == Some("SLOW_READER")
 }

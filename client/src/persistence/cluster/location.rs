@@ -54,7 +54,7 @@ pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<Cl
         config.namespace = own;
     }
     config.call_timeout = wait;
-    // A write's timeout is limited to half of the session's idle time.
+    // Lengthen the session's idle time if needed, because a write may take only half of that time.
     config.session_idle = config.session_idle.max(wait.saturating_mul(2));
     Ok(config)
 }

@@ -112,8 +112,7 @@ impl ClusterStore {
         ClusterStore { inner: Arc::new(Inner { name, config, credential, local, progress }) }
     }
 
-    /// As [`ClusterStore::new`], with the connections, session, namespace and time-out of an existing
-    /// client.
+    /// Like [`ClusterStore::new`], but uses the connections, session, namespace and time-out of an existing client.
     #[must_use]
     pub fn of_client(client: &Client) -> ClusterStore {
         let mut config = ClientConfig::clone(client.pool().config());
@@ -131,9 +130,9 @@ impl ClusterStore {
     /// The parameter `peers=HOST:PORT,…` adds further nodes. `timeout_s=SECONDS` sets how long calls wait for the
     /// cluster (default 60).
     ///
-    /// A secured cluster has the scheme `holdfast+tls`. The parameter `credential=PATH` names the credential file;
-    /// without that parameter, the variable `HOLDFAST_CREDENTIAL` does. The file is read now. The file's endpoints are
-    /// the default hosts. If the credential is limited to one namespace, that namespace is the default.
+    /// A secured cluster has the scheme `holdfast+tls`. The credential file is given by the parameter
+    /// `credential=PATH`, or else by `HOLDFAST_CREDENTIAL`. This call reads the file, and uses its endpoints as the
+    /// default hosts. If the credential is limited to one namespace, that namespace is the default.
     ///
     /// # Errors
     /// [`Error::BadUri`].
@@ -194,7 +193,7 @@ impl ClusterStore {
 }
 
 impl Session {
-    /// Makes a preparatory write for a save. Whatever the outcome of this write, no object is saved yet.
+    /// Makes a preparatory write for a save. An unknown outcome becomes *not applied*, because no object is saved yet.
     async fn prepare<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         self.write(request).await.map_err(|error| {
             if let crate::Error::OutcomeUnknown { cause, header } = error {
@@ -288,7 +287,7 @@ numbered! {
     AbandonUploadRequest { upload_id: Upload }
     AbandonUploadResponse {}
     LoadObjectsRequest { ids: StoredObject }
-    // This response contains only the requested ids.
+    // There are no new ids to record, because this response contains only the requested ids.
     LoadObjectsResponse {}
     RemoveObjectsRequest { ids: StoredObject }
     RemoveObjectsResponse {}

@@ -110,7 +110,7 @@ impl ClusterStore {
         loop {
             match upload::run(session, &self.namespace(), records, &self.inner.progress).await {
                 Ok(()) => return Ok(()),
-                // No part of the expired upload is visible or ever will be.
+                // Restarting is safe, because no part of an expired upload ever becomes visible.
                 Err(Halt::Lapsed(_)) if begun < UPLOADS_MAX => begun += 1,
                 Err(Halt::Lapsed(error) | Halt::Failed(error)) => {
                     return Err(self.explain(began, error));

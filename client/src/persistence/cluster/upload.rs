@@ -34,7 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Timeout for the request that abandons a failed upload. If that request fails, the upload expires anyway.
 const ABANDON_WITHIN: Duration = Duration::from_secs(1);
 
-/// Why an upload ended early, without making any object visible.
+/// Why an upload ended without a confirmed commit.
 pub(super) enum Halt {
     /// The upload expired in the cluster before it was committed. The upload can be restarted.
     Lapsed(Error),
@@ -82,7 +82,7 @@ struct Upload<'a> {
     upload_id: u64,
     records: &'a [(Id, Record)],
     progress: &'a Progress,
-    /// Chunk hashes of large bodies, by record index. Each hash is computed when its chunk is first sent.
+    /// Chunk hashes, by record index and byte offset. Each hash is computed when its chunk is first sent.
     hashes: BTreeMap<(usize, usize), Vec<u8>>,
 }
 
@@ -170,7 +170,7 @@ impl Upload<'_> {
         let failed = |status: Status| endpoint.failed(&connection, &status);
         queue.begin_again();
         let (send, requests) = mpsc::channel(WINDOW_PIECES);
-        // The node may not answer until it has received a message.
+        // Queue the first pieces now, because the node may not accept the stream until it has received a message.
         self.fill(queue, &send);
         let mut client = stub!(objects_client::ObjectsClient, connection.channel.clone());
         let requests = meant_for(self.cluster.as_ref(), ReceiverStream::new(requests));

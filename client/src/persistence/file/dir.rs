@@ -11,8 +11,8 @@
 //! # Invariants
 //! - Objects are written and synced under `aside`. A single object is then renamed into place. Several objects are
 //!   committed atomically by renaming their directory to `commit`.
-//! - A lock holder never sees the `commit` directory, because the first process to find that directory moves the
-//!   objects into place.
+//! - A process that takes the lock and finds a leftover `commit` directory first moves those objects into place. So no
+//!   process reads a half-finished commit.
 //! - An unlocked directory under `aside` is abandoned, and gets removed.
 //! - Acknowledged writes survive a power cut: files are synced before the rename, and the directory is synced
 //!   afterwards.
@@ -74,8 +74,8 @@ impl Dir {
         if !self.has_commit()? {
             return Ok(Some(locked));
         }
-        // The process that began this commit has died. A lock upgrade is not atomic, so release the read lock and then
-        // take the write lock.
+        // A process died during a commit, and finishing that commit needs the write lock. `flock` cannot upgrade a lock
+        // atomically, so release the read lock first.
         drop(locked);
         self.write().map(Some)
     }

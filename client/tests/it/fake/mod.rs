@@ -139,7 +139,7 @@ impl Node {
         self.shared.cut();
     }
 
-    /// Names the leader in all further responses.
+    /// Reports this leader in the header of all further responses.
     pub(crate) fn hint(&self, leader: &Node, term: u64) {
         let leader_id = leader.state().header.node_id;
         let header = &mut self.state().header;
@@ -252,7 +252,7 @@ pub(crate) fn status(
     Status::with_error_details(code, format!("{reason} said node {}", header.node_id), details)
 }
 
-/// Returns a client of these nodes. The client does not mistake a slow machine for an unresponsive node.
+/// Returns a client of these nodes, with time-outs long enough for a slow test machine.
 pub(crate) fn client(nodes: &[&Node]) -> Client {
     client_of(nodes.iter().map(|node| node.address.clone()).collect())
 }

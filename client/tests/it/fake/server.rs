@@ -29,7 +29,7 @@ pub(crate) struct Seen {
     pub(crate) context: Option<v1::WriteContext>,
     /// The request's timeout; zero if it has none.
     pub(crate) timeout: Duration,
-    /// The cluster that the request named, if any.
+    /// The id of the request's target cluster, if any.
     pub(crate) cluster: Option<String>,
     /// How many requests came before this request on its stream.
     pub(crate) position: usize,
