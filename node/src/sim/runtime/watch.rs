@@ -29,7 +29,6 @@ struct Shared<T> {
     version: AtomicU64,
     closed: AtomicBool,
     senders: AtomicUsize,
-    receivers: AtomicUsize,
     changed: Notify,
 }
 
@@ -54,7 +53,6 @@ pub(crate) fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
         version: AtomicU64::new(0),
         closed: AtomicBool::new(false),
         senders: AtomicUsize::new(1),
-        receivers: AtomicUsize::new(1),
         changed: Notify::new(),
     });
     (Sender(Arc::clone(&shared)), Receiver { shared, seen: 0 })
@@ -91,13 +89,8 @@ impl<T> Sender<T> {
     }
 
     pub(crate) fn subscribe(&self) -> Receiver<T> {
-        self.0.receivers.fetch_add(1, Ordering::Relaxed);
         let seen = self.0.version.load(Ordering::Relaxed);
         Receiver { shared: Arc::clone(&self.0), seen }
-    }
-
-    pub(crate) fn receiver_count(&self) -> usize {
-        self.0.receivers.load(Ordering::Relaxed)
     }
 
     fn tell(&self) {
@@ -168,13 +161,6 @@ impl<T> Receiver<T> {
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Receiver<T> {
-        self.shared.receivers.fetch_add(1, Ordering::Relaxed);
         Receiver { shared: Arc::clone(&self.shared), seen: self.seen }
-    }
-}
-
-impl<T> Drop for Receiver<T> {
-    fn drop(&mut self) {
-        self.shared.receivers.fetch_sub(1, Ordering::Relaxed);
     }
 }
