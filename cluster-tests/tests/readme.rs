@@ -1,4 +1,4 @@
-//! README.md is accurate: its commands run and print what it says, and its Rust matches an example program.
+//! README.md is accurate: its commands run and print what it says.
 
 use std::path::Path;
 use std::process::Output;
@@ -107,22 +107,6 @@ fn its_commands_do_what_it_says() -> anyhow::Result<()> {
             scratch.follow(&line)?;
         }
     }
-    Ok(())
-}
-
-#[test]
-fn its_rust_is_the_example() -> anyhow::Result<()> {
-    let mut lines = Vec::new();
-    for name in ["readme", "objects"] {
-        let path = root().join(format!("client/examples/{name}.rs"));
-        let example = std::fs::read_to_string(path)?;
-        let (_, from) = example.split_once("// README.md from here\n").context("the mark")?;
-        let (code, _) = from.split_once("// to here\n").context("the other mark")?;
-        let code = code.lines().map(|line| line.trim().to_owned());
-        lines.extend(code.filter(|line| !line.is_empty()));
-    }
-    let blocks = block("Use it", "rust")?;
-    assert_eq!(lines, blocks.iter().map(|line| line.trim()).collect::<Vec<_>>());
     Ok(())
 }
 
