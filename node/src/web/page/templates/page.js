@@ -2,7 +2,7 @@
 "use strict";
 
 const REFRESH_MS = 2000;
-// A page counts as current for so long after it was asked for. It is also the time-out of a request.
+// How long a page is treated as current after it was requested. Also the time-out of a request.
 const CURRENT_MS = 5000;
 const CHECK_MS = 250;
 const TYPING_MS = 150;
@@ -13,7 +13,7 @@ const page = byId("page");
 const clocks = () => [Date.now(), performance.now()];
 const since = (then) => Math.max(...clocks().map((now, nth) => Math.abs(now - then[nth])));
 
-// When the shown page was asked for; null if it is known to be old. The history may replay an old one.
+// `asked` is when the shown page was requested, or null if it is stale, as after a replay from the browser's history.
 const isReplayed = performance.getEntriesByType("navigation")[0]?.type === "back_forward";
 let asked = isReplayed ? null : [Date.now() - performance.now(), 0];
 let spoken = byId("word").textContent;
@@ -64,9 +64,9 @@ async function refresh() {
   refreshIn(REFRESH_MS - since(began));
 }
 
-// The new page as `fresh`, or `why` there is none.
+// Returns the new page as `fresh`, or the reason for the failure as `why`.
 async function load(signal) {
-  // A request must not have the user name and password that the address may have.
+  // Leave out any user name and password in the page's URL, because fetch rejects them.
   const address = location.origin + location.pathname + location.search;
   const response = await fetch(address, { signal, cache: "no-store", headers: { Accept: "text/html" } });
   const text = await response.text();
@@ -91,7 +91,7 @@ function localize(root) {
   }
 }
 
-// Makes `old` equal to `fresh`. Nodes stay where possible, and with them focus, selection, typed text and scrolling.
+// Makes `old` equal to `fresh`. Reuses DOM nodes where possible, to keep focus, selection, typed text and scrolling.
 function patch(old, fresh) {
   if (old.nodeType !== Node.ELEMENT_NODE) return patchText(old, fresh.data);
   if (old.isEqualNode(fresh)) return;
@@ -107,7 +107,7 @@ function patch(old, fresh) {
   for (const [key, child] of wanted) {
     const kept = had.get(key);
     if (kept) patch(kept, child);
-    // A node that is moved loses focus and selection, so those before it move instead.
+    // Moving a DOM node loses its focus and selection, so move the siblings before it instead.
     if (kept && kept !== next && kept.parentNode === old && isInUse(kept)) {
       while (next !== kept) {
         next = next.nextSibling;
@@ -123,7 +123,7 @@ function isInUse(node) {
   return node.contains(document.activeElement) || getSelection().containsNode(node, true);
 }
 
-// The children by keys. One without a name of its own is counted from the last one that has a name.
+// Maps keys to children. A child with no id or data-key is keyed by its position after the last sibling with one.
 function children(parent) {
   const found = new Map();
   let named = "";
@@ -157,7 +157,7 @@ function search(event) {
   refreshIn(TYPING_MS);
 }
 
-// A hidden page costs the node nothing, and is old until it has been refreshed.
+// A hidden page sends no requests, so it is out of date until the next refresh.
 function restart() {
   asked = null;
   check();
