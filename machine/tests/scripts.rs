@@ -14,93 +14,27 @@
 
 #![expect(clippy::disallowed_methods, reason = "the scripts are files")]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-fn run_area(area: &str) {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts").join(area);
-    let mut paths: Vec<_> = std::fs::read_dir(&dir)
+#[test]
+fn every_script_gives_its_recorded_output() {
+    let areas = entries(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts"));
+    let mut failed: Vec<_> = areas.iter().flat_map(|area| entries(area)).collect();
+    // A script panics if its output differs. Run the others too, so that one run shows all differences.
+    failed.retain(|script| std::panic::catch_unwind(|| run(script)).is_err());
+    assert!(failed.is_empty(), "these scripts failed: {failed:#?}");
+}
+
+fn run(script: &Path) {
+    goldenscript::run(&mut crate::script::Runner::new(), script).expect("the script runs");
+}
+
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = std::fs::read_dir(dir)
         .unwrap_or_else(|error| panic!("read {}: {error}", dir.display()))
         .map(|entry| entry.expect("a directory entry").path())
         .collect();
     paths.sort();
     assert!(!paths.is_empty(), "no scripts in {}", dir.display());
-    for path in paths {
-        eprintln!("{}", path.display());
-        goldenscript::run(&mut crate::script::Runner::new(), &path).expect("the script runs");
-    }
-}
-
-#[test]
-fn apply() {
-    run_area("apply");
-}
-
-#[test]
-fn sessions() {
-    run_area("sessions");
-}
-
-#[test]
-fn state() {
-    run_area("state");
-}
-
-#[test]
-fn creators() {
-    run_area("creators");
-}
-
-#[test]
-fn import() {
-    run_area("import");
-}
-
-#[test]
-fn objects() {
-    run_area("objects");
-}
-
-#[test]
-fn masters() {
-    run_area("masters");
-}
-
-#[test]
-fn changesources() {
-    run_area("changesources");
-}
-
-#[test]
-fn stm() {
-    run_area("stm");
-}
-
-#[test]
-fn events() {
-    run_area("events");
-}
-
-#[test]
-fn limits() {
-    run_area("limits");
-}
-
-#[test]
-fn admit() {
-    run_area("admit");
-}
-
-#[test]
-fn formats() {
-    run_area("formats");
-}
-
-#[test]
-fn keyed() {
-    run_area("keyed");
-}
-
-#[test]
-fn locks() {
-    run_area("locks");
+    paths
 }
