@@ -37,6 +37,11 @@ impl User {
         self.home.path().join("state/holdfast/local")
     }
 
+    /// The directory with the data of local clusters. A temporary cluster keeps all its files there.
+    pub fn local_data(&self) -> PathBuf {
+        self.home.path().join("data/holdfast/local")
+    }
+
     /// A command with the directory and the variables of this user.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let (mut command, home) = (isolated(program), self.home.path());

@@ -1,13 +1,12 @@
 //! `holdfast bench`: its figures add up, it leaves nothing behind, and it can be interrupted.
 
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, ClientConfig, State};
 use holdfast_cluster_tests::{
-    Cluster, Ended, HANG, Options, bound, holdfast, is_timed, run_holdfast, timed, wait_for,
+    Cluster, Ended, HANG, Options, User, bound, is_timed, timed, wait_for,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -17,30 +16,18 @@ use crate::metrics::Exposition;
 /// Figures that are above zero once calls were made.
 const USED: [&str; 3] = ["ops", "node_cpu_us_per_op", "client_cpu_us_per_op"];
 
-fn bench(home: &Path, args: &[&str]) -> anyhow::Result<Ended> {
-    let home = home.to_string_lossy();
-    let places = [("XDG_STATE_HOME", home.as_ref()), ("XDG_DATA_HOME", home.as_ref())];
-    let mut all = vec!["bench"];
-    all.extend(args);
-    run_holdfast(&all, &places, HANG)
-}
-
 fn number(value: &Value) -> anyhow::Result<f64> {
     value.as_f64().with_context(|| format!("{value} is no number"))
 }
 
 #[test]
 fn figures_of_a_cluster_of_its_own_add_up() -> anyhow::Result<()> {
-    let home = tempfile::tempdir()?;
-    let csv = home.path().join("figures.csv");
-    let file = csv.to_string_lossy();
-    let quick = ["--duration", timed("600ms", "300ms"), "--warm-up", "100ms", "-o", "json"];
+    let user = User::new()?;
+    let quick = format!("--duration {} --warm-up 100ms", timed("600ms", "300ms"));
     let mut used = [0.0; 3];
     for workload in ["state", "mixed", "claim", "stm", "object"] {
-        let local = [workload, "--local", "-n", "1", "--clients", "1,4", "--csv", &file];
-        let ended = bench(home.path(), &[&local[..], &quick[..]].concat())?;
-        ensure!(ended.code == Some(0), "{ended:?}");
-        let json: Value = serde_json::from_str(&ended.stdout)?;
+        let local = "--local -n 1 --clients 1,4 --csv figures.csv";
+        let json = user.json(&format!("bench {workload} {local} {quick}"))?;
         let runs = json["runs"].as_array().context("runs")?;
         ensure!(runs.len() == 2 && json["workload"] == workload, "{json}");
         for run in runs {
@@ -66,9 +53,9 @@ fn figures_of_a_cluster_of_its_own_add_up() -> anyhow::Result<()> {
         }
     }
     ensure!(used.iter().all(|sum| *sum > 0.0), "{USED:?} of all runs: {used:?}");
-    let text = std::fs::read_to_string(&csv)?;
+    let text = Ended::of(user.command("cat").arg("figures.csv"), HANG)?.ok()?;
     ensure!(text.lines().count() == 1 + 5 * 2, "{text}");
-    ensure!(nothing_is_left(home.path())?, "it leaves files behind");
+    ensure!(nothing_is_left(&user)?, "it leaves files behind");
     Ok(())
 }
 
@@ -76,23 +63,16 @@ fn figures_of_a_cluster_of_its_own_add_up() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    let home = tempfile::tempdir()?;
-    let endpoint = cluster.endpoint(0);
-    let path = home.path().to_owned();
-    let measured = tokio::task::spawn_blocking(move || {
-        let args = ["state", "--endpoints", &endpoint, "--clients", "2", "--rate", "25"];
-        let window = ["--warm-up", "0ms", "--duration", "8s", "-o", "json"];
-        bench(&path, &[&args[..], &window[..]].concat())
-    });
+    let load = "--clients 2 --rate 25 --warm-up 0ms --duration 8s";
+    let line = format!("bench state --endpoints {} {load}", cluster.endpoint(0));
+    let measured = tokio::task::spawn_blocking(move || User::new()?.json(&line));
     // Wait until the benchmark is making calls: its clients have sessions, and its first writes have arrived.
     let state = cluster.client_with(|config| config.namespace = "_bench".to_owned()).state();
     cluster.wait("the first calls", || has_written(&state, 2)).await?;
     cluster.pause(0)?;
     tokio::time::sleep(Duration::from_millis(1600)).await;
     cluster.resume(0)?;
-    let ended = measured.await??;
-    ensure!(ended.code == Some(0), "{ended:?}");
-    let json: Value = serde_json::from_str(&ended.stdout)?;
+    let json = measured.await??;
     let run = &json["runs"][0];
     let (ops, unfinished) = (number(&run["ops"])?, number(&run["unfinished"])?);
     ensure!(ops + unfinished == 200.0, "{run}: 8 s at 25 calls/s");
@@ -110,29 +90,27 @@ async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_run_prints_its_figures_so_far() -> anyhow::Result<()> {
-    let home = tempfile::tempdir()?;
-    let mut child = Command::new(holdfast()?)
+    let user = User::new()?;
+    let child = user
+        .command("holdfast")
         .args(["bench", "state", "--local", "-n", "1", "--clients", "2,2", "--duration", "600s"])
         .args(["--warm-up", "0ms", "-o", "json"])
-        .env("XDG_STATE_HOME", home.path())
-        .env("XDG_DATA_HOME", home.path())
         .stdout(Stdio::piped())
         .spawn()?;
-    let calling = wait_for("it is calling", HANG, || is_calling(home.path())).await;
+    let calling = wait_for("it is calling", HANG, || is_calling(&user)).await;
     kill_process(Pid::from_child(&child), Signal::INT)?;
     let interrupted = Instant::now();
-    let (mut said, mut stdout) = (String::new(), child.stdout.take().context("its output")?);
-    std::io::Read::read_to_string(&mut stdout, &mut said)?;
-    let status = child.wait()?;
+    let ended = child.wait_with_output()?;
     calling?;
-    ensure!(status.code() == Some(130), "{status:?}: {said}");
+    ensure!(ended.status.code() == Some(130), "{ended:?}");
     ensure!(interrupted.elapsed() < bound(Duration::from_secs(6)), "{:?}", interrupted.elapsed());
-    let json: Value = serde_json::from_str(&said).with_context(|| said.clone())?;
+    let json: Value =
+        serde_json::from_slice(&ended.stdout).with_context(|| format!("{ended:?}"))?;
     ensure!(json["interrupted"] == true, "{json}");
     ensure!(json["runs"].as_array().is_some_and(|runs| runs.len() == 1), "{json}");
     ensure!(number(&json["runs"][0]["ops"])? > 0.0, "{json}");
     ensure!(number(&json["runs"][0]["elapsed_ms"])? < 600_000.0, "{json}");
-    ensure!(nothing_is_left(home.path())?, "it leaves files behind");
+    ensure!(nothing_is_left(&user)?, "it leaves files behind");
     Ok(())
 }
 
@@ -143,13 +121,11 @@ async fn clients_share_the_given_number_of_connections() -> anyhow::Result<()> {
     let sessions =
         async || Exposition::of(&cluster, 0).await?.value("holdfast_sessions").context("sessions");
     let before = sessions().await?;
-    let home = tempfile::tempdir()?;
-    let child = tokio::process::Command::new(holdfast()?)
+    let user = User::new()?;
+    let child = tokio::process::Command::from(user.command("holdfast"))
         .args(["bench", "state", "--endpoints", &cluster.endpoint(0), "-o", "json"])
         .args(["--clients", "5", "--connections", "2", "--rate", "50", "--duration", "600s"])
         .args(["--warm-up", "0ms"])
-        .env("XDG_STATE_HOME", home.path())
-        .env("XDG_DATA_HOME", home.path())
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
@@ -165,9 +141,9 @@ async fn clients_share_the_given_number_of_connections() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Whether the benchmark run that keeps its files in `home` has made more calls than its setup needs.
-async fn is_calling(home: &Path) -> Option<()> {
-    let dir = std::fs::read_dir(home.join("holdfast/local")).ok()?.next()?.ok()?.path();
+/// Whether the user's benchmark has made more calls than its setup needs.
+async fn is_calling(user: &User) -> Option<()> {
+    let dir = std::fs::read_dir(user.local_data()).ok()?.next()?.ok()?.path();
     let cluster = std::fs::read(dir.join("state/cluster.json")).ok()?;
     let cluster: Value = serde_json::from_slice(&cluster).ok()?;
     let mut config = ClientConfig::new([cluster["nodes"][0]["endpoint"].as_str()?]);
@@ -181,6 +157,6 @@ async fn has_written(state: &State, keys: usize) -> Option<()> {
     (state.list(object).await.ok()?.len() >= keys).then_some(())
 }
 
-fn nothing_is_left(home: &Path) -> anyhow::Result<bool> {
-    Ok(std::fs::read_dir(home.join("holdfast/local"))?.next().is_none())
+fn nothing_is_left(user: &User) -> anyhow::Result<bool> {
+    Ok(std::fs::read_dir(user.local_data())?.next().is_none() && !user.local_clusters().exists())
 }
