@@ -51,7 +51,7 @@ impl LogFormat {
     }
 }
 
-/// The settings of one node; see `docs/operations.md` for each.
+/// The settings of one node; see `docs/holdfast.toml` for each.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The directory for all durable data. Only one process may use it at a time.

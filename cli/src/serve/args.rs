@@ -49,7 +49,7 @@ pub(crate) struct ServeArgs {
     /// Form a new cluster if the data directory is empty. For a service, run holdfast form once instead
     #[arg(long, conflicts_with = "join")]
     pub(crate) form: bool,
-    /// Client endpoints of the cluster to join; ignored once the node has joined
+    /// Client endpoints of the cluster to join; a member uses them to check its cluster and find moved peers
     #[arg(long, env = "HOLDFAST_JOIN", value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) join: Vec<String>,
     /// Seed file from holdfast trust new; --join must then list all nodes, and an empty node waits for holdfast init
