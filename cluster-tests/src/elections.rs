@@ -5,8 +5,7 @@ use crate::scale::is_timed;
 /// The environment for nodes that never start an election by themselves, however loaded the machine is.
 ///
 /// Leadership still moves when a test transfers it or stops the leader with SIGTERM. A timed run has a machine to
-/// itself, so a timed run keeps the production timeouts. Such a run shows that the production timeouts cause no
-/// election either.
+/// itself and keeps the production timeouts, to show that they cause no unwanted election.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
     timers("20000", "21000")

@@ -41,7 +41,7 @@ const INODES: u32 = 32_768;
 
 /// Shuts down the file systems at the given mount points: `_IOR('X', 125, u32)` with `EXT4_GOING_FLAGS_NOLOGFLUSH`
 /// (linux/fs/ext4/ext4.h). XFS uses the same numbers. One process handles all file systems, so that they stop within
-/// microseconds of each other. A script makes the ioctl because the repository has no `unsafe` code.
+/// microseconds of each other. A script makes the ioctl so that this crate needs no `unsafe` code.
 const SHUTDOWN_PYTHON: &str = "\
 import fcntl, os, struct, sys
 fds = [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]
@@ -307,7 +307,7 @@ fn trial(base: &Path) -> Result<()> {
     fs::write(&synced, "kept")?;
     fs::File::open(&synced)?.sync_all()?;
     fs::File::open(&mount)?.sync_all()?;
-    // The journal may commit before the cut: after five seconds, or when any process calls sync(2).
+    // Retry, because a journal commit may save the file before the cut. Commits happen every 5 s, and on any sync(2).
     for _ in 0..TRIALS_MAX {
         fs::write(&unsynced, "lost")?;
         cut(&file_systems)?;

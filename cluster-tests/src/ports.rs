@@ -14,8 +14,8 @@ use rustix::fs::{FlockOperation, flock};
 
 /// The first port that is tried.
 const FIRST: u16 = 2_000;
-/// The end of the port range. The range lies below the default ports. The range also lies below the ports of `holdfast
-/// up --base-port 0`, because that command does not lock its ports.
+/// The end of the port range. The range lies below the default ports, and below the ports that `holdfast up` picks with
+/// `--base-port 0`. That command ignores the lock files, and could otherwise take a reserved port.
 const END: u16 = 7_400;
 
 /// A port that no other test uses while this value lives.

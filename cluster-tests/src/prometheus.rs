@@ -58,7 +58,7 @@ impl Prometheus {
         });
         let path = dir.path().join("config.yml");
         std::fs::write(&path, config.to_string())?;
-        // Prometheus reads both files only at its start.
+        // Prometheus reads both files only at its start, so `dir` can be deleted afterwards.
         Self::start_with(program, &path, endpoints.len()).await
     }
 

@@ -6,8 +6,8 @@
 //! | `timed` | small | as promised |
 //! | `full` | as promised | as promised |
 //!
-//! The promised bounds hold for an optimised program on a machine that does nothing else. What must *never*
-//! happen is the same at every scale.
+//! A *timed run* is a run at `timed` or `full`. The promised bounds hold for an optimised program on an otherwise idle
+//! machine. Safety properties are checked at every scale.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -53,7 +53,7 @@ pub fn timed<T>(timed: T, ci: T) -> T {
     if is_timed() { timed } else { ci }
 }
 
-/// Chooses a ttl, grace period or timeout that must not expire early in a test, but must expire later. Returns
+/// Chooses a ttl, grace period or timeout whose expiry a test waits for, but which must not expire by accident. Returns
 /// `promised` in a timed run. In other runs the result is long enough for a CPU-starved process to renew in time.
 #[must_use]
 pub fn lasting(promised: Duration) -> Duration {

@@ -70,8 +70,7 @@ impl User {
 impl Drop for User {
     fn drop(&mut self) {
         for cluster in std::fs::read_dir(self.local_clusters()).into_iter().flatten().flatten() {
-            // Ignore errors: a failed test has already reported its cause, and this call only has to stop the
-            // processes.
+            // Ignore errors: this call only has to stop the processes, and a failed test has already reported why.
             let _ = self.run(&format!("down --purge --name {}", cluster.file_name().display()));
         }
     }

@@ -156,8 +156,8 @@ fn ports(cluster: &Cluster) -> Vec<String> {
 }
 
 fn garbage() -> Vec<(&'static str, Vec<u8>)> {
-    // Use the same bytes in every run. One random frame header in a thousand is valid, and the node would then wait for
-    // the frame's payload.
+    // Use the same bytes in every run. Truly random bytes form a valid frame header once in a thousand runs, and the
+    // node would then wait for the payload instead of closing the connection.
     let mut random = vec![0; 4096];
     blake3::Hasher::new().finalize_xof().fill(&mut random);
     let after_preface = [PREFACE, &random].concat();

@@ -82,7 +82,7 @@ async fn values_are_at_most_1_mib(raw: &mut Raw) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A request above the message limit would never reach the node's value checks.
+/// The library must check value sizes itself, because a request above the message limit never reaches a node's checks.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_library_refuses_what_no_node_would_take() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -200,8 +200,8 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
     Ok(())
 }
 
-/// A session that is idle for too long expires, and writes sent in that session change nothing. The library had no
-/// write with an unknown outcome, so it continues in a new session.
+/// A session that is idle for too long expires, and writes sent in that session change nothing. The client library
+/// continues in a new session, which is safe here because it knows the outcome of all its writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_session_is_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -216,7 +216,7 @@ async fn an_expired_session_is_refused() -> anyhow::Result<()> {
     }
     let leader = cluster.leader().await?;
     let used_ms = cluster.status(leader).await?.clock_ms;
-    // There is no live lease, so the clock next advances at the sessions' deadline.
+    // No live lease needs ticks, so the cluster clock next advances at the sessions' deadline.
     cluster
         .wait("the cluster's clock passes the sessions' deadlines", async || {
             let now_ms = cluster.status(leader).await.ok()?.clock_ms;

@@ -1,7 +1,7 @@
 //! A leader stays the leader while other work saturates all CPUs.
 //!
 //! A timed run tests this property with the production timeouts. Untimed runs share the machine and use long timeouts.
-//! Untimed runs show that only a timeout could move leadership under load, and that every write is applied once.
+//! They show that load alone, without an expired timeout, never moves leadership, and that every write is applied once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

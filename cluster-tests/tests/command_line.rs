@@ -36,7 +36,7 @@ fn nobody_waits_long_where_nothing_listens() -> anyhow::Result<()> {
     let ended = run_holdfast(&get, &[], HANG)?;
     ensure!(ended.code == Some(3) && ended.stderr.contains("refused"), "{ended:?}");
     ensure!(ended.took < bound(millis(1_500)), "{ended:?}");
-    // An explicit timeout is honoured, because the node may be about to start.
+    // With an explicit timeout the command keeps trying, because the node may be about to start.
     let patient = run_holdfast(&[&get[..], &["--timeout", "2s"]].concat(), &[], HANG)?;
     ensure!(patient.code == Some(3) && patient.took >= Duration::from_secs(2), "{patient:?}");
     Ok(())
@@ -127,7 +127,7 @@ async fn layouts_and_overdue_polls_are_shown() -> anyhow::Result<()> {
     let free = cluster.ok("changesource list --free")?;
     ensure!(free.lines().count() == 2 && row(&free, "unlisted").contains("overdue"), "{free}");
 
-    // `status` leaves out what it cannot read in time.
+    // Poll, because `status` omits any record that it cannot read in time.
     let overdue = async || {
         let json = cluster.json("status").ok()?;
         let buildbot = &json["buildbot"];

@@ -32,8 +32,8 @@ async fn a_node_keeps_committed_entries_from_a_leader_that_lacks_them() -> anyho
     for index in FORGETFUL {
         put_back(&snapshot(index), &cluster.data_dir(index))?;
     }
-    // Restart the rolled-back nodes until their term exceeds the term that the witness knows. The witness then cannot
-    // detect the rollback from what it has heard.
+    // Restart the rolled-back nodes until their term exceeds the witness's term. The witness then cannot detect the
+    // rollback by comparing with what it last heard from those nodes.
     while restart(&cluster, &[]).await? <= known_term {}
     restart(&cluster, &[]).await?;
     is_refused(&cluster).await?;

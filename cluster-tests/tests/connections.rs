@@ -148,7 +148,7 @@ async fn without_a_free_descriptor_accepting_pauses() -> anyhow::Result<()> {
     let cluster = start(1).await?;
     let (endpoint, pid) = (cluster.endpoint(0), cluster.pid(0).context("it runs")?);
     let process = Pid::from_raw(i32::try_from(pid)?);
-    // Set the limit below the number of open descriptors. The lowest descriptor numbers are all in use.
+    // Descriptors 0 to 7 are all in use, so with a limit of 8 the node cannot open another descriptor.
     let few = Rlimit { current: Some(8), maximum: Some(DESCRIPTORS) };
     let before = prlimit(process, Resource::Nofile, few)?;
     let greeting = tokio::spawn(async move { greet(&endpoint).await });

@@ -18,7 +18,7 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     let cluster = Cluster::start(3, Options::electing()).await?;
     let (client, old) = (cluster.client(), cluster.status(0).await?.header.cluster_id);
     let mut copies = Copies::new(&cluster)?;
-    // The copy of n1 is one boot older than the others, and lacks the object.
+    // Copy n1 first. Its copy is then one restart behind the other copies, and lacks the object created below.
     cluster.stop(0).await?;
     copy_dir(&cluster.data_dir(0), &cluster.dir().join("copy-0"))?;
     cluster.start_node(0)?;
@@ -96,7 +96,7 @@ async fn two_old_copies_of_three_continue_with_the_data_of_the_unmoved_node() ->
     ensure!(client.state().get_object_id("before", "Test").await?.unsigned_abs() == before[0]);
     have_risen(numbers(&client, "after").await?, before)?;
 
-    // The copies no longer need the flag or the founder.
+    // The two copies now restart without `--moved`, and without n3, which founded the new cluster.
     cluster.same_state().await?;
     cluster.kill_all();
     [0, 1].into_iter().try_for_each(|index| cluster.start_node(index))?;
@@ -134,14 +134,14 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
 
     let (dir, snapshot) = (cluster.data_dir(leader), cluster.dir().join("snapshot"));
     crate::identity::copy_node(&cluster, leader, &snapshot)?;
-    // The later write tells the followers that the leader has synced the earlier write.
+    // Write twice: the second write tells the follower that the leader has synced the first.
     let third = 3 - leader - follower;
     cluster.kill(third);
     cluster.written_everywhere().await?;
     cluster.written_everywhere().await?;
     cluster.kill(leader);
     cluster.stop(follower).await?;
-    // As with a machine snapshot, the files that record their own location stay in place.
+    // Roll back like a machine snapshot. Leave the files that record their own location, so that no copy is detected.
     for entry in std::fs::read_dir(&snapshot)? {
         let name = entry?.file_name();
         if name == "CURRENT" || snapshot.join(&name).is_dir() {

@@ -167,7 +167,7 @@ async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
     let file = &files[usize::try_from(seed)? % files.len()];
     let how = damage(&mut random, file)?;
     let what = format!("seed {seed}: {} {how}", file.strip_prefix(&data)?.display());
-    // The directory is a copy.
+    // `--moved` is needed because the directory is a copy.
     let mut node = Node::start(&data, "--moved")?;
     let started = async {
         loop {

@@ -65,7 +65,7 @@ async fn intact(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result
 /// Stops a node, changes one bit of a body on its disk, and restarts the node.
 async fn damage(cluster: &Cluster, index: usize, bytes: &[u8]) -> anyhow::Result<PathBuf> {
     intact(cluster, index, bytes).await?;
-    // After a crash, replaying the log would rewrite the body.
+    // Stop gracefully. After a crash, the node would replay its log and so repair the body.
     cluster.stop(index).await?;
     let path = damage_at_rest(&cluster.data_dir(index), bytes)?;
     cluster.start_node(index)?;
@@ -132,7 +132,7 @@ async fn a_damaged_body_is_served_elsewhere_until_it_is_fetched_again() -> anyho
     cluster.wait("the alarm clears", is_cleared).await?;
     load_from(&endpoint, damaged).await??;
 
-    // A client that asks the damaged node first gets the object. So does a backup that knows no other node.
+    // A load succeeds even if it asks the damaged node first. A backup succeeds even if it is given only that node.
     std::fs::remove_file(intact(&cluster, hit, &body(1)).await?)?;
     ensure!(store(&cluster, hit).load(damaged).await?.root().body == body(1), "other bytes");
     std::fs::remove_file(intact(&cluster, hit, &body(2)).await?)?;

@@ -1,6 +1,5 @@
-//! One of three stopped nodes is damaged while another lags. If the damaged node and the lagging node agree on a state,
-//! that state contains every acknowledged write. The state that all three later agree on also contains every such
-//! write. // N1, N3
+//! One of three stopped nodes is damaged while another lags. No acknowledged write may be lost, either while those two
+//! nodes run alone or after the third node returns. // N1, N3
 //!
 //! Regression: the damaged node and the lagging node elected a leader between them, and the good copy was truncated to
 //! 141 of 200 values.

@@ -26,13 +26,13 @@ enum Far {
     Follower,
 }
 
-/// Each client stays with its node.
+/// Options with hidden endpoints, so that each client stays with its node.
 fn options() -> Options {
     let env = vec![("HOLDFAST_HEARTBEAT_MS".to_owned(), "50".to_owned())];
     Options { network: true, hide_endpoints: true, env, ..Options::electing() }
 }
 
-/// The network adds the delays of both ends, in each direction.
+/// Delays the far nodes to get this round trip. Each message is delayed at both its sender and its receiver.
 async fn place(cluster: &Cluster, far: Far, round_trip_ms: u64) -> anyhow::Result<()> {
     let (nodes, by) = match far {
         Far::All => (vec![0, 1, 2], round_trip_ms.div_ceil(4)),

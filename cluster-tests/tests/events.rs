@@ -6,7 +6,7 @@ use holdfast_proto::peer::event::What;
 use holdfast_proto::peer::{Event, EventList};
 use prost::Message as _;
 
-/// The exact events from a node's file. The page rounds their times.
+/// Reads the events from a node's file, because the status page shows only rounded times.
 fn stored(cluster: &Cluster, index: usize) -> Option<Vec<Event>> {
     let text = std::fs::read_to_string(cluster.data_dir(index).join("EVENTS")).ok()?;
     let list = hex::decode(text.lines().find_map(|line| line.strip_prefix("list "))?).ok()?;

@@ -72,7 +72,7 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
         let read = read.context("an acknowledged write is gone")?.bytes;
         ensure!(read == round.to_string().into_bytes(), "a stale read from the old leader");
         cluster.settled().await?;
-        // A freeze counts as one long round trip. Two long round trips among the last three would delay elections.
+        // Let nodes measure new round trips. A freeze looks like a long one, and two in the last three delay elections.
         tokio::time::sleep(millis(timed(3000, 0))).await;
     }
     let [took, lags, new] = [took, lags, new].map(Percentiles::of);

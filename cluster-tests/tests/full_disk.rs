@@ -158,7 +158,7 @@ async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
 /// Regression: the log was never purged if the node restarted after every 100 MB of writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_keeps_its_limit_across_restarts() -> anyhow::Result<()> {
-    /// Maximum log size: 128 MiB before the node's initial snapshot, plus the rest of the first and last log files.
+    /// Maximum log size: 128 MiB kept before the snapshot that the node starts from, plus an 8 MiB file at each end.
     const LOG_BYTES_MAX: u64 = (128 + 2 * 8) << 20;
     let cluster = Cluster::start(1, Options::default()).await?;
     let values = Values::of(&cluster).await?;

@@ -133,14 +133,14 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         attached(&owner, grace).await?;
         for (nth, proxy) in proxies.iter().enumerate() {
             if nth > 0 {
-                // A deliberate sleep: the holder is cut off again while it moves to another node.
+                // A deliberate sleep, so that the next cut hits the holder while it moves to another node.
                 tokio::time::sleep(millis(round as u64 % 7)).await;
             }
             match round % 3 {
                 0 => proxy.cut().await?,
                 1 => proxy.stall(),
-                // Stall only the requests. If only the answers were stalled, the renewals would still arrive without
-                // the holder knowing.
+                // Stall only the requests. Stalling only the answers would not end the lease, because the cluster would
+                // still receive the renewals.
                 _ => proxy.up(holdfast_cluster_tests::Flow::Stall),
             }
         }
@@ -151,7 +151,7 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         let ((loss, lost_at), (granted, granted_at)) = both.context("lost and granted")?;
         ensure!(loss == Loss::Expired, "{loss:?}");
         ensure!(owner.lost_at() < granted_at, "round {round}: it was live at its heir's grant");
-        // How soon a timer wakes the holder depends on the machine.
+        // Only a timed run checks when the holder woke up, because timers fire late on a loaded machine.
         ensure!(
             lost_at < granted_at || !is_timed(),
             "round {round}: {:?} late",

@@ -54,7 +54,7 @@ impl Seen {
     }
 }
 
-/// Reads a watch up to the change at `last`, revision by revision.
+/// Reads a watch revision by revision, until it reports a change of the change source `last`.
 async fn read(mut watch: Watch, mut seen: Seen, last: i64) -> anyhow::Result<Seen> {
     let mut pending: Vec<Change> = Vec::new();
     loop {

@@ -62,7 +62,7 @@ impl Left {
         Ok(Left { cluster, node, away, channel, session, object })
     }
 
-    /// Makes a write that the node will hold. The request reports all earlier writes of its session as undecided.
+    /// Makes a write that the node will hold. The request marks all earlier writes of its session as still unanswered.
     fn write(
         &mut self,
         value_bytes: usize,

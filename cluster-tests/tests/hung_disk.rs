@@ -157,7 +157,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
         ensure!(alarms(&cluster, 1).await?.is_empty() && alarms(&cluster, 2).await?.is_empty());
         tokio::time::sleep(millis(timed(0, 100))).await;
     }
-    // W1: a waiter on the node with the hung disk would never learn of its grant.
+    // W1: n1 must end its watches, or a waiter on n1 would never learn of its grant.
     let has_ended = async || (cluster.status(0).await.ok()?.watches == 0).then_some(());
     cluster.wait("n1 ends its watches", has_ended).await?;
     drop(frozen);
@@ -188,8 +188,8 @@ async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> 
 
     let follower = disks[1].freeze()?;
     if !is_timed() {
-        // In an untimed run the two freezes may be seconds apart, and a leader rightly hands over if only its own disk
-        // hangs.
+        // Wait until the follower's disk is reported as slow. In an untimed run the two freezes may be seconds apart,
+        // and the leader would rightly hand over if only its own disk seemed to hang.
         state.set(object, "first", "1").await?;
         wait_until_slow(&cluster, 1).await?;
     }
@@ -242,7 +242,7 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
         state.set(object, &format!("value-{value}"), large.clone()).await?;
     }
 
-    // The other two nodes form a majority.
+    // With only n1 short of inodes, writes continue, because the other two nodes form a majority.
     let first = use_inodes_up(&disks[0], FLOOR_INODES - PASSING_FILES)?;
     cluster.leader_other_than(0, bound(MOVED_WITHIN)).await?;
     state.set(object, "more", large.clone()).await.context("the other two have inodes")?;
@@ -264,7 +264,7 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
     status_says(&cluster, &["disk-low: ", "inodes are free on the disk"]).await?;
     // At full scale, write more large values than there are free inodes. Each value takes a log file for a while.
     for round in 0..scale(2_500_u32, 40) {
-        // Setting an unchanged value would never reach the log.
+        // Change the value in every round, because a write of an unchanged value never reaches the log.
         let (key, mut value) = (format!("value-{}", round % 20), large.clone());
         value[..4].copy_from_slice(&round.to_le_bytes());
         state.set(object, &key, value).await.with_context(|| format!("round {round}"))?;

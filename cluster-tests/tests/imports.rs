@@ -16,11 +16,11 @@ const EXCEPTIONS: &[(&str, &str, &str, &str)] = &[
 /// A path of modules and items. The path of a module begins with `crate`.
 type Name = Vec<String>;
 
-/// The paths that one file names, outside its tests.
+/// The paths that appear in one file, outside its tests.
 #[derive(Default)]
 struct Source {
     paths: Vec<Name>,
-    /// Within a room, a re-export counts only for the files that use it.
+    /// The file's re-exports. A re-export from the same room is treated as an import only in the files that use it.
     exports: Vec<Name>,
     /// What the file's `use` lines bring into scope.
     aliases: BTreeMap<String, Name>,
@@ -127,8 +127,8 @@ impl Crate {
         Ok(())
     }
 
-    /// The module that defines the item that `path` names inside `module`. If the path leads into another crate,
-    /// returns the last module on the way.
+    /// Resolves `path`, as written in `module`, to the module that defines the item. If the path leads into another
+    /// crate, returns the last module on the way.
     fn resolve(&self, module: &[String], path: &[String]) -> Name {
         let Some((first, rest)) = path.split_first() else { return module.to_vec() };
         let child = [module, &path[..1]].concat();

@@ -40,7 +40,7 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
     ensure!(!write.is_finished(), "it was answered by nobody");
     let now = cluster.status(leader).await?.requests_proposed;
     ensure!(now == proposed, "a set that changes nothing was proposed");
-    // Otherwise the library would cancel the delayed attempt.
+    // Discard the client's further bytes, so that the library cannot cancel the delayed attempt.
     to_follower.deafen();
     to_leader.pass();
     let set = write.await??;
@@ -53,7 +53,7 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
         (to_follower.held_up() == 0 && to_follower.held_down() > 0).then_some(())
     })
     .await?;
-    // This write follows the delayed attempt on the same path.
+    // This write also goes through the follower, so it reaches the leader after the delayed attempt.
     cluster.client_only(follower).state().set(object, "marker", "1").await?;
     let value = other.state().get(object, "key").await?.context("no value")?;
     ensure!(value.bytes == b"another session's", "the late copy was carried out");

@@ -130,7 +130,7 @@ async fn owner_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         let (lost_us, grants) =
             tokio::try_join!(owner.next("its loss", HANG, lost), claim_all(&heir, &sources))?;
         let grant = grants.first().context("no grant")?;
-        // The expiry as the holder computes it. How soon a timer reports the expiry depends on the machine.
+        // Compute the expiry as the holder does. The reported time of the loss may be late on a loaded machine.
         let counted = u64::try_from((ttl - ttl / 100 - millis(10)).as_micros())?;
         let until_us = owner.last_renewal_us().context("it was renewed")? + counted;
         ensure!(until_us < grant.at_us, "round {round}: it was live at its heir's grant");

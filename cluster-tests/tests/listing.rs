@@ -37,7 +37,7 @@ async fn filled() -> anyhow::Result<(Cluster, ClusterStore, usize, Vec<Id>)> {
         object.metadata = (0..METADATA_ENTRIES).map(entry).collect();
         object
     };
-    // Use small saves, because an upload's objects are settled at revisions after its commit.
+    // Use small saves. A large save becomes an upload, which keeps raising the revision while its objects settle.
     for _ in 0..COUNT / SAVED_AT_ONCE {
         let mut root = object("Root");
         root.children = (1..SAVED_AT_ONCE).map(|_| Arc::new(object("Leaf"))).collect();
@@ -94,7 +94,7 @@ async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::R
     cluster.finish().await
 }
 
-// P2 P6: returned records cannot be taken back, and the remaining records no longer exist at the listing's revision.
+// P2 P6: the listing cannot restart once it has returned records, and cannot resume once its revision is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_says_how_far_it_came_if_the_store_has_changed() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;

@@ -24,7 +24,7 @@ struct Shell {
 
 impl Shell {
     fn start(cluster: &Cluster, place: Place, script: &str) -> anyhow::Result<Shell> {
-        // The tests themselves may run with SIGINT and SIGQUIT ignored.
+        // Reset signal handling, because the tests themselves may run with SIGINT and SIGQUIT ignored.
         let bash = r#"exec env --default-signal bash -c "$SCRIPT" 2>&1"#;
         let (program, args) = match place {
             Place::Cron => ("setsid", ["-w", "sh", "-c", bash]),

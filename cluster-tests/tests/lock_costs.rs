@@ -144,7 +144,7 @@ async fn lock_and_unlock_are_three_writes(client: &Client) -> anyhow::Result<()>
         tokens.push(held.grant().token);
         held.release().await?;
     }
-    // Tokens are revisions. Sessions that expire meanwhile use up revisions too.
+    // Tokens are revisions, so their gaps count writes. Take the smallest, as expiring sessions use revisions too.
     let writes = tokens.windows(2).map(|pair| pair[1] - pair[0]).min();
     ensure!(writes == Some(3), "{tokens:?}");
     Ok(())

@@ -60,7 +60,7 @@ async fn three_hosts_run_each_period_once() -> anyhow::Result<()> {
     let length = scale(length.as_str(), LONG);
     let host = async |options: &[&str], skew: i64, is_down_every: u64| {
         let mut runs = Vec::new();
-        // The hosts whose clocks are ahead skip some periods, so that every host gets to run the command.
+        // A host whose clock is ahead would always win, so it sits out some periods to let the other hosts run.
         for period in (0..periods).filter(|period| (period + 1) % is_down_every != 0) {
             if is_full() {
                 let due = ((first + period) * seconds).saturating_add_signed(-skew);
@@ -95,7 +95,7 @@ async fn record_is_bounded_and_only_an_equal_period_is_skipped() -> anyhow::Resu
     let (client, endpoint) = (cluster.client(), cluster.endpoint(0));
     let state = client.state();
     let object = state.get_object_id("job", "once-per").await?;
-    // Add a key of another length, and a full record from a clock that is centuries ahead and runs backwards.
+    // Record a run with another period length. Then fill the history from a clock centuries ahead that runs backwards.
     let mut keys = vec!["1970-01-01T00:00:00Z/1h".to_owned()];
     keys.extend((0..16).map(|nth| format!("{}-01-01T00:00:00Z/{LONG}", 9000 - nth)));
     for key in &keys {
@@ -179,7 +179,7 @@ async fn record_without_an_answer_gives_one_run_or_says_that_there_was_none() ->
     cluster.finish().await
 }
 
-/// Forwards connections to the proxy. Stalls the answers when the first record passes. Returns only on error.
+/// Forwards connections to the proxy, and stalls the answers when a client first records a run. Returns only on error.
 async fn stall_at_the_record(
     listener: TcpListener,
     proxy: &Arc<Proxy>,

@@ -445,7 +445,7 @@ async fn work(
                 tokio::time::sleep(TTL + moment).await;
                 continue;
             }
-            // These two cases usually hit a waiter.
+            // Cases 2 and 3 usually hit a process that is still waiting for the lock.
             2 => {
                 tokio::time::sleep(moment).await;
                 continue;

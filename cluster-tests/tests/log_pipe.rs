@@ -45,7 +45,7 @@ async fn a_full_pipe_gets_all_lines_once_it_is_read() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node that forms a secured cluster prints join lines.
+/// The node forms a secured cluster, so that it prints join lines as well as its log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_stops_at_sigterm_while_both_outputs_are_full() -> anyhow::Result<()> {
     let (_reader, writer) = full()?;

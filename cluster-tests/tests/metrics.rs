@@ -17,7 +17,7 @@ const WRITES_MIN: f64 = 16.0;
 /// One scrape of one node.
 pub(crate) struct Exposition {
     kind: String,
-    /// The type of each family, by the name that its samples begin with.
+    /// The type of each metric family, keyed by the name prefix of the family's samples.
     types: BTreeMap<String, String>,
     /// The samples, by name and labels as written.
     samples: BTreeMap<String, f64>,

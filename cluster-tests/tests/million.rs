@@ -62,7 +62,7 @@ async fn a_million_keys() -> anyhow::Result<()> {
     ensure!(cluster.status(joined).await?.role != Role::Learner, "it votes");
 
     cluster.kill(joined);
-    // The killed node's log cannot be longer than this.
+    // The leader's last index is an upper bound on the end of the killed node's log.
     let had = cluster.status(cluster.leader().await?).await?.last_log_index;
     load(&cluster, keys, 1).await?;
     outgrow_log(&cluster, had).await?;

@@ -175,7 +175,7 @@ async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
             tokio::task::spawn_blocking(program).await.ok()?.ok()?;
             cluster.client().locks().get(&name).await.ok()?.is_none().then_some(())
         };
-        // An exiting program waits only 2 s for the release, and a loaded machine may need longer.
+        // Retry, because an exiting program waits only 2 s for the release, and a loaded machine may need longer.
         wait_for("an exit frees its lock", HANG, frees).await?;
     }
     Ok(())

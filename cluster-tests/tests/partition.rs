@@ -154,11 +154,11 @@ async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     ensure!(through.best() >= 2 * by, "{through}: faster than the way there and back");
     cluster.heal();
 
-    // Four round trips of 20 s would exceed the hang timeout.
+    // If writes waited for this follower, each would take 20 s, and four of them would exceed `HANG`.
     cluster.slow(slow, Duration::from_secs(10))?;
     let far = tokio::time::timeout(HANG, writes(&state, object, "far")).await;
     far.context("it waits for the slow follower")??;
-    // Bytes already in flight keep their delay, so the follower would need 10 s to catch up.
+    // Kill the follower, or `finish` would wait 10 s for it. Healing would not speed up bytes already in flight.
     cluster.kill(slow);
     cluster.finish().await
 }

@@ -30,7 +30,7 @@ const CLIENTS: u64 = 6;
 /// Values above this size rotate through a few keys per writer. Each smaller value gets a new key.
 const KEPT_BYTES_MAX: usize = 4096;
 const LARGE_KEYS: u64 = 3;
-/// At full scale the state exceeds 1 GB, and its snapshot has lower priority than writers that saturate all CPUs.
+/// Time limit for a full-scale snapshot, which exceeds 1 GB and has lower priority than writers that saturate all CPUs.
 const LARGE_SNAPSHOT_MAX: Duration = Duration::from_secs(600);
 
 /// What the writers know about a key: the numbers of its last acknowledged write and of any later unanswered one.

@@ -108,8 +108,8 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A new leader loses the cluster time that is not yet in a log entry. Regression: ticks came a second apart. If the
-/// leader changed more often than that, a dead owner kept its claims forever.
+/// A change of leader loses the cluster time since the last log entry. Regression: ticks came a second apart. If the
+/// leader changed more often than that, the cluster clock stood still and a dead owner kept its claims forever.
 // M4 M7
 #[tokio::test(flavor = "multi_thread")]
 async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! An idle cluster uses little CPU, even with one follower down.
 //!
-//! Regression: openraft 0.10 awaits its back-off inside the request stream. A transport that fails before reading from
-//! that stream is thus retried at once, forever. The retries took 0.8 of a core with one follower down.
+//! Regression: openraft 0.10 awaits its back-off inside the request stream. If the transport fails before reading that
+//! stream, the back-off never runs and the call is retried at once. With one follower down, this took 0.8 of a core.
 
 use std::process::Command;
 use std::time::Duration;
@@ -39,7 +39,7 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
         "idle, one follower down",
         format!("{:.1} % of one core over {:.0} s", 100.0 * share, took.as_secs_f64()),
     );
-    // CPU time is counted in units of 10 ms, and a short measurement has few of them.
+    // A short measurement gets twice the limit, because CPU time has a resolution of only 10 ms.
     let share_max = if is_timed() { scale(SHARE_MAX, 2.0 * SHARE_MAX) } else { SPINNING };
     ensure!(share < share_max, "{:.1} % of one core", 100.0 * share);
     let status = cluster.status(leader).await?;

@@ -48,7 +48,7 @@ impl AtWork {
         client.state().set(object, "last", "00000000").await?;
         let source = client.change_sources().find_id("owned").await?;
         let spare = client.change_sources().find_id("spare").await?;
-        // Register a master now, because a new name would count as growth.
+        // Register a master now, because registering a new name is growth, which will be refused later.
         client.masters().find_id("known").await?;
         let holder = holder(&client, "at-work", bound(TTL)).await?;
         let Claimed::Granted { token } = holder.claim(source).await? else { bail!("it is free") };
@@ -233,7 +233,7 @@ async fn at_the_quota_and_one_byte_beyond() -> anyhow::Result<()> {
         let told = |name: &str| info.metadata[name].parse::<u64>();
         // Nothing else is written, and a refusal changes nothing, so the remaining quota is known.
         let (left, asked) = (QUOTA - told("actual")?, told("asked")?);
-        // The overhead of a value with a name of the same length.
+        // The quota that a value uses beyond its own bytes, for any name of the same length.
         let beside = asked - VALUE_BYTES as u64;
         let name = format!("value-{}", "x".repeat(number_of_values.to_string().len()));
         let fits = usize::try_from(left - beside)?;
@@ -330,7 +330,7 @@ async fn deleted_data_takes_no_disk_space_before_long() -> anyhow::Result<()> {
         pile.shrink().await?;
     }
     for index in 0..cluster.size() {
-        // The next state change hands the rows to the thread that writes them.
+        // Keep writing, because the deletions reach the writer thread only with the next state change.
         let is_small = async || {
             pile.client.state().set(pile.object, "last", "1").await.ok()?;
             (state_bytes(index)? < full / 2).then_some(())

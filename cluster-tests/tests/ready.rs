@@ -78,7 +78,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     })
     .await?;
     report("not ready after the leader was killed", format!("{} ms", lost.elapsed().as_millis()));
-    // With long election timeouts, the node's calls fail before the leader's silence causes a timeout.
+    // Several reasons are valid: with long election timeouts, calls to the leader fail before its silence times out.
     let reasons = [
         "no contact with the leader, n",
         "no leader is known in term ",

@@ -30,7 +30,8 @@ pub(crate) fn verdict(
     }
 }
 
-/// A caller that is 300 ms away needs 900 ms for TCP, TLS and its first call. The proxy delays only TLS and the call.
+/// With a 300 ms round trip, TCP, TLS and the first call take 900 ms. The proxy cannot delay the TCP handshake, so it
+/// delays the other two steps by 450 ms each.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_is_complete_through_a_slow_proxy() -> anyhow::Result<()> {
     let options = Options { hide_endpoints: true, secured: true, ..Options::default() };

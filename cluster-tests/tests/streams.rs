@@ -1,7 +1,7 @@
 //! The streams of one connection do not block each other. // G9
 //!
-//! Regression: the unread requests of calls waiting at a node used up the connection's window. The answers of four
-//! streams that a Rust client did not read also used up the window.
+//! Regression: calls that waited at a node used up the connection's flow-control window with their unread requests. In
+//! the other direction, four unread response streams of a Rust client used up the window too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -89,7 +89,7 @@ async fn four_hundred_large_calls_are_answered_beside_all_watches() -> anyhow::R
     let (mut calls, mut ends, mut raw) =
         (JoinSet::new(), Vec::new(), Raw::on(channel.clone()).await?);
     let object_id = raw.object("streams", "Test").await?;
-    // A session has at most 256 writes in flight.
+    // Use two sessions, because a session has at most 256 writes in flight.
     let first = raw.session;
     raw.open_session(0).await?;
     for (session_id, seq) in
@@ -151,7 +151,7 @@ async fn calls_above_256_wait_and_their_requests_have_a_limit() -> anyhow::Resul
     let (rest, ended) =
         timeout(HANG, async { tokio::join!(waiting.join_all(), in_progress.join_all()) }).await?;
     ended.into_iter().collect::<Result<(), _>>()?;
-    // Another thread may hit the limit before the first refused call has released its share.
+    // Allow a few more refusals: other calls may hit the limit before the first refused call has released its bytes.
     let refused = rest.iter().filter(|answer| is_overloaded(answer)).count();
     ensure!(refused < 8, "{refused} more calls were refused");
     cluster.finish().await
@@ -167,14 +167,14 @@ async fn unread_watches_hold_up_no_answer_of_a_rust_client() -> anyhow::Result<(
     let _unread =
         try_join_all((0..scale(256, 16)).map(|_| client.watch(WatchOptions::default()))).await?;
     let mut read = client.watch(WatchOptions::default()).await?;
-    // Write twice the window of each watch.
+    // Write twice as much as the flow-control window of each watch holds.
     for digit in b"123" {
         let value = vec![*digit; 1 << 20];
         state.set(object, "large", value.clone()).await?;
         timeout(HANG, read.next()).await.context("the watch that is read gets nothing")??;
         ensure!(state.get(object, "large").await?.is_some_and(|got| got.bytes == value));
     }
-    // Renewals use the same path as this call.
+    // Lease renewals take the same path as this release, so its success shows that they are not blocked either.
     held.release().await?;
     cluster.finish().await
 }

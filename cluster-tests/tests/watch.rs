@@ -150,7 +150,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
     let mut lively =
         client.watch(WatchOptions { from_revision: Some(last), ..of_object(object) }).await?;
     ensure!(lively.next().await?.revision == last, "another change");
-    // The readers are cut off ten seconds after they stopped. The library's watch does not have to wait for that.
+    // The stopped readers are cut off after ten seconds. Only `lively` remains, and it was served without that wait.
     let cut = "watches are cut off";
     wait_for(cut, bound(Duration::from_secs(15)), || async {
         (cluster.status(0).await.ok()?.watches == 1).then_some(())

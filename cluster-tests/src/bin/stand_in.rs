@@ -105,8 +105,8 @@ async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     }
 }
 
-/// Reports when the lease is attached to a node. If a lease has a grace period, every answer on the lease's connection
-/// moves the expiry forward.
+/// Reports when the lease is attached to a node. An attached lease is recognised by its expiry, which is at most
+/// `grace` away and moves forward with every answer from the node.
 async fn watch_attachment(holder: &LeaseHolder, grace: Duration) {
     let mut last = None;
     loop {

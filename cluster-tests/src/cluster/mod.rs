@@ -223,8 +223,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a node has installed a snapshot, and returns the number of snapshots installed. That number rises
-    /// only some time after the snapshot's state becomes readable.
+    /// Waits until a node has installed a snapshot, and returns the number of snapshots installed. The wait is needed
+    /// because the node updates this counter only some time after the snapshot's state becomes readable.
     ///
     /// # Errors
     /// As [`Cluster::settled`].
@@ -538,7 +538,7 @@ impl Cluster {
         if let Some(network) = &self.network {
             let listen = peer.address().parse()?;
             network.open(Route { node: id, listen, target: behind_network(id, &peer) })?;
-            // Both ends add their delay, in each direction.
+            // A round trip is delayed four times: by both nodes, in both directions.
             let slowed = round_trip().map(|trip| network.change(|rules| rules.slow(id, trip / 4)));
             ensure!(slowed.is_none_or(|slowed| slowed.is_ok()), "the round trip is too long");
         }
@@ -583,7 +583,7 @@ impl Drop for Cluster {
 
 impl Node {
     fn lock(&self) -> MutexGuard<'_, NodeProcess> {
-        // A panic under this lock leaves the child's handle intact.
+        // Poisoning is harmless, because a panic under this lock leaves the child's handle intact.
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -52,8 +52,8 @@ impl Machine {
             .ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
         let dir = site.path().join(format!("machine{number}"));
         std::fs::create_dir(&dir)?;
-        // Run unsecured, because keys would hide bugs in how nodes tell each other apart. Use the environment variable,
-        // because the released program has no flag for running unsecured. Nodes started from a shell are secured.
+        // Run unsecured, because TLS keys would hide bugs in how nodes tell each other apart. The released program has
+        // no flag for this, so use the environment variable. Nodes that `Machine::shell` starts are still secured.
         let insecure = vec![("HOLDFAST_INSECURE_NETWORK".to_owned(), "1".to_owned())];
         let node = NodeProcess::new(
             Vec::new(),
@@ -269,6 +269,6 @@ impl std::fmt::Display for Machine {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The data under these locks is consistent between any two statements.
+    // Poisoning is harmless, because the data under these locks is consistent between any two statements.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -133,7 +133,7 @@ impl Site {
         Forwarder::start(address(TEST_HOST), targets).await
     }
 
-    /// Gives a machine another address, and makes all hosts forget the address's previous owner.
+    /// Gives a machine another address, and flushes the ARP caches of all hosts.
     ///
     /// # Errors
     /// If the system refuses.

@@ -54,7 +54,7 @@ impl Machine {
         for (own, place) in OWN {
             shell.arg(root.join(own)).arg(place);
         }
-        // Do not use a symlink, because other users may be unable to access the build directory.
+        // Bind-mount the program. A symlink would lead into the build directory, which may be closed to other users.
         shell.arg(programs::holdfast()?).arg(PROGRAM);
         shell.args(["--", script]).envs([("HOME", "/root"), crate::PATIENCE]).stdin(Stdio::null());
         shell.envs(crate::slow_elections()).stdout(out.try_clone()?).stderr(out);

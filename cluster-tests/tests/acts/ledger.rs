@@ -18,13 +18,13 @@ pub(super) struct Ledger(Arc<Mutex<Book>>);
 
 #[derive(Default)]
 struct Book {
-    /// Number of draws begun. A draw gets one new id or fence of each kind, and names its objects after its number.
+    /// Number of draws begun. A draw requests one new id or fence of each kind, using the draw's number as the name.
     begun: u64,
     /// Maps each issued id or fence, as kind and number, to the draw that received it.
     given: BTreeMap<(&'static str, u64), u64>,
     /// The draws whose object was acknowledged, each with the id of the acknowledging cluster, if known.
     objects: BTreeMap<u64, Option<String>>,
-    /// The draws that the last check found, and the number of the first draw after that check.
+    /// The draws whose objects the last `check` found, and the number of the first draw since that check began.
     checked: (BTreeSet<u64>, u64),
     violations: Vec<String>,
 }
@@ -36,7 +36,7 @@ impl Ledger {
             if tokio::net::TcpStream::connect(&endpoint).await.is_ok() {
                 let config = ClientConfig::new(vec![endpoint.clone()]);
                 let client = Client::connect(ClientConfig { call_timeout: CALL_MAX, ..config });
-                // The node may be stopping, waiting or full.
+                // A draw may fail, because the node may be stopping, waiting or out of disk space.
                 if self.draw(&client).await.is_ok() {
                     let _may_fail = client.close().await;
                 }

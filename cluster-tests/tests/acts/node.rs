@@ -14,7 +14,7 @@ const SETTINGS: [&str; 4] = [
     "--log-keep-entries=20",
 ];
 
-/// The ports and log location for a node. Each machine has two seats.
+/// A place where a node can run: its ports and log location. Each machine has two seats.
 #[derive(Clone)]
 pub(super) struct Seat {
     pub(super) client: String,

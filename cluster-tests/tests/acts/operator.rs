@@ -58,7 +58,7 @@ impl Operator<'_> {
                 .await;
             operator.read_refusals()?;
             let status = operator.site.run(&["status"])?;
-            // A node needs time after changing its cluster, so a changed node identity also restarts the wait.
+            // A node that has switched clusters needs time, so also restart the wait when a node identity changes.
             let identities: Vec<_> = operator.site.nodes.iter().map(Node::identity).collect();
             let seen = Some((status.code, identities));
             if verdict != seen {
@@ -94,7 +94,7 @@ impl Operator<'_> {
                 self.step(&format!("free space on machine {index}, and start it"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("stop the original first") {
-                // If an act started both a copy and its original, the act has stopped one of the two by now.
+                // A restart is enough: the act that ran both a copy and its original has stopped one of them by now.
                 self.step(&format!("start machine {index} again"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("--moved") && !is_moved {

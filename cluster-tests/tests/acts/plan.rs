@@ -55,8 +55,8 @@ impl Plan {
     /// Generates the acts before the operator's next check of the cluster.
     pub(super) fn round(&mut self) -> Vec<Act> {
         let mut acts: Vec<Act> = (0..self.rng.random_range(1..=4)).map(|_| self.act()).collect();
-        // A copy of the only voter keeps the voter's counters, so the copy and the original would issue the same
-        // numbers.
+        // A single-node cluster gets only orderly acts. A copy of its only voter keeps the voter's counters, so the
+        // copy and the original would issue the same ids and fences.
         acts.retain(|act| self.size > 1 || act.is_orderly());
         acts
     }

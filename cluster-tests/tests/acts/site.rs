@@ -186,7 +186,7 @@ impl Site {
         Ok(())
     }
 
-    /// Returns the saved copy of the given age, or the current directory if there is no such copy.
+    /// Returns the saved copy of this age, or else the oldest. Without an age or a copy, returns the current directory.
     fn source(&self, index: usize, age: Option<usize>) -> PathBuf {
         let shelf = &self.machines[index].shelf;
         let old = age.and_then(|age| shelf.get(shelf.len().saturating_sub(age + 1)));

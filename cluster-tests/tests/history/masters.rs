@@ -89,7 +89,7 @@ impl Master {
                 }
             }
         }
-        // Nothing is held.
+        // The master holds no claim here, so closing the lease ends no tenure.
         holder.close().await.map(drop).or_else(|error| during_faults(&error))
     }
 
@@ -100,7 +100,7 @@ impl Master {
         asked: &mut BTreeMap<i64, u64>,
     ) -> anyhow::Result<Next> {
         let source = self.run.sources[self.random.random_range(0..self.run.sources.len())];
-        // An earlier claim that got no answer may be the one that was granted, so keep its start time.
+        // A grant may result from an earlier claim that got no answer, so keep the start time of that earlier claim.
         let first = self.run.with(source)[0];
         let asked_us = *asked.entry(first).or_insert_with(boot_us);
         let token = match self.claim(holder, source).await {

@@ -158,7 +158,7 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
         let clients = run.start(stale).await?;
         // Run long enough for every kind of lie to occur.
         let told = |record: &Record| {
-            // Owners die at random, and a late owner is a violation only if an heir follows soon.
+            // Wait for an actual overlap. Owners die at random, and a late owner overlaps only with a quick heir.
             let is_told = lie != Some(Lie::LateOwners)
                 || holdfast_history::check_tenures(&record.tenures).is_err();
             is_told && record.calls.len() > scale(400, 250) && record.tenures.len() > scale(12, 4)

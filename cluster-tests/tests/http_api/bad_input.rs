@@ -1,5 +1,4 @@
-//! Mistakes, requests in the style of other stores, and requests from web sites are refused and change nothing. // H1
-//! H2
+//! Mistakes, requests in other stores' styles, and requests from web sites are refused and change nothing. // H1 H2
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Options};

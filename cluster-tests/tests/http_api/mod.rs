@@ -79,7 +79,7 @@ impl Caller {
         Caller { endpoint: cluster.endpoint(index), ca, token }
     }
 
-    /// `line` is a method and a target.
+    /// Sends a request. `line` is its method and target, such as `GET /v1/locks`.
     fn ask(&self, line: &str, headers: &[&str], body: &str) -> anyhow::Result<Answer> {
         let mut head = format!("{line} HTTP/1.1\r\nConnection: close\r\n");
         let mut add = |name: &str, value: String| {

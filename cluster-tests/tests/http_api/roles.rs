@@ -106,7 +106,7 @@ fn try_all(caller: &Caller, may: May, mut fence: String) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `words` are the name and flags of `clients add`.
+/// Adds a credential, and returns a caller that uses it. `words` are the name and flags for `clients add`.
 pub(super) fn add(cluster: &Cluster, words: &str) -> anyhow::Result<Caller> {
     run(cluster, &format!("rm -f new; holdfast clients add {words} --file new"))?;
     let token = Credential::read(cluster.dir().join("new"))?.file().token.clone();

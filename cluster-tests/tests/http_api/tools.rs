@@ -8,7 +8,7 @@ use super::run;
 /// Prints the status of a request; `000` if there is no answer.
 const STATUS: &str = "status() { curl -s -o /dev/null -w '%{http_code} ' \"$@\" || true; }";
 
-/// Python 3.13 sets the flag by default.
+/// Verifies a node's certificate with `VERIFY_X509_STRICT`, which Python 3.13 sets by default.
 const PYTHON: &str = r#"python3 -c '
 import socket, ssl, sys
 context = ssl.create_default_context(cafile="ci.ca.pem")

@@ -71,7 +71,7 @@ async fn changes(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let created = poll.answer()?;
     ensure!(created.body == "1" && created.header("holdfast-changed") == Some("true"));
 
-    // A deletion is found in the history, even if no request was waiting for it.
+    // A request that starts waiting after a deletion still finds that deletion in the history.
     expect(caller, 200, &format!("DELETE {value}"), &[], "")?;
     let (before, now) = (created.header("holdfast-revision").context("none")?, caller.revision()?);
     for (target, status, has_changed) in [
@@ -89,7 +89,7 @@ async fn changes(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Leaves the lock `deploy` held.
+/// Tests requests that queue for the lock `deploy`, and leaves that lock held.
 async fn queue(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let take = "POST /v1/lock?name=deploy&ttl=1h";
     let held = expect(caller, 200, take, &[], "")?;
@@ -115,7 +115,7 @@ async fn queue(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// At full scale, the first request outlasts the time limit for a probe's connection.
+/// Sends two requests on one connection. At full scale, the first waits longer than a probe's connection may last.
 fn one_connection(caller: &Caller) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(&caller.endpoint)?;
     stream.set_read_timeout(Some(HANG))?;

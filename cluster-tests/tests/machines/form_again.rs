@@ -12,7 +12,7 @@ fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()
         let first = site.machine(1);
         first.holdfast(&["state", "create", "site", "once", "1"])?.ok()?;
         first.kill();
-        // Only a leader calls the address of a member that is down.
+        // Wait for a new leader, because only a leader calls the address of a member that is down.
         leader(site).await?;
         let (mounted, away) = (first.data_dir(), first.data_dir().with_extension("away"));
         std::fs::rename(&mounted, &away)?;

@@ -23,7 +23,7 @@ fn the_next_leader_stays_when_connections_of_the_last_one_end() -> anyhow::Resul
         let list = format!("ss -Hnt state established dst {}", lost.address());
         for machine in others() {
             wait_for("its connections have ended", HANG, async || {
-                // Each poll starts several processes.
+                // Poll slowly, because each poll starts several processes.
                 tokio::time::sleep(millis(100)).await;
                 machine.shell(&list).ok()?.text.trim().is_empty().then_some(())
             })

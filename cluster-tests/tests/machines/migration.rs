@@ -21,7 +21,7 @@ use super::old_data::{Node, lines, tar, to_record};
 use crate::quota::free;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// The system calls that end a step.
+/// The system calls that mark the end of a migration step.
 const STEPS: &str = "/^(fsync|fdatasync|rename.*|unlink.*|mkdir.*|rmdir)$";
 
 /// Four ids: the lease that owns a change source, the lease that waits for it, an open upload, and its object.
@@ -99,7 +99,7 @@ async fn without_room_the_directory_stays_with_its_release() -> anyhow::Result<(
     };
     let said = serve(&holdfast()?)?;
     ensure!(said.contains("error[no-room-to-migrate]") && said.contains("needs 2"), "{said}");
-    // Only the file modes have changed.
+    // The refused start has changed nothing except the file modes.
     tar(&["-xzf", &archive, "-C", &root, "--one-top-level=before"])?;
     for name in ["CURRENT", "state-1", "raft-log"] {
         let [before, now] = ["before/data", "data"].map(|data| dir.join(data).join(name));
@@ -205,7 +205,7 @@ async fn check(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `more` adds the data that only the recorded release can store.
+/// Records an archive with a released program. `more` adds data that is specific to that release.
 async fn record(
     program: &Path,
     archive: &str,

@@ -102,7 +102,7 @@ async fn leads(site: &Site) -> Option<(&Machine, NodeStatus)> {
 /// The statuses of the nodes that answer.
 async fn answers(site: &Site) -> Vec<(&Machine, NodeStatus)> {
     if !is_timed() {
-        // Each poll opens a connection to every machine, which is costly without optimisation.
+        // Poll less often: each poll connects to every machine, which is costly in an unoptimised build.
         tokio::time::sleep(4 * LOOK_EVERY).await;
     }
     let ask = async |machine| Some((machine, Machine::status(machine).await.ok()?));

@@ -1,8 +1,8 @@
 //! A data directory written by the first released program (commit ea948bb) opens without loss.
 //!
 //! `cluster-tests/data/ea948bb.tar.gz` is such a directory, as a killed node left it, and `ea948bb.txt` lists its
-//! contents. These files are frozen, and each release gets its own. With `UPDATE_GOLDENFILES=1`, a test records a
-//! missing archive with the released program.
+//! contents. These files never change, and each release gets separate files. With `UPDATE_GOLDENFILES=1`, a test
+//! records a missing archive with the released program.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
     }
     let dir = tempfile::tempdir()?;
     tar(&["-xzf", &archive.to_string_lossy(), "-C", &dir.path().to_string_lossy()])?;
-    // The directory counts as moved, because it came from an archive.
+    // `--moved` is needed because the directory was unpacked from an archive.
     let node = Node::start(&holdfast()?, dir.path(), "--moved").await?;
     node.answers_again().await?;
     let (now, then) = (node.contents().await?, std::fs::read_to_string(&contents)?);
@@ -229,7 +229,7 @@ impl Node {
             let (id, name, group) = (source.id, source.name, source.group);
             writeln!(text, "change source {id}: {name}, owner {owner:?}, group {group:?}")?;
         }
-        // ea948bb has no locks, but this function also records the contents of an ea948bb node.
+        // Accept `UNIMPLEMENTED`, because this function also runs against ea948bb, which has no locks.
         let locks = match client.locks().list().await {
             Err(error) if error.reason() == Some("UNIMPLEMENTED") => Vec::new(),
             locks => locks?,

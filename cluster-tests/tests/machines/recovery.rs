@@ -12,7 +12,7 @@ const PAGE: &str = "docs/backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
 /// The shell's environment after following three-machines.md. A recovery first moves the credential file.
 const EXPORT: &str = "export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential\n";
-/// Running as root leaves no root-owned file in the old or the new directory.
+/// Backs up and recovers as root, and fails if that leaves a root-owned file in the old or the new directory.
 const AS_ROOT: &str = "holdfast backup file --data-dir /var/lib/holdfast.old
 holdfast recover /var/lib/holdfast.old --again --into /var/lib/new/data
 if find /var/lib/holdfast.old /var/lib/new -user root | grep .; then exit 1; fi";
@@ -28,7 +28,7 @@ fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::R
         run(first, &format!("{set} 1701 {ci}"))?;
         run(first, &blocks_of(PAGE, "Taking backups", "sh")?[0])?;
         run(first, &format!("{set} 1702 {ci}"))?;
-        // A leader has every write.
+        // Make the future survivor the leader, so that it has every write.
         run(first, &format!("holdfast members lead n3 {ADMIN}"))?;
 
         [1, 2].into_iter().try_for_each(|number| run(site.machine(number), DESTROY))?;
@@ -88,7 +88,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
             ensure!(machine.said()?.contains("error[replaced]"), "{}", machine.said()?);
             machine.kill();
         }
-        // A second recovery would replace the first one, and lose the writes made since the first.
+        // A second recovery is refused, because it would replace the recovered cluster and lose that cluster's writes.
         let again = survivor.holdfast(&["recover", &old])?;
         ensure!(again.stderr.contains("already been recovered"), "{again:?}");
         // The old nodes' client switches to the new cluster, although only one of its three endpoints answers.

@@ -159,7 +159,7 @@ fn settle_in(site: &Site) -> anyhow::Result<()> {
     })
 }
 
-/// Runs commands of the page; nodes in the foreground are left running.
+/// Runs commands from the page. A command that would run a node in the foreground is put in the background.
 pub(super) fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
     let leave = |line: &str| match line.starts_with("holdfast serve ")
         || line.starts_with("holdfast join ")

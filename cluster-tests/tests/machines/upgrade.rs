@@ -33,7 +33,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         for number in 1..=3 {
             replace(site, number, &new).await.with_context(|| format!("machine {number}"))?;
             load.go_on().await?;
-            // Older nodes could not read such an entry, so it is refused until the last node is upgraded.
+            // Older nodes cannot read the entries for `add` and locks, so both are refused until all are upgraded.
             let client = client_of(site, &[number]);
             if number < 3 {
                 let added = client.state().add(object, "sum", 1).await.map(drop);
@@ -95,7 +95,7 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 let is_new = version == env!("CARGO_PKG_VERSION");
                 ensure!(is_new == (machine.number() <= number), "{machine} runs {version}");
             }
-            // Wait for the condition that the guide names, whichever release the leader runs.
+            // Wait until `status` reports a spare voter, as the guide says. This must work whichever release leads.
             let first = site.machine(1);
             let has_spare = async || {
                 let said = first.holdfast(&["status", "--endpoints", &first.endpoint()]).ok()?;

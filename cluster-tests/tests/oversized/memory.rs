@@ -31,7 +31,7 @@ pub(super) struct Cgroup {
 }
 
 impl Cgroup {
-    /// Needs root. In version 2, the test's cgroup must delegate the memory controller.
+    /// Limits a process's memory. Needs root. With cgroups v2, the test's cgroup must delegate the memory controller.
     pub(super) fn limit(pid: u32, bytes: usize) -> anyhow::Result<Cgroup> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let group = |mark| own.lines().find_map(|line| Some(line.split_once(mark)?.1));

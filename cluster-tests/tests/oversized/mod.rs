@@ -44,7 +44,7 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
     for call in &calls {
         let wire = if call.is_peer() { &peer } else { &client };
         for flaw in &call.flaws {
-            // Only lists need their full size to show their cost.
+            // At small scale, only requests with lists must be large for their memory cost to show.
             let small = if matches!(flaw, Flaw::Items { .. }) { 2 * MIB } else { 32 << 10 };
             let request = call.request(flaw, scale(call.bytes_max(), small));
             let what = format!("{} with {flaw}", call.path);
@@ -137,7 +137,7 @@ async fn a_response_too_large_for_a_pipeline_is_refused_before_it_is_built() -> 
     cluster.finish().await
 }
 
-/// If a monitor may not make a call, the call must be refused as forbidden, even though its request is malformed.
+/// A call that the monitor role may not make is refused as forbidden, even if the request is also malformed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(1).await?;
@@ -161,7 +161,7 @@ async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<(
     let answer = wire.send("/holdfast.v1.Stm/Commit", vec![0; 16 * MIB]).await;
     refused(answer, Code::PermissionDenied, "FORBIDDEN", &[])?;
 
-    // This list exists only in a secured cluster, which has credentials.
+    // The limit on a credential's namespaces is tested here, because it needs a secured cluster.
     let admin = Wire::of(&cluster, 0, &cluster.credential().context("secured")?).await?;
     let add = |namespaces| {
         let (name, role) = (format!("of-{namespaces}"), v1::CredentialRole::Client.into());

@@ -18,7 +18,7 @@ const AROUND_BYTES: usize = 64;
 pub(super) struct Call {
     pub(super) path: String,
     is_unary: bool,
-    /// Sets numbers and flags to 1 and adds a session, so that a request passes the first checks.
+    /// Encoded fields that get a request past the first checks: a session, and numbers and flags set to 1.
     plausible: Vec<u8>,
     pub(super) flaws: Vec<Flaw>,
 }

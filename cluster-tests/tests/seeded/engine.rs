@@ -51,7 +51,7 @@ impl<'a> Engine<'a> {
         self.machine(node).kill();
         let container = &self.containers[node];
         self.on_host(&format!("umask 022; root={node}/root\n{ROOT}\n{}", container.mounts))?;
-        // The only additions to the files are longer timers, for a loaded machine.
+        // The container runs as the deployment files define it, except for longer timers that suit a loaded machine.
         let patience = vec![(PATIENCE.0.to_owned(), PATIENCE.1.to_owned())];
         let variables = [container.variables.clone(), slow_elections(), patience].concat();
         let variables: Vec<String> =

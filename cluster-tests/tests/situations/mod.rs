@@ -181,7 +181,7 @@ impl Stage {
     fn check_command(&self, command: &str, endpoints: &str, cell: &Cell) -> anyhow::Result<()> {
         let ended = self.cluster.command(&[command, "--endpoints", endpoints])?;
         let said = ended.stdout + &ended.stderr;
-        // The disk of the test's machine may be slow or small.
+        // Tolerate disk warnings, because the test machine's disk may be slow or small.
         let warns_of_disk =
             ["warning: a sync", "of disk space free"].iter().any(|it| said.contains(it));
         let exit = cell.exit().map(|exit| if exit == 0 && warns_of_disk { 1 } else { exit });

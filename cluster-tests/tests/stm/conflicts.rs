@@ -33,7 +33,7 @@ fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
 }
 
-/// The variable store, with the default budget as a time bound. No commit here is expected to be busy.
+/// The variable store. The default time budget applies only in a timed run, as no commit here should fail as busy.
 fn stm(client: &Client) -> Store {
     client.stm().with_budget(bound(millis(250)))
 }
@@ -303,8 +303,8 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
         let runs = race(&clients, isolation, &[], ["z", "z"]).await?;
         ensure!(is_snapshot || runs == 2, "{isolation:?}: {runs} runs of blind writes");
         ensure!(value(&store, "z").await? == Some(1), "{isolation:?}");
-        // Whether two blind writes conflict depends on timing. So check indirectly: a write can be skipped as unchanged
-        // only if its variable is compared.
+        // Whether two blind writes conflict depends on timing, so check indirectly by rewriting the same value. The
+        // client skips an unchanged write only if the isolation level compares the written variable.
         let before = store.usevar(&key("z")).await?.version();
         let options = TransactOptions { isolation, writes: Writes::Changed, timeout: None };
         let blind =
@@ -432,8 +432,8 @@ async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let runs: u64 = futures::future::try_join_all(counting).await?.into_iter().sum();
     let transactions = tasks * rounds;
     ensure!(value(&stm(&client), "n").await? == Some(i64::try_from(transactions)?), "lost updates");
-    // A run is wasted when several tasks find the queue empty at the same time. A task leaves the queue after a second,
-    // so this bound depends on timing.
+    // A run is wasted when several tasks find the queue empty at the same time. A task also stops waiting in the queue
+    // after a second, so a slow machine wastes more runs. Only a timed run checks the bound.
     if is_timed() {
         ensure!(runs <= transactions * 3 / 2, "{runs} runs of {transactions} transactions");
     }

@@ -71,7 +71,7 @@ async fn versions_are_the_number_of_successes() -> anyhow::Result<()> {
             .map(LossyCalls::lost)
             .fold((0, 0), |all, lost| (all.0 + lost.0, all.1 + lost.1))
     };
-    // The test proves nothing until each kind of fault has occurred. A client that has ended has an error to report.
+    // Wait until each kind of fault has occurred. Stop early if a client has ended, so that its error is reported.
     let happened = wait_for("every kind of trouble happens", scale(RUN_MAX, HANG), || {
         let sum = so_far.iter().fold(Told::default(), |sum, told| sum.plus(*told.borrow()));
         let (requests, replies) = lost();
@@ -120,7 +120,7 @@ async fn cut_now_and_then(
     proxies: Vec<Proxy>,
     mut is_over: watch::Receiver<bool>,
 ) -> anyhow::Result<u32> {
-    // On an overloaded machine, a client would need most of the shorter interval to reconnect.
+    // An untimed run cuts less often, because on an overloaded machine reconnecting would take most of the 600 ms.
     let every = millis(timed(600, 1500));
     for cuts in 0.. {
         let over = is_over.wait_for(|over| *over);

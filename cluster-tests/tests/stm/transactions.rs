@@ -207,7 +207,7 @@ async fn transfer_by_copies(
     for runs in 1.. {
         let keys = [account(from), account(to), transfers(number)];
         let mut copies = match store.using(keys).await {
-            // The budget for reaching a node is a time bound, so it applies only to timed runs.
+            // A loaded machine may exceed the time budget for reaching a node, so an untimed run retries.
             Err(holdfast_client::Error::Unavailable { .. }) if !is_timed() => continue,
             copies => copies?,
         };

@@ -168,7 +168,7 @@ async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
     }
     ensure!(raw.variables(&[b"count"]).await?.variables[0].version == 2, "one came twice");
 
-    // Only outcomes that go through the log are remembered, so mark this commit as resent.
+    // Mark this commit as resent to force it through the log. Otherwise its conflict would not be remembered.
     let context = again(&raw.context());
     let lost = raw.commit_in(context, vec![absent(b"count")], vec![put(b"count", "3")]).await?;
     ensure!(!lost.committed, "{lost:?}");

@@ -10,7 +10,7 @@
 //!
 //! One bash runs all commands of a file in an empty directory. `prelude.bash` has the functions that they can use,
 //! and masks the output that differs between runs. `$FREE_A` to `$FREE_C` are addresses where nothing listens.
-//! The files in `node/` share a cluster of one node at `$NODE`, and each has its name as its namespace.
+//! The files in `node/` share a single-node cluster at `$NODE`. Each file uses a namespace named after the file.
 //!
 //! `UPDATE_GOLDENFILES=1` records the output and the exit codes anew; read the difference before you keep it.
 

@@ -14,7 +14,7 @@ use crate::wire::Wire;
 
 const OF_ALL: &str = "Status GetHealth ListMembers GetLastBackup GetSecurity Exchange";
 const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";
-/// An empty `Commit` writes nothing.
+/// The read-only calls. `Commit` is among them because the test sends an empty commit, which writes nothing.
 const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaster ListMasters GetChangeSource \
     ListChangeSources GetLock ListLocks GetVariables ListVariables LoadObjects ListStoredObjects Watch Commit";
 const WRITES: &str = "GetObjectId SetState CreateState AskToCreate KeepCreating AbandonCreating DeleteState \

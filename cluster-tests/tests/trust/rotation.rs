@@ -43,7 +43,7 @@ async fn a_rotation_fails_no_call_and_ends_no_lease() -> anyhow::Result<()> {
         }
         anyhow::Ok(())
     });
-    // The first rotation retires the credential's own token, and the second rotation retires a later token.
+    // Rotate twice, to retire both the credential's original token and a token that came from a rotation.
     for _ in 0..2 {
         cluster.succeed(&["clients", "rotate", "ci", "--file", text(&new)])?;
         is_private(&new)?;

@@ -28,7 +28,7 @@ async fn all_refused(cluster: &Cluster, wire: Wire, why: &str) -> anyhow::Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_peer_port_answers_only_the_key_of_the_member_that_calls() -> anyhow::Result<()> {
-    // A removed node may learn of its removal only when it stands for election.
+    // Enable elections, because a removed node may learn of its removal only when it stands for election.
     let cluster = Cluster::start(3, Options { secured: true, ..Options::electing() }).await?;
     let (port, third) = (cluster.peer_endpoint(1), key_of(&cluster, 2)?);
     let call = async |key: Option<&KeyPair>, node| {
@@ -93,7 +93,7 @@ async fn clusters_of_another_kind_or_ca_refuse_each_other() -> anyhow::Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_1_2_is_refused_on_both_ports() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(1).await?;
-    // RFC 5246, section 7.4.1.2: ECDHE-ECDSA-AES128-GCM-SHA256 with P-256.
+    // A TLS 1.2 ClientHello (RFC 5246, section 7.4.1.2) that offers ECDHE-ECDSA-AES128-GCM-SHA256 with P-256.
     let hello = [
         &[22, 3, 1, 0, 63, 1, 0, 0, 59, 3, 3][..],
         &[7; 32],

@@ -51,8 +51,8 @@ pub(crate) async fn watch(
     Ok(vec![Unit::Millis.figure("delay", median(delays))])
 }
 
-/// Measures the time from the start of a lock's release until the waiter's call returns. Each new waiter starts at the
-/// next node, in rotation.
+/// Measures the time from the start of a lock's release until the waiter's call returns. Successive waiters connect to
+/// the nodes round-robin.
 pub(crate) async fn hand_over(system: &System, duration: Duration) -> anyhow::Result<Vec<Figure>> {
     let mut holder = system.caller(system.leader().await?);
     let mut waiters: Vec<_> = (0..NODES).map(|node| system.caller(node)).collect();

@@ -103,7 +103,7 @@ impl Etcd {
         Client::new(&self.endpoints, node)
     }
 
-    /// Waits until all nodes name the same leader.
+    /// Waits until all nodes report the same leader.
     pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
         let give_up = Instant::now() + READY_WITHIN;
         loop {

@@ -10,7 +10,7 @@ use crate::system::System;
 
 /// Time for the nodes to finish starting.
 const SETTLE: Duration = Duration::from_secs(2);
-/// Factor by which the idle measurement outlasts the other measurements. CPU time has a resolution of only 10 ms.
+/// The idle measurement runs this many times as long as the others, because CPU time has a resolution of only 10 ms.
 const LONGER: u32 = 3;
 
 /// Memory and processor time of all nodes together.

@@ -3,8 +3,8 @@
 //! docs/benchmarks.md has the method.
 //!
 //! Each row gets two new clusters with default settings. The two clusters take turns in every round, and the same code
-//! measures both (`system`). The table shows the median of each figure. It also shows the median of the per-round
-//! ratios, because other load on the machine slows both systems.
+//! measures both (`system`). The table shows the median of each figure, and the median of the per-round ratios. Other
+//! load on the machine slows both systems, so it affects a ratio less than a single figure.
 
 mod delays;
 mod etcd;

@@ -103,7 +103,7 @@ async fn a_founder_without_its_disk_founds_no_second_cluster() -> anyhow::Result
         let ended = site.command(&["init"])?;
         ended.refused(5, "init-refused", &format!("{}: it has", site.names[2]))?;
 
-        // Send late steps of the first init, and the steps of a second init that checked too early.
+        // Delayed steps of the first init are refused. So is a second init whose `Check` step ran too early.
         let second = site.step(0, Check, 0).await?.incarnation;
         for (index, step, founder) in
             [(0, Accept, founder), (0, Found, founder), (2, Accept, second)]
@@ -142,7 +142,7 @@ async fn one_node_grows_and_is_wiped_removed_and_renewed() -> anyhow::Result<()>
         ensure!(admitted.lines().eq(&site.names), "{admitted}");
         let ids = site.voters(&[0, 1, 2]).await?;
 
-        // The node's own list names only that node, but the other nodes call it.
+        // Restart a wiped node with only itself in its list. The other nodes still call it as a member.
         site.succeed(&["members", "lead", &ids[1]])?;
         site.wipe(0)?;
         site.listed = 1;
