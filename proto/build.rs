@@ -29,7 +29,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The source of `for_each_call!`, which `src/lib.rs` describes.
+/// Generates the source code of the macro `for_each_call!`, which `src/lib.rs` describes.
 fn calls_macro(api: &FileDescriptorSet) -> String {
     let calls: String = api.file.iter().map(calls).collect();
     format!(
@@ -38,7 +38,7 @@ fn calls_macro(api: &FileDescriptorSet) -> String {
     )
 }
 
-/// The source of `for_each_service!`, which `src/lib.rs` describes.
+/// Generates the source code of the macro `for_each_service!`, which `src/lib.rs` describes.
 fn services_macro(api: &FileDescriptorSet) -> String {
     let mut lines = String::new();
     for service in api.file.iter().flat_map(|file| &file.service) {
@@ -74,7 +74,7 @@ fn calls(file: &FileDescriptorProto) -> String {
         for (method_index, method) in (0..).zip(&service.method) {
             let [request, response] = [method.input_type(), method.output_type()]
                 .map(|name| name.trim_start_matches(".holdfast.v1."));
-            // The numbers of the fields `service` and `method` in descriptor.proto.
+            // 6 and 2 are the field numbers of `service` and `method` in protobuf's descriptor.proto.
             let comment = comment(file, &[6, service_index, 2, method_index]);
             let kind = match (method.client_streaming(), method.server_streaming()) {
                 (false, false) if comment.trim_end().ends_with("Not pipelined.") => "single",

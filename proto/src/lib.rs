@@ -12,8 +12,8 @@
 //!     commit(CommitRequest) -> CommitResponse, context
 //! ```
 //!
-//! The first word is the kind of call: `piped` or `single` for a unary call, `parts` for one answer in several
-//! messages, and `stream` for any other stream. `context` marks a write in a session.
+//! The first word is the kind of call: `piped` (unary, may be pipelined), `single` (unary, never pipelined), `parts`
+//! (one answer in several messages) or `stream` (any other stream). `context` marks a write that uses a client session.
 //!
 //! [`for_each_service!`] lists the same calls by service. The caller defines the type of each response stream, in a
 //! module that is named after the generated module:

@@ -96,7 +96,7 @@ impl std::fmt::Debug for Token {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CredentialFile {
     schema: String,
-    /// The name of the credential.
+    /// The name under which the cluster lists this credential.
     pub name: String,
     /// The members' client endpoints at the time when the file was written.
     pub endpoints: Vec<String>,
@@ -105,12 +105,12 @@ pub struct CredentialFile {
     pub namespace: Option<String>,
     /// The cluster's CA, as PEM.
     pub ca: String,
-    /// The secret.
+    /// The secret token with which the client authenticates.
     pub token: Token,
 }
 
 impl CredentialFile {
-    /// A credential with a new token. No cluster knows the token yet.
+    /// Creates a credential with a new random token, which still has to be registered with the cluster.
     pub fn new(name: &str, endpoints: Vec<String>, ca: &str) -> CredentialFile {
         let (schema, name, ca) = (SCHEMA.to_owned(), name.to_owned(), ca.to_owned());
         CredentialFile { schema, name, endpoints, namespace: None, ca, token: Token::random() }
@@ -151,8 +151,8 @@ pub struct SeedFile {
     /// The CA's private key, as PKCS #8.
     #[serde(with = "in_hex")]
     pub ca_key: Vec<u8>,
-    /// The secret that admits the nodes with the listed names. It is sent only to a node whose certificate is from the
-    /// cluster's CA.
+    /// The secret that lets a node join, if its name is on the cluster's list of allowed names. It is sent only to a
+    /// node whose certificate is from the cluster's CA.
     pub secret: Token,
     /// The hash of the token that may create the cluster. That token becomes the cluster's first admin.
     #[serde(with = "in_hex")]
@@ -160,7 +160,7 @@ pub struct SeedFile {
 }
 
 impl SeedFile {
-    /// A seed with a new secret. No cluster knows the secret yet.
+    /// Creates a seed file's contents, with a new random join secret that no cluster knows yet.
     pub fn new(authority: &crate::v1::Authority, admin: &Token) -> SeedFile {
         SeedFile {
             schema: SEED_SCHEMA.to_owned(),
@@ -184,7 +184,7 @@ impl SeedFile {
         Ok(file)
     }
 
-    /// The content of the file.
+    /// Serializes the seed as the JSON text of a seed file.
     pub fn encode(&self) -> String {
         serde_json::to_string_pretty(self).expect("a seed has only texts") + "\n"
     }
@@ -226,7 +226,7 @@ fn from_json<T: DeserializeOwned>(bytes: &[u8], kind: &str) -> io::Result<T> {
         return Err(invalid(format!("it is larger than {TEXT_BYTES_MAX} bytes (the limit)")));
     }
     let text = crate::text::decode(bytes).map_err(invalid)?;
-    // Do not use the parser's own message, because that message can quote the file.
+    // Do not use the parser's own message, because it can quote the file and so leak a secret.
     serde_json::from_str(text).map_err(|error| {
         invalid(format!("it is damaged at line {}, or is no {kind} file", error.line()))
     })
@@ -236,7 +236,7 @@ fn invalid(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// The invitation of one node.
+/// An invitation that lets one node join a secured cluster, as passed to `holdfast join`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinLine {
     /// The id of the cluster.
@@ -250,7 +250,7 @@ pub struct JoinLine {
 }
 
 impl JoinLine {
-    /// A join line with a new secret. The cluster does not know the secret yet. `ca` is PEM.
+    /// Creates a join line with a new secret, which still has to be registered with the cluster. `ca` is PEM.
     pub fn new(cluster_id: &str, ca: &str, endpoints: Vec<String>) -> io::Result<JoinLine> {
         let id =
             u128::from_str_radix(&cluster_id.replace('-', ""), 16).map_err(io::Error::other)?;

@@ -35,7 +35,7 @@ pub fn is_control(c: char) -> bool {
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Quotes a text as one word for a POSIX shell, without control characters.
+/// Quotes a text as one word for a POSIX shell. Control characters are written as escape sequences.
 pub fn word(text: &str) -> String {
     quoted(text.as_bytes())
 }

@@ -20,13 +20,13 @@ pub const CLUSTER_NAME: &str = "holdfast.internal";
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
-/// The cryptography provider for both ends.
+/// Returns the cryptography provider that both TLS clients and TLS servers use.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange; see decision 22")]
 pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// The base settings of every caller. They select TLS 1.3, regardless of which other libraries the program links.
+/// Starts a TLS client configuration. It selects TLS 1.3, regardless of which other libraries the program links.
 pub fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])

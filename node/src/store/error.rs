@@ -11,7 +11,7 @@ pub enum StoreError {
     /// An operating system call failed.
     #[error("{action} {}: {source}", path.display())]
     Io {
-        /// Verb and object, such as `create directory`.
+        /// The operation that failed, as a verb and an object, such as `create directory`.
         action: &'static str,
         /// The path that the action was applied to.
         path: PathBuf,
@@ -27,15 +27,15 @@ pub enum StoreError {
     /// A database is unreadable or inconsistent.
     #[error("{} is damaged: {cause}", path.display())]
     Corrupt {
-        /// The database.
+        /// The path of the damaged database.
         path: PathBuf,
         /// What is wrong.
         cause: String,
     },
-    /// The log of the first release is incomplete, possibly because that release crashed.
+    /// A Raft log written by Holdfast's first release is incomplete, possibly because the node crashed during a write.
     #[error("{} is damaged, or a crash has interrupted a write: {cause}", path.display())]
     DamagedOrTorn {
-        /// The log.
+        /// The path of the incomplete log.
         path: PathBuf,
         /// What is wrong.
         cause: String,
@@ -43,9 +43,9 @@ pub enum StoreError {
     /// A row was written by a newer release.
     #[error("{} has rows of format {found}; this release reads up to {supported}", path.display())]
     NewerFormat {
-        /// The database.
+        /// The path of the database that contains the row.
         path: PathBuf,
-        /// The version found.
+        /// The format version of the row.
         found: u8,
         /// The newest version this release knows.
         supported: u8,
@@ -58,15 +58,15 @@ pub enum StoreError {
     NoRoom {
         /// The data directory.
         path: PathBuf,
-        /// How much disk space the copy may take.
+        /// How much disk space the migrated copy of the data may need.
         needed_bytes: u64,
         /// How much disk space is free.
         free_bytes: u64,
     },
-    /// This binary does not turn sled's flush into a real sync.
+    /// The startup self-test found that, in this binary, flushing a sled database does not sync it to the disk.
     #[error("sync-not-real: flushing a database in {} did not sync it to the disk", path.display())]
     SyncNotReal {
-        /// Where the scratch database was.
+        /// The path of the temporary database that the self-test used.
         path: PathBuf,
     },
     /// An earlier write or sync failed, so this process writes nothing more.
@@ -123,7 +123,7 @@ impl StoreError {
         if let Self::Io { source, .. } = self { source } else { io::Error::other(self.to_string()) }
     }
 
-    /// Converts the error of a read. Such an error may indicate damage.
+    /// Returns a converter for errors from reading `path`. Errors that indicate damaged data become `Corrupt`.
     pub(super) fn read(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |error| match error.downcast::<Damaged>() {
             Ok(Damaged { path, cause }) => Self::Corrupt { path, cause },
@@ -140,11 +140,11 @@ impl StoreError {
     }
 }
 
-/// Why a body cannot be read on this node. Returned inside an [`io::Error`] of the kind `InvalidData`.
+/// Damage that makes an object's body unreadable on this node. Wrapped in an [`io::Error`] of the kind `InvalidData`.
 #[derive(Debug, thiserror::Error)]
 #[error("{} is damaged: {cause}", path.display())]
 pub(crate) struct Damaged {
-    /// The file, or the directory of the database.
+    /// The damaged file, or the directory of the damaged database.
     pub(crate) path: PathBuf,
     pub(crate) cause: String,
 }

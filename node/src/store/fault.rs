@@ -1,11 +1,11 @@
-//! A store's fault: the first failed write or sync, which is remembered permanently.
+//! A store's fault: the first failed write or sync, which is remembered until the process exits.
 //!
 //! After a failed sync the kernel may have dropped the dirty pages, so a second sync can succeed without writing them.
 //! The only safe response is to stop, and to trust only what a new process reads back.
 //!
 //! Invariants:
-//! - Once raised, a fault never clears, and the first text is kept.
-//! - A failed sync counts as a raised fault, even if only [`sync`] has seen the failure.
+//! - Once raised, a fault never clears, and later faults do not replace its error message.
+//! - A sync failure recorded in the [`sync`] module counts as a fault, even if no store has reported it yet.
 
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -34,7 +34,7 @@ impl Fault {
         Self(Arc::new(Inner { text: OnceLock::new(), on_fault, listeners }))
     }
 
-    /// The first fault, if any. Also checks for failed syncs that have not been raised yet.
+    /// Returns the error message of the first fault, if any. A failed sync that no store has reported also counts.
     pub fn text(&self) -> Option<String> {
         if let Some(text) = self.0.text.get() {
             return Some(text.clone());
@@ -44,7 +44,7 @@ impl Fault {
         self.0.text.get().cloned()
     }
 
-    /// Fails if there was a fault. Call this before each acknowledgement.
+    /// Fails if any write or sync has failed. Call this before reporting a write as durable.
     pub fn check(&self) -> io::Result<()> {
         self.text().map_or(Ok(()), |text| Err(io::Error::other(text)))
     }

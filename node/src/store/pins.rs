@@ -1,7 +1,7 @@
-//! Tracks which states are still being read, so that the bodies they refer to are kept.
+//! Tracks which versions of the state are still being read, so that their object bodies stay on disk.
 //!
-//! A reader of bodies pins the index of its state. A body that is removed at some index is deleted only when no earlier
-//! index is pinned.
+//! Before it reads bodies, a reader pins the applied log index of the state that it uses. If the log entry at index N
+//! removes a body, the body stays on disk until no index below N is pinned.
 //!
 //! Invariant: only the currently published state can be pinned, and pinning takes the same lock as publishing. So once
 //! an index is published, no new pin has a lower index.
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The pins of one node; clones share them.
+/// The log indexes that this node's readers have pinned. Clones share the same set.
 #[derive(Clone, Debug, Default)]
 pub struct Pins(Arc<Inner>);
 
@@ -18,11 +18,11 @@ pub struct Pins(Arc<Inner>);
 struct Inner {
     /// The number of pins at each index.
     live: Mutex<BTreeMap<u64, usize>>,
-    /// The index of the state that readers get.
+    /// The applied log index of the state that new readers get.
     published: AtomicU64,
 }
 
-/// Keeps the bodies of one state until dropped.
+/// A guard: while it exists, the object bodies that one version of the state refers to stay on disk.
 #[derive(Debug)]
 pub struct Pin {
     pins: Pins,
@@ -30,7 +30,7 @@ pub struct Pin {
 }
 
 impl Pins {
-    /// Pins the published state, whose index is `index`.
+    /// Keeps the bodies of the currently published state on disk. `index` must be that state's applied log index.
     pub fn pin(&self, index: u64) -> Pin {
         *self.live().entry(index).or_default() += 1;
         Pin { pins: self.clone(), index }

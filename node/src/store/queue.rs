@@ -19,7 +19,6 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How long to wait for a thread to end after a fault.
 const HANG_MAX: Duration = Duration::from_secs(1);
 
-/// A queue of jobs of type `J`.
 pub(super) struct Queue<J> {
     inner: Mutex<Inner<J>>,
     /// Notified when there is something to take, or the queue is closed.
@@ -30,14 +29,14 @@ pub(super) struct Queue<J> {
 
 struct Inner<J> {
     jobs: VecDeque<J>,
-    /// Total size in bytes of the unfinished bounded jobs, including those that the writer has taken.
+    /// Total bytes of the unfinished jobs added by `push_bounded`, including those that the writer has taken.
     bytes: usize,
     closed: bool,
     /// Whether a queued job should wake the writer.
     urgent: bool,
     /// Whether the writer is waiting with a timeout, and so will soon check the queue without being woken.
     has_timer: bool,
-    /// Arrival time of the oldest urgent job in the queue.
+    /// Arrival time of the oldest queued job that is urgent, meaning that it wakes the writer.
     urgent_since: Option<Instant>,
     /// Arrival time of the oldest urgent job that the writer is working on.
     taken_since: Option<Instant>,
@@ -81,8 +80,8 @@ impl<J> Queue<J> {
         locked(&self.inner).add(job, 0, false)
     }
 
-    /// Adds a job, blocking until the unfinished jobs total less than `bytes_max` bytes. Wakes the writer only if the
-    /// writer has no timer, or if a quarter of `bytes_max` is queued.
+    /// Adds a job, blocking until the unfinished jobs total less than `bytes_max` bytes. Wakes the writer only if it
+    /// sleeps without a timeout, or if a quarter of `bytes_max` is queued.
     pub(super) fn push_bounded(&self, job: J, bytes: usize, bytes_max: usize) -> Result<(), J> {
         let mut inner = locked(&self.inner);
         while inner.bytes >= bytes_max && !inner.closed {
@@ -116,8 +115,8 @@ impl<J> Queue<J> {
         locked(&self.inner).full_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Takes all jobs once one is urgent, the queue is closed, or `timeout` has passed. Calling this marks the
-    /// previously taken jobs as finished.
+    /// Waits until an urgent job is queued, the queue is closed, or `timeout` has passed, and then takes all jobs.
+    /// Calling this marks the previously taken jobs as finished.
     pub(super) fn take(&self, timeout: Option<Duration>) -> Taken<J> {
         let mut inner = locked(&self.inner);
         inner.taken_since = None;
@@ -187,7 +186,7 @@ impl<J> Inner<J> {
     }
 }
 
-/// A thread of a store.
+/// A background thread of the log store or the state store.
 pub(super) struct Thread {
     handle: JoinHandle<()>,
     /// Disconnected when the thread ends.
@@ -195,7 +194,7 @@ pub(super) struct Thread {
 }
 
 impl Thread {
-    /// Spawns a thread. A panic in it raises a fault.
+    /// Spawns a thread. If it panics, the panic is reported through `fault`, which stops the node.
     pub(super) fn spawn(
         name: &str,
         fault: Fault,
@@ -222,7 +221,7 @@ impl Thread {
                 return;
             }
         }
-        // A panic has been raised as a fault already.
+        // Ignore the result: if the thread panicked, it has already reported that as a store fault.
         let _ = self.handle.join();
     }
 }

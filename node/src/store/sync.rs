@@ -9,7 +9,7 @@
 //! Invariants:
 //! - The first failed sync is recorded here for the whole process, whichever thread made it. The kernel reports a lost
 //!   page only once per open file, so a later sync would not see the failure.
-//! - [`prove`] refuses a binary in which the symbol resolves to another definition.
+//! - [`prove`] fails at startup if the linker chose another definition of `sync_file_range` than ours.
 //!
 //! This is the only file in the workspace with `unsafe` code.
 #![expect(unsafe_code, reason = "defines a libc symbol and calls libc without a wrapper")]
@@ -40,7 +40,7 @@ static FINISHED_MS: AtomicU64 = AtomicU64::new(0);
 /// The syscall number of sync_file_range(2), from the kernel's tables in `linux/arch/*/entry/syscalls`.
 #[cfg(target_arch = "x86_64")]
 const SYS_SYNC_FILE_RANGE: c_long = 277;
-/// The syscall number of sync_file_range(2) in the generic table.
+/// The syscall number of sync_file_range(2) in the kernel's generic table, which ARM64 and RISC-V use.
 #[cfg(any(target_arch = "aarch64", target_arch = "riscv64"))]
 const SYS_SYNC_FILE_RANGE: c_long = 84;
 
@@ -81,7 +81,7 @@ fn real_sync(fd: c_int) -> io::Result<()> {
     #[cfg(test)]
     inject::next()?;
     loop {
-        // SAFETY: fdatasync(2) takes an integer; a bad descriptor is an error, not a fault.
+        // SAFETY: fdatasync(2) takes an integer; a bad descriptor returns an error and touches no memory.
         if unsafe { fdatasync(fd) } == 0 {
             note_finished();
             return Ok(());
@@ -162,7 +162,7 @@ pub fn prove(dir: &Path) -> Result<(), StoreError> {
 /// Writes and flushes a new database; returns how many syncs the flush made.
 fn flush_scratch(path: &Path) -> io::Result<u64> {
     let config = sled::Config::new().path(path).segment_size(1 << 16).flush_every_ms(None);
-    // With its default cache size of 1 GiB, sled logs an error in a container that has less memory.
+    // Use a small cache. With the default of 1 GiB, sled logs an error in a container that has less memory.
     let db = config.cache_capacity(1 << 20).open().map_err(io::Error::from)?;
     let before = CALLS.load(Ordering::SeqCst);
     db.insert(b"proof", b"this row must be synced").map_err(io::Error::from)?;
@@ -220,7 +220,7 @@ pub(super) mod inject {
     const EIO: i32 = 5;
     static NEXT_FAILS: AtomicBool = AtomicBool::new(false);
 
-    /// Makes the next sync of this process fail. Call this function only in a separate process.
+    /// Makes the next sync fail. Call this only in a child process, because the failure affects the whole process.
     pub(in crate::store) fn fail_next() {
         NEXT_FAILS.store(true, Ordering::SeqCst);
     }
@@ -244,7 +244,7 @@ mod tests {
     const SOON: Duration = Duration::from_secs(60);
     const IN_CHILD: &str = "HOLDFAST_TEST_FAILING_SYNC";
 
-    /// A failed sync permanently affects the whole process, so each such test runs in a child process.
+    /// Runs a test's `body` in a child process, because a failed sync permanently affects the whole process.
     fn in_child(test: &str, body: impl FnOnce()) {
         if std::env::var_os(IN_CHILD).is_some() {
             return body();

@@ -21,7 +21,7 @@ const STEPS: u32 = 400;
 
 type RowMap = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
 
-/// A state for [`StateStore::rewrite`].
+/// An in-memory model of the state, which tests pass to [`StateStore::rewrite`].
 pub(super) struct Modelled {
     pub(super) index: u64,
     pub(super) rows: RowMap,
@@ -67,7 +67,7 @@ fn the_log_is_a_map_from_index_to_entry() {
         let mut random = StdRng::seed_from_u64(seed);
         let dir = tempfile::tempdir().expect("a directory");
         let mut data = open(dir.path());
-        // Keep the tail small, so that most reads go to the files.
+        // Keep the in-memory cache of log entries small, so that most reads go to the files.
         let tail_bytes_max = if seed % 2 == 0 { 0 } else { 2000 };
         let (mut log, _) = LogStore::open_with(&data, tail_bytes_max).expect("open");
         let mut model: BTreeMap<u64, Bytes> = BTreeMap::new();

@@ -6,7 +6,7 @@
 //! configured endpoints, and each node that hears the announcement passes it on. So the nodes find each other as long
 //! as there is one member that they can all find.
 //!
-//! Invariant: a node stops if it learns that it was removed, has lost data, or is in a replaced cluster.
+//! Invariant: a node stops if it learns that it was removed or has lost data, or that a new cluster replaced its own.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ use crate::runtime;
 /// Pause between two checks of the membership, and between two rounds of looking for the other nodes.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// An announcement that is due.
+/// What this node needs to know when it is time to announce its address to the cluster.
 pub(crate) struct News {
-    /// Whether the membership already has this node's endpoints, and only a leader is missing.
+    /// Whether the membership already has this node's endpoints, so that it announces only because it knows no leader.
     pub(crate) is_recorded: bool,
     /// Whether the node should stay a learner.
     pub(crate) learner_only: bool,
@@ -47,7 +47,7 @@ pub(crate) async fn news(node: &Node, client: &str, peer: &str) -> Result<News, 
         }
         let mut members = node.peers.roster().members();
         let recorded = members.remove(&own);
-        // Treat a missing row as recorded. A new node hears from the leader before it receives its own membership row.
+        // A missing membership row needs no announcement: a new node hears from the leader before that row arrives.
         let is_recorded = recorded
             .as_ref()
             .is_none_or(|member| member.client_endpoint == client && member.peer_endpoint == peer);

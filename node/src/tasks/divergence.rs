@@ -14,12 +14,12 @@ use crate::runtime;
 
 /// How often nodes compare digests.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
-/// Timeout for the answer of a nearby peer.
+/// Timeout for fetching a peer's digests, not counting network delay.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// The version of the digest's content and algorithm. Digests of different versions are not compared.
 pub(crate) const DIGEST_VERSION: u32 = 1;
 
-/// The result of a comparison for this node.
+/// What comparing digests with the voters shows about this node's state.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Agree,
@@ -29,7 +29,7 @@ enum Verdict {
     Wrong,
 }
 
-/// Compares digests periodically. Returns the evidence if this node's state is wrong.
+/// Compares digests periodically. Returns only if this node's state is wrong, with a description of the mismatch.
 pub(crate) async fn watch(node: Arc<Node>) -> String {
     loop {
         runtime::next_period(COMPARE_EVERY).await;

@@ -20,7 +20,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for one attempt to raise the level. After a timeout, the leader tries again.
 const RAISE_MAX: Duration = Duration::from_secs(5);
 
-/// Runs until the state is at the newest level that this release supports.
+/// Raises the feature level once all members support it. Ends when the state has this release's newest level.
 pub(crate) async fn raise(node: Arc<Node>) {
     let mut lead = node.lead.clone();
     let mut applied = node.applied.watch();
@@ -55,7 +55,7 @@ impl Node {
     pub(crate) async fn reach_newest_level(&self, deadline: Instant) {
         let mut applied = self.applied.watch();
         let newest = |_: &u64| self.applied.state().header().level >= level::KNOWN;
-        // After a timeout, the caller sees the old level.
+        // A timeout is not an error here: the caller then finds the state still at the old feature level.
         let _ = runtime::until(deadline, applied.wait_for(newest)).await;
     }
 }
@@ -68,7 +68,7 @@ async fn all_know(node: &Node, level: u32) -> bool {
 }
 
 async fn propose(node: &Node, to: u32) {
-    // This value is as random as the cluster id, and every node that proposes it computes the same value.
+    // `random` sets the first session id. A hash of the cluster id differs between clusters, but not between nodes.
     let random = blake3::hash(node.peers.own().cluster_id.as_bytes());
     let random = random.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     let proposed = node.proposer.propose(Request::raise(to, random));

@@ -40,7 +40,7 @@ const LOG_BYTES_MAX: u64 = 128 << 20;
 /// The byte limit for each of the log's two parts when disk space is low. Together, the parts fill one log file.
 const LOG_BYTES_MIN: u64 = 4 << 20;
 
-/// Runs until the node stops.
+/// Periodically triggers snapshots and purges old log entries, until the node stops.
 pub(crate) async fn watch(
     raft: Raft,
     log: LogStore,
@@ -99,7 +99,7 @@ fn durable(snapshot: Option<u64>, synced: u64) -> Option<u64> {
     snapshot.filter(|_| synced > 0).map(|snapshot| snapshot.min(synced))
 }
 
-/// The limits of one log.
+/// Computes when a snapshot is due and how far the log may be purged, from entry counts and sizes.
 struct Limits<F> {
     keep_entries: u64,
     /// Returns the total size in bytes of the entries in a range.
@@ -107,8 +107,8 @@ struct Limits<F> {
 }
 
 impl<F: Fn(Range<u64>) -> u64> Limits<F> {
-    /// The byte limit on this disk. The log's parts before and after the snapshot together take at most half of the
-    /// free space above the required minimum. So the log shrinks before disk space is low.
+    /// Returns the byte limit for each of the log's two parts, before and after the snapshot. Together they take at
+    /// most half of the free space above the required minimum, so the log shrinks before disk space is low.
     fn bytes_max(&self, disk: Space) -> u64 {
         let without_log = disk.free_bytes.saturating_add((self.bytes_in)(0..u64::MAX));
         (without_log.saturating_sub(disk.floor_bytes) / 4).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
@@ -119,8 +119,8 @@ impl<F: Fn(Range<u64>) -> u64> Limits<F> {
         (self.bytes_in)(snapshot.map_or(0, |snapshot| snapshot + 1)..u64::MAX) >= bytes_max
     }
 
-    /// The index up to which the log can be purged, given a snapshot; `None` if everything is kept. Entries after
-    /// `slowest` are never purged just because low disk space has reduced the byte limit.
+    /// Returns the index up to which the log can be purged; `None` if everything is kept. `slowest` is the slowest
+    /// follower's match index. Later entries are never purged just because low disk space has reduced `bytes_max`.
     fn purgeable(&self, snapshot: u64, bytes_max: u64, slowest: u64) -> Option<u64> {
         let beyond_entries = snapshot.checked_sub(self.keep_entries);
         let for_room = self.beyond(snapshot, bytes_max).map(|upto| upto.min(slowest));

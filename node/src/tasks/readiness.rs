@@ -20,7 +20,7 @@ use crate::request::node::Node;
 /// replaced.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// Which leader executes this node's calls.
+/// The status of a ready node, including the leader that executes its calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Ready {
     pub(crate) leader: u64,
@@ -51,7 +51,7 @@ pub(crate) enum NotReady {
     CatchingUp { applied: u64, committed: u64 },
     #[error("this node hears the leader, n{leader}, but cannot reach it: {cause}")]
     Unreachable { leader: u64, cause: String },
-    /// `holdfast status` recognises the first word of this message.
+    /// Keep the prefix "moved" in this message, because `holdfast status` matches on it.
     #[error("moved: {0}")]
     Moved(String),
     #[error("{0}")]

@@ -63,7 +63,7 @@ impl Guard {
     /// Checks a request's URI and headers.
     ///
     /// # Errors
-    /// If the request is addressed to an unknown host, or comes from a page of another origin.
+    /// Fails if the request is addressed to an unknown host, or comes from a page of another origin.
     pub fn check<B>(&self, request: &Request<B>) -> Result<(), Refused> {
         // A secured node skips the host check, because it requires a token that a web site does not have.
         let is_secured = self.security.as_ref().is_some_and(|security| security.is_secured());
@@ -98,10 +98,10 @@ impl Guard {
 }
 
 impl Refused {
-    /// The status of every refusal.
+    /// The HTTP status code for every request that the guard refuses.
     pub const STATUS: StatusCode = StatusCode::FORBIDDEN;
 
-    /// The refusal as plain text.
+    /// Builds a plain-text HTTP response with the error code, the cause and the help text.
     pub fn response(&self) -> Response {
         let Refused { code, cause, help } = self;
         let text = format!("error[{code}]: {cause}\n   help: {help}\n");
@@ -156,7 +156,7 @@ fn check_origin<B>(request: &Request<B>) -> Result<(), Refused> {
     })
 }
 
-/// Schemes are not compared, because a proxy may have terminated TLS.
+/// Whether `origin` has the host and port of `authority`. Ignores the scheme, as a proxy may have terminated TLS.
 fn is_origin_of(origin: &str, authority: &str) -> bool {
     let (origin, usual_port) = match origin.split_once("://") {
         Some(("http", origin)) => (origin, 80),
@@ -167,7 +167,7 @@ fn is_origin_of(origin: &str, authority: &str) -> bool {
     parts(origin).is_some_and(|origin| Some(origin) == parts(authority))
 }
 
-/// A header that is not ASCII matches no host and no origin.
+/// Returns a header value as text. A non-ASCII value becomes "?", which matches no host and no origin.
 fn text(value: &HeaderValue) -> &str {
     value.to_str().unwrap_or("?")
 }

@@ -1,4 +1,4 @@
-//! What a directory remembers across restarts: its own boots, and those of other nodes.
+//! Tests what a data directory remembers across restarts: the starts of its own node, and those of other nodes.
 
 use std::fs;
 use std::path::Path;

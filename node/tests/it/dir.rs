@@ -21,7 +21,7 @@ fn identity() -> Identity {
     }
 }
 
-/// Creates the directory `to` if it is missing.
+/// Copies the named files from `from` to `to`, creating the directory `to` if it is missing.
 fn copy_files(from: &Path, to: &Path, names: &[&str]) {
     fs::create_dir_all(to).expect("create");
     for name in names {
@@ -75,7 +75,7 @@ fn a_copy_is_refused_unless_the_operator_says_that_it_was_moved() {
     drop(dir);
     open(&copy).expect("open").check_place(false).expect("after a restart too");
 
-    // Renaming is not copying.
+    // A renamed directory must not be mistaken for a copy.
     fs::rename(&copy, temp.path().join("renamed")).expect("rename");
     open(&temp.path().join("renamed")).expect("open").check_place(false).expect("the same place");
 }
@@ -101,7 +101,7 @@ const RELEASED: &str = "holdfast identity 1\nborn 1797613775251137518\n\
     cluster 01a28a2169a570e78d408de3d86a07a6\ndevice 65024\nincarnation 823081186941303039\n\
     inode 10012090\nnode 1\ncrc 0ff5e848\n";
 
-// N1: devices are numbered in the order in which they are detected, or at each mount.
+// N1: device numbers can change, because they are assigned in detection order or at each mount.
 #[test]
 fn a_released_directory_opens_also_under_another_device_number() {
     let temp = tempfile::tempdir().expect("a directory");
@@ -124,7 +124,7 @@ fn a_released_directory_opens_also_under_another_device_number() {
     fs::write(&file, with_checksum(&rebooted)).expect("write");
     let dir = open(temp.path()).expect("open");
     dir.check_place(false).expect("the same directory");
-    // Commit ea948bb also compares the device number, and that release must still be able to start.
+    // IDENTITY must still record the device number, because the old release (commit ea948bb) checks it at startup.
     let written = fs::read_to_string(&file).expect("read");
     let here = here.replace("device 65024", &format!("device {}", metadata.dev()));
     for line in here.lines().filter(|line| !line.starts_with("crc")) {

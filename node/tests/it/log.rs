@@ -27,7 +27,7 @@ fn read_all(log: &LogStore) -> Vec<(u64, Bytes)> {
     log.read(0..u64::MAX, u64::MAX).expect("read")
 }
 
-/// Regression test: bytes were counted from the start of the process, so restarts let the log outgrow its limit.
+/// Regression test: only bytes written since startup were counted, so restarts let the log outgrow its size limit.
 // G9
 #[test]
 fn the_bytes_of_entries_are_known_across_files_and_restarts() {

@@ -14,7 +14,7 @@ use holdfast_node::store::{DataDir, DirError, Done};
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// Runs a call and waits for its answer.
+/// Starts a store operation, and blocks until its `Done` callback reports the result.
 fn wait(call: impl FnOnce(Done)) -> io::Result<()> {
     let (send, receive) = mpsc::channel();
     call(Box::new(move |answer| drop(send.send(answer))));

@@ -230,7 +230,7 @@ fn a_body_that_is_removed_before_its_state_is_published_stays() {
     write_bodies(&state, vec![comes(1)], 1);
     state.write(vec![], vec![goes(1)], header(2), 2).expect("write");
     wait(|done| state.sync(done)).expect("sync");
-    // A reader can still get the previous state.
+    // The state at index 2 is not published yet, so a reader can still pin index 1 and read its bodies.
     let pin = state.pins().pin(1);
     state.pins().publish(2);
     assert_readable(&state, 1);
@@ -338,7 +338,7 @@ fn a_snapshot_that_breaks_off_changes_nothing() {
     assert_eq!(rows, [header(6), row("more", b"row"), row("old", b"row")]);
 }
 
-/// A closed directory with the old state, and one with the state after an install.
+/// Returns two closed data directories: one from before a snapshot install, and one from after it.
 fn before_and_after() -> (tempfile::TempDir, tempfile::TempDir) {
     let temp = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     for (temp, installs) in temp.iter().zip([false, true]) {

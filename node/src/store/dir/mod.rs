@@ -1,4 +1,4 @@
-//! The data directory: its lock, and the small files that record its owner and its contents.
+//! The data directory: its lock, and the small files that record which node it belongs to and what it contains.
 
 mod accepted;
 mod ballast;

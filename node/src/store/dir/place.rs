@@ -11,9 +11,9 @@
 //! Invariants:
 //! - Device numbers are never compared. They depend on the order in which disks are detected, and btrfs and overlayfs
 //!   assign them at each mount.
-//! - If no property can be compared, two places count as the same.
+//! - If the file system offers none of the three properties, two `Place` values count as the same file.
 //!
-//! Not detected: snapshots and clones of a whole disk, in which all of these are identical.
+//! A snapshot or clone of a whole disk is not detected as a copy, because it keeps all three properties.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -42,13 +42,13 @@ pub struct Place {
 }
 
 impl Place {
-    /// The place of the file or directory at `path`.
+    /// Reads the on-disk identity of the file or directory at `path`.
     pub(crate) fn of(path: &Path) -> io::Result<Place> {
         let volume = if has_type(path, &[BTRFS])? { rustix::fs::statvfs(path)?.f_fsid } else { 0 };
         Ok(Place { volume, ..Place::from(&fs::metadata(path)?) })
     }
 
-    /// Whether `found`, the current place of `path`, matches `self`.
+    /// Whether `path` is still the file recorded in `self`, not a copy. `found` is the current `Place` of `path`.
     pub(crate) fn is_same(&self, found: &Place, path: &Path) -> io::Result<bool> {
         Ok(self.matches(found, has_type(path, &KEEP_INODES)?))
     }
@@ -79,7 +79,7 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// Whether the file at `path` still has the place that was recorded when it was written. True if no place was recorded.
+/// Whether `path` is the original file, not a copy, judged by its recorded identity `written`. True if that is `None`.
 pub(crate) fn is_in_place(written: Option<Place>, path: &Path) -> io::Result<bool> {
     written.map_or(Ok(true), |written| written.is_same(&Place::of(path)?, path))
 }

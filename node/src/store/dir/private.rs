@@ -1,10 +1,10 @@
 //! Keeps other users out of a data directory, because the log and the state contain all data and the CA's key.
 //!
-//! The root of a volume often belongs to another user, so the node cannot restrict it. Instead, each file and directory
-//! below it is private. The program also sets its umask, which covers the files that sled creates.
+//! The data directory may be the root of a volume that another user owns, and then the node cannot chmod it. So each
+//! file and directory inside it is made private. The program's umask does the same for the files that sled creates.
 //!
-//! Invariant: only files that a node has written are changed, and symlinks are not followed. `admin.credential` is left
-//! alone, because it was always private and the operator may have shared it.
+//! Invariant: permissions change only on files that a node has written, and symlinks are not followed.
+//! `admin.credential` is left alone: it was always created private, so wider permissions are the operator's choice.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, Permissions};
@@ -20,7 +20,7 @@ const OTHERS: u32 = 0o077;
 const FILES: [&str; 9] =
     ["CURRENT", "EVENTS", "HEARD", "IDENTITY", "INIT", "LIFE", "LOCK", "TRUST", "ballast"];
 
-/// Whether a node writes a file or directory with this name. A crash may leave the `.new` version of a small file.
+/// Whether `name` is one of a node's own files or directories, including a temporary `.new` file left by a crash.
 pub(crate) fn is_of_node(name: &OsStr) -> bool {
     let name = name.to_str().unwrap_or_default();
     FILES.contains(&name.strip_suffix(".new").unwrap_or(name)) || is_database(name)

@@ -10,8 +10,8 @@
 //! The first line has the magic, name and version. Then come `key value` lines. The last line has the CRC-32 of all
 //! earlier lines. The format is text so that an operator can read it.
 //!
-//! A file may also record its own place (inode and birth time), so that copies of the file can be detected. Such a file
-//! is first created, then inspected for its place, and then written.
+//! A file may also record its own inode and birth time (its `Place`), so that copies of the file can be detected. The
+//! node creates such a file empty, reads these two values, and then writes the contents.
 //!
 //! Invariant: a file is replaced atomically (written under a temporary name, synced, renamed, directory synced), so a
 //! crash leaves either the old or the new file. Only EVENTS skips the syncs.
@@ -56,7 +56,7 @@ impl Record {
         Self { version, fields }
     }
 
-    /// Reads the record `name` from `path`; `None` if there is no file.
+    /// Reads the file at `path`, whose first line must give `name` as its kind; `None` if there is no file.
     pub(crate) fn read(path: &Path, name: &'static str) -> Result<Option<Self>, RecordError> {
         match fs::read(path) {
             Ok(bytes) => Self::parse(&String::from_utf8_lossy(&bytes), name).map(Some),
@@ -94,7 +94,7 @@ impl Record {
         fs::rename(aside, path)
     }
 
-    /// Durably replaces `path` with a file that records its own place, and returns that place.
+    /// Durably replaces `path` with a file that also records its own inode and birth time, and returns those.
     pub(crate) fn write_with_place(mut self, path: &Path, name: &'static str) -> io::Result<Place> {
         let aside = path.with_extension("new");
         let file = create(&aside)?;
@@ -112,7 +112,7 @@ impl Record {
         sync::parent(path)
     }
 
-    /// The place recorded by [`Record::write_with_place`]; `None` if another method wrote the file.
+    /// The file identity recorded by [`Record::write_with_place`]; `None` if another method wrote the file.
     pub(crate) fn place(&self) -> Result<Option<Place>, RecordError> {
         if !self.fields.contains_key("file_inode") {
             return Ok(None);

@@ -1,5 +1,5 @@
-//! TRUST: the security settings that a node needs before it contacts another node. Directories from commit ea948bb do
-//! not have this file.
+//! The file TRUST: the security settings that a node needs before it contacts another node. Data directories written by
+//! the old release (commit ea948bb) do not have this file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -9,7 +9,7 @@ use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};
 use super::record::{Record, RecordError};
 
-/// The current format, dated 2026-12.
+/// The current format version of the file TRUST, introduced in December 2026.
 const FORMAT: u32 = 1;
 pub(crate) const NAME: &str = "TRUST";
 
@@ -40,7 +40,6 @@ impl Network {
     }
 }
 
-/// The contents of TRUST.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct TrustFile {
     pub(crate) network: Network,
@@ -48,7 +47,7 @@ pub(crate) struct TrustFile {
     pub(crate) key: Vec<u8>,
     /// Whether the node still has to write an admin credential.
     pub(crate) owes_admin: bool,
-    /// The fingerprints of the members when this node joined, by node id.
+    /// The key fingerprint of each node that was a member when this node joined, by node id.
     pub(crate) members: BTreeMap<u64, String>,
 }
 
@@ -66,7 +65,7 @@ impl DataDir {
     /// Replaces TRUST durably. Blocks for two syncs.
     pub(crate) fn write_trust(&self, trust: &TrustFile) -> Result<(), DirError> {
         if trust.network == Network::Secured {
-            // The root of a container's volume often belongs to another user. The files in it are private anyway.
+            // Failure is tolerated: another user often owns a container's volume, and our files in it are private.
             if let Err(error) = fs::set_permissions(self.path(), Permissions::from_mode(0o700)) {
                 tracing::debug!("cannot make the data directory private: {error}");
             }

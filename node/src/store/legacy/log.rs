@@ -39,7 +39,7 @@ pub(super) fn take_over(dir: &DataDir, applied_index: u64) -> Result<(), StoreEr
     if purged.is_some() && log.start != from {
         return Err(old.incomplete(&format!("log entry {from} is missing")));
     }
-    // After a crash, a state from a snapshot may be ahead of the log.
+    // A state installed from a snapshot may be ahead of the log after a crash, without any entry being lost.
     let came_in_snapshot = dir.layout().generation > 1;
     if applied_index >= log.end.max(1) && !came_in_snapshot {
         let end = log.end;
@@ -95,7 +95,7 @@ impl OldLog {
         value.map(Some).map_err(|error| error.at(&self.path))
     }
 
-    /// The index up to which the log was purged, and the position stored with it.
+    /// Reads the index of the last purged entry, and that entry's encoded Raft log id.
     fn purged(&self) -> Result<Option<(u64, Vec<u8>)>, StoreError> {
         let Some(mark) = self.meta(PURGED)? else { return Ok(None) };
         let (index, position) =
@@ -106,8 +106,8 @@ impl OldLog {
         Ok(Some((u64::from_be_bytes(*index), position.to_vec())))
     }
 
-    /// The indexes of the log's entries, starting at `from`. If an entry has parts but no head, a crash interrupted the
-    /// write of that entry.
+    /// Returns the index range of the log's entries, starting at `from`. An entry is stored as a head row and further
+    /// part rows. If its head row is missing, a crash interrupted the write of that entry.
     fn range(&self, from: u64) -> Result<Range<u64>, StoreError> {
         let rows = self.db.range(&entry_key(from, 0), &[ENTRIES + 1]);
         let mut heads = rows.filter_map(|row| match row {
@@ -161,7 +161,7 @@ fn entry_of(key: &[u8]) -> Option<(u64, u16)> {
     Some((u64::from_be_bytes(*index), u16::from_be_bytes(part.try_into().ok()?)))
 }
 
-/// The head of an entry that is in a file.
+/// The database row that points to a large entry stored in a separate file.
 struct InFile {
     crc: u32,
     bytes: u64,
@@ -169,7 +169,7 @@ struct InFile {
 }
 
 impl InFile {
-    /// The first byte of this kind of head. Other heads store their format version in that byte.
+    /// The first byte of such a pointer row. Entries stored inside the database have their format version there.
     const VERSION: u8 = 2;
     const BYTES: usize = 1 + 4 + 8 + 8;
 
@@ -227,7 +227,7 @@ mod tests {
             db.insert(key, &rows::cut(value).head).expect("insert");
         }
         (0..100).for_each(|index| db.remove(&entry_key(index, 0)).expect("remove"));
-        // A part whose head was not written before a crash.
+        // Simulate a crash while entry 1000 was being written: one of its parts exists, but its head row does not.
         db.insert(&entry_key(1000, 1), b"a part").expect("insert");
         db.sync().expect("sync");
         let layout = Layout { log: LogFormat::Sled, generation: 0, is_legacy: true };
@@ -256,13 +256,13 @@ mod tests {
     fn a_log_of_the_first_release_is_taken_over_whatever_crash_comes_between() {
         let temp = tempfile::tempdir().expect("a directory");
         make(temp.path());
-        // Create half of a new log, which CURRENT does not name yet.
+        // Simulate a crash during migration: the new log is half written, and the file CURRENT does not name it yet.
         drop(
             Tip::create(&temp.path().join("raft-log"), open(temp.path()).fault().clone())
                 .expect("create"),
         );
         assert_whole(temp.path());
-        // The old log has not been removed yet.
+        // Simulate a crash after the migration, but before the old log was removed.
         fs::create_dir(temp.path().join("log")).expect("create");
         assert_whole(temp.path());
     }

@@ -5,8 +5,8 @@
 //! | 1 | ea948bb | `log`, checked by `pages` | `sled_rows` | a database in `state-<n>/bodies/` |
 //! | 2 | 1cde42b | as today | `row_files` | the same |
 //!
-//! Invariant: the new state and log are complete and on disk before one write of CURRENT names both. Until then,
-//! the older release can still use the directory.
+//! Invariant: the new state and log are complete and durable before one atomic write of the file CURRENT switches to
+//! both. Until then, the older release can still use the directory.
 
 mod log;
 mod pages;
@@ -28,10 +28,10 @@ use super::state::building::Building;
 use super::state::damage;
 use super::{DataDir, Row, StoreError};
 
-/// Space for the first files of the new database and log.
+/// Disk space that even an empty migration needs, for the initial files of the new database and log.
 const ROOM_BYTES_MIN: u64 = 24 << 20;
 
-/// The rows of an older format.
+/// The state as read from a directory in an older format.
 #[derive(Default)]
 struct Old {
     /// A removed row has the value `None`.
@@ -62,15 +62,15 @@ pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
     dir.remove_leftovers().map_err(StoreError::io("remove the old format from", dir.path()))
 }
 
-/// Checks a generation's digest and copies the state to the next generation. Also returns the applied index.
+/// Verifies the digest of state database `number` and copies it to `number + 1`. Also returns the applied index.
 fn copy_state(dir: &DataDir, number: u64) -> Result<(Building, u64), StoreError> {
     let (path, to) = (dir.state_path(number), dir.state_path(number + 1));
     let begin = || Building::begin(dir, number + 1, Box::new(|| Ok(())));
     if number == 0 {
         return Ok((begin().map_err(StoreError::io("write", &to))?, 0));
     }
-    // Prefer the row files only if the log was migrated too. The second release wrote the row files first, and the
-    // first release could keep changing the sled rows until the log was migrated.
+    // If both formats exist, use the row files only if the log was migrated too. The second release migrated the rows
+    // before the log. If it stopped in between, the first release could run again and change the rows in sled.
     let has_files = dir.layout().log == LogFormat::Files && row_files::are_in(&path);
     let old = if sled_rows::are_in(&path) && !has_files {
         sled_rows::read(&path, dir.fault().clone())?
@@ -99,7 +99,7 @@ fn named_bodies(rows: impl Iterator<Item = Row>) -> Result<Vec<Hash>, holdfast_m
     objects::chunks(&state).map(|chunk| Ok(chunk?.0.0)).collect()
 }
 
-/// Refuses a migration that may not fit on the disk. Opens nothing.
+/// Fails if the migrated copy may not fit on the disk. Looks only at file sizes, without opening any database.
 fn check_room(dir: &DataDir) -> Result<(), StoreError> {
     let (state, log) = (dir.state_path(dir.layout().generation), dir.old_log_path());
     // In sled, rows take up to three times their size. Large bodies are hard-linked, not copied.

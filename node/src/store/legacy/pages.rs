@@ -1,4 +1,4 @@
-//! Checks the file of a sled 0.34.7 database, message by message.
+//! Checks the file of a sled 0.34.7 database for damage, by reading each record (a "message" in sled's terms).
 //!
 //! sled stops at the first unreadable message and assumes that a crash happened there. So one flipped bit silently
 //! discards all later writes. This check refuses the file if there is evidence that the unreadable message had reached
@@ -21,7 +21,6 @@ use std::path::Path;
 
 use crate::store::StoreError;
 
-/// The bytes before the first message of a segment.
 const SEGMENT_HEADER_BYTES: usize = 20;
 /// No message begins within this many bytes of a segment's end.
 const RED_ZONE_BYTES: usize = 32;
@@ -30,7 +29,7 @@ const CAP: u8 = 2;
 /// The highest message kind.
 const KIND_MAX: u8 = 11;
 
-/// Refuses a file that sled would read only in part.
+/// Fails if sled would stop at damage in this file and silently discard the later writes.
 pub(super) fn check(path: &Path, segment_bytes: usize) -> Result<(), StoreError> {
     let found = damage(path, segment_bytes).map_err(StoreError::io("read", path))?;
     let Some(Damage { at, what, was_on_disk }) = found else { return Ok(()) };
@@ -74,7 +73,7 @@ fn damage(path: &Path, segment_bytes: usize) -> io::Result<Option<Damage>> {
 struct Damage {
     at: usize,
     what: &'static str,
-    /// Whether a segment header shows that the log had reached the disk beyond the damaged position.
+    /// Whether a segment header proves that the damaged bytes had been synced, which rules out a torn write.
     was_on_disk: bool,
 }
 
@@ -283,7 +282,7 @@ mod tests {
         assert_eq!(again.db.len(), 10);
     }
 
-    // The first release would truncate the log at the damage, and lose acknowledged writes.
+    // The error must not advise running the first release, which would drop acknowledged writes after the damage.
     #[test]
     fn damage_that_no_crash_explains_does_not_advise_the_first_release() {
         let log = Log::new();

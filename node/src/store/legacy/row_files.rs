@@ -20,16 +20,16 @@ use crate::store::StoreError;
 const START: [u8; 8] = *b"hfrows\x00\x01";
 /// The size of a record's head: the CRC-32 of the rest, the length of the changes, and the applied index.
 const HEAD_BYTES: usize = 4 + 4 + 8;
-/// Replaces the applied index in all but the last record of a checkpoint.
+/// Marker in the applied index field, meaning that the checkpoint continues in the next record.
 const GOES_ON: u64 = u64::MAX;
 const REMOVED: u32 = u32::MAX;
 const ROW: u8 = 0;
 const BODY: u8 = 1;
-/// The highest change kind. The kinds above `BODY` say that a body may be removed or is in a file. They are ignored,
-/// because the rows contain the same information.
+/// The highest valid tag of a change. Tags above `BODY` mark an object body as removable or as stored in a file. The
+/// reader skips those changes, because the rows contain the same information.
 const KIND_MAX: u8 = 3;
 
-/// Whether the directory of a state has row files.
+/// Whether the state directory `path` stores its rows in the files `base` and `changes`.
 pub(super) fn are_in(path: &Path) -> bool {
     path.join("base").exists()
 }
@@ -40,7 +40,8 @@ pub(super) fn read(path: &Path) -> Result<Old, StoreError> {
         let cause = "not all of it can be read".to_owned();
         return Err(StoreError::Corrupt { path: path.join("base"), cause });
     };
-    // After a crash, `changes` may begin before `base`. If `changes` is also damaged, it may end before `base` too.
+    // Ignore `changes` if it ends before `base`. A crash can leave older checkpoints in it, and damage can cut it
+    // short.
     if let (Some(mut newer), _) = read_file(&path.join("changes"))?
         && newer.applied_index >= old.applied_index
     {
@@ -100,7 +101,7 @@ fn read_record(reader: &mut io::Take<impl Read>) -> io::Result<Option<(u64, Vec<
 }
 
 impl Old {
-    /// Adds encoded changes whose checksum has been verified.
+    /// Decodes `changes` and applies them to this state. The caller has verified their checksum.
     pub(super) fn add(&mut self, mut changes: &[u8]) -> io::Result<()> {
         while !changes.is_empty() {
             changes = self
@@ -110,7 +111,7 @@ impl Old {
         Ok(())
     }
 
-    /// Adds the first change and returns the rest.
+    /// Applies the first change in `changes`, and returns the remaining bytes; `None` if the change is malformed.
     fn add_first<'a>(&mut self, changes: &'a [u8]) -> Option<&'a [u8]> {
         let (&[kind, k0, k1, k2, k3, v0, v1, v2, v3], rest) = changes.split_first_chunk()?;
         let (key, rest) = rest.split_at_checked(u32::from_le_bytes([k0, k1, k2, k3]) as usize)?;
@@ -151,7 +152,7 @@ pub(super) mod tests {
         [&crc32fast::hash(&rest).to_le_bytes()[..], &rest].concat()
     }
 
-    /// The applied index, the values in key order, and the number of bodies.
+    /// Writes both files and reads them back. Returns the applied index, the values in key order, and the body count.
     fn found(base: &[u8], changes: &[u8]) -> Result<(u64, Vec<u8>, usize), StoreError> {
         let temp = tempfile::tempdir().expect("a directory");
         std::fs::write(temp.path().join("base"), base).expect("write");

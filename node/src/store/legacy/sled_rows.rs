@@ -151,7 +151,7 @@ mod tests {
             fs::write(path.join(REDO), &file).expect("write");
             let db = Db::open(&path, SIZES, fault()).expect("open");
             put(&db, &next[..changed]);
-            // One row is also half replaced.
+            // The simulated crash also leaves row 2 with only one of its parts rewritten.
             db.insert(&part_key(&[2], 1), b"new").expect("insert");
             drop(db);
             assert_read(&path, &next, 8, 1);

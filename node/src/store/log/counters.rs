@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// The durations and sizes of syncs. Clones share the numbers.
+/// How long each sync of the log took, and how many entries it covered. Clones share the histograms.
 #[derive(Clone, Debug)]
 pub struct GroupCommits {
     /// The duration of each sync, in seconds.
@@ -35,7 +35,7 @@ impl GroupCommits {
         self.sync_seconds.observe(took.as_secs_f64());
         // The cast is exact, because a group never has 2^53 entries.
         self.sync_entries.observe(entries as f64);
-        // Only the log's writer calls this method. The newest sync has a weight of 1/16 in the average.
+        // Load and store cannot race: only the writer thread calls this. The newest sync weighs 1/16 in the average.
         let mean = self.recent().map_or(took, |mean| (mean * 15 + took) / 16);
         self.recent_ns.store(u64::try_from(mean.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }

@@ -82,7 +82,7 @@ impl Run {
         Self { random, temp, tip, content: Content::default() }
     }
 
-    /// A random group of records that may be written next.
+    /// Generates a random batch of records that validly continues the log.
     fn group(&mut self) -> Vec<Record> {
         let mut log = self.content.summary.log.clone();
         let random = &mut self.random;
@@ -108,7 +108,7 @@ impl Run {
         (0..count).map(&mut record).collect()
     }
 
-    /// Writes a group and syncs it.
+    /// Writes a random batch of records to the log and syncs it.
     fn step(&mut self) {
         let group = self.group();
         self.tip.write(&group).expect("write");
@@ -198,13 +198,13 @@ fn after_a_power_cut_all_that_was_synced_is_there() {
     }
 }
 
-/// The offset after the last non-zero byte before the block of the sync marker.
+/// Returns where the records in `file` end: after its last non-zero byte, ignoring the final sync marker block.
 fn records_end(file: &[u8]) -> usize {
     let records = &file[..file.len().saturating_sub(MARK_BLOCK_BYTES as usize)];
     records.iter().rposition(|byte| *byte != 0).map_or(file.len(), |last| last + 1)
 }
 
-/// Regression test: a zeroed last block lost the records of ten syncs, and the log still opened.
+/// Regression test: when a file's last block was zeroed, the log opened without error, but had lost ten synced writes.
 // N9
 #[test]
 fn after_a_power_cut_a_zeroed_block_hides_no_more_than_the_last_sync() {
@@ -245,7 +245,7 @@ fn a_file_with_records_in_its_last_block_is_continued_in_the_next() {
     (0..3).for_each(|_| run.step());
     let mut old = image(run.temp.path());
     let (_, last) = old.iter_mut().rfind(|(name, _)| *name != MARK).expect("a file");
-    // This is how commit 1cde42b leaves a nearly full file.
+    // Imitate a nearly full log file as the older release (commit 1cde42b) wrote it.
     last.truncate(records_end(last) + 200);
     let (temp, mut tip) = open(&old).expect("open");
     let next = Record { kind: Kind::Vote, index: 0, payload: "next".into() };
@@ -260,7 +260,7 @@ fn damage(random: &mut StdRng, image: &mut Image) -> String {
     let names: Vec<String> = image.keys().cloned().collect();
     let name = names[random.random_range(0..names.len())].clone();
     let bytes = image.get_mut(&name).expect("it is listed");
-    // Only rarely hit the zeros between the last record and the sync marker.
+    // Usually damage the records. Only one time in ten may the damage fall in the unused space after them.
     let used = if random.random_ratio(1, 10) { bytes.len() } else { records_end(bytes) };
     let at = random.random_range(0..used);
     let what = match random.random_range(0..8) {
@@ -285,7 +285,7 @@ fn damage(random: &mut StdRng, image: &mut Image) -> String {
     format!("{name} {what} at byte {at}")
 }
 
-// N1: the sync marker exists, because the log is idle or its process was killed with kill -9.
+// N1. The test assumes that the sync marker is on disk, as it is when the log was idle or killed with kill -9.
 #[test]
 fn a_damaged_log_is_whole_or_refused() {
     let mut refused = 0;

@@ -1,7 +1,7 @@
 //! The log's files, and an index of the entries in them.
 //!
 //! The files are numbered in order, and only the last one is written to. The first file is removed once all its entries
-//! are purged. The removed file's other records are not needed, because the next file begins with a summary of them
+//! are purged. Its other records, such as the vote, are not lost, because the next file begins with a summary of them
 //! (see `summary`).
 
 use std::collections::VecDeque;
@@ -38,7 +38,7 @@ pub(super) struct Index(VecDeque<Indexed>);
 struct Indexed {
     number: u64,
     file: Arc<File>,
-    /// The index of the first entry, if there is one.
+    /// The log index of this file's first entry; meaningless if the file has no entries.
     first: u64,
     /// The start offset of each entry.
     offsets: Vec<u32>,
@@ -116,12 +116,12 @@ impl Files {
 }
 
 impl Index {
-    /// Starts indexing a new file, which holds the next entries.
+    /// Adds an empty log file to the index. Entries appended from now on go to that file.
     pub(super) fn begin(&mut self, number: u64, file: Arc<File>) {
         self.0.push_back(Indexed { number, file, first: 0, offsets: Vec::new(), bytes: 0 });
     }
 
-    /// Indexes a record with `payload` bytes of payload.
+    /// Updates the index for the record at `spot`, whose payload is `payload` bytes long.
     pub(super) fn add(&mut self, kind: Kind, index: u64, spot: Spot, payload: usize) {
         match kind {
             Kind::Entry => {
@@ -139,7 +139,7 @@ impl Index {
                     file.offsets.truncate(usize::try_from(left).unwrap_or(usize::MAX));
                 }
             }
-            // Clear fully purged files: after a purge beyond the log's end, the next index is not consecutive.
+            // Forget the entries of fully purged files. After a purge past the log's end, new entries skip indexes.
             Kind::Purged => {
                 for file in self.0.iter_mut().filter(|file| file.end() <= index + 1) {
                     file.offsets.clear();
@@ -149,7 +149,7 @@ impl Index {
         }
     }
 
-    /// Whether all entries in `log` are indexed.
+    /// Whether the file position of every entry in the index range `log` is known.
     pub(super) fn has(&self, log: &Range<u64>) -> bool {
         let mut next = log.end;
         for file in self.0.iter().rev().filter(|file| !file.offsets.is_empty()) {
@@ -175,7 +175,7 @@ impl Index {
         Some((file.file.clone(), Spot { file: file.number, offset: file.offsets[nth] }))
     }
 
-    /// Drops the leading files that have only entries before `first`, and returns their numbers.
+    /// Removes the oldest files from the index while all their entries precede `first`. Returns their file numbers.
     fn take_before(&mut self, first: u64) -> Vec<u64> {
         let mut taken = Vec::new();
         while self.0.len() > 1 && self.0.front().is_some_and(|file| file.end() <= first) {
@@ -202,7 +202,7 @@ pub(super) fn file_path(path: &Path, number: u64) -> PathBuf {
     path.join(format!("{number:016x}.log"))
 }
 
-/// The numbers of the files in `path`, in order.
+/// Lists the sequence numbers of the log files in the directory `path`, in ascending order.
 pub(super) fn numbers(path: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(path)? {

@@ -41,8 +41,8 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::store) struct Record {
     pub(in crate::store) kind: Kind,
-    /// The index of an entry, a purge or a truncation. In the first record of a file, this field holds the end offset
-    /// of the previous file instead.
+    /// The log index of the entry, or the index at which the log is purged or truncated. In the first record of a file,
+    /// this field holds the end offset of the previous file instead.
     pub(in crate::store) index: u64,
     pub(in crate::store) payload: Bytes,
 }
@@ -55,7 +55,6 @@ pub(super) struct Spot {
     pub(super) offset: u32,
 }
 
-/// The header of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     /// The checksum of the header.
@@ -103,7 +102,7 @@ impl Header {
         bytes
     }
 
-    /// Parses the header at the start of `bytes`, if it is valid for `spot`.
+    /// Parses the header at the start of `bytes`; `None` unless it is intact and was written at file position `spot`.
     pub(super) fn parse(bytes: &[u8], spot: Spot) -> Option<Self> {
         let bytes = bytes.first_chunk::<HEADER_BYTES>()?;
         let kind = Kind::of(bytes[20])?;
@@ -127,7 +126,7 @@ impl Header {
         self.bytes as usize
     }
 
-    /// Whether `payload` matches this header.
+    /// Whether `payload` has the length and checksum that this header records.
     pub(super) fn has(&self, payload: &[u8]) -> bool {
         payload.len() == self.payload_bytes() && crc32fast::hash(payload) == self.payload_crc
     }
@@ -163,7 +162,7 @@ mod tests {
         bytes
     }
 
-    // N7: these bytes are frozen, because existing directories contain them.
+    // N7: this encoding must never change, because existing data directories contain it.
     #[test]
     fn a_record_has_these_bytes() {
         let hex: String = frame().iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,7 +1,7 @@
 //! The Raft log on disk: the vote and the entries.
 //!
-//! Callers queue jobs and return. One thread takes all queued jobs, writes them, syncs *once* and calls all their
-//! callbacks (group commit).
+//! Callers queue their writes as jobs and return at once. One writer thread takes all queued jobs, writes them, syncs
+//! *once* and calls each job's `done` callback (group commit).
 //!
 //! Invariants:
 //! - `done` is called with success only after a sync that began after the job was written.
@@ -9,8 +9,8 @@
 //! - Entries passed to [`LogStore::append`] are readable immediately, before they are durable.
 //! - Opening fails if any synced data is missing.
 //!
-//! `tip` writes records (`frame`) to the last of the `files`, `replay` reads them when the log is opened, and `tail`
-//! keeps the newest entries in memory.
+//! Submodules: `frame` encodes records, `files` indexes the log files, `tip` appends to the last file, `replay` reads
+//! the files when the log is opened, and `tail` keeps the newest entries in memory.
 
 pub(crate) mod counters;
 #[cfg(test)]
@@ -43,7 +43,7 @@ use super::{DataDir, Done, GroupCommits, StoreError, locked};
 
 /// Maximum entry size: 60 MiB, far above any limit of the upper layers.
 const ENTRY_BYTES_MAX: usize = 60 << 20;
-/// How much of the log is loaded into memory at startup, for followers that lag slightly.
+/// Bytes of the newest entries loaded at startup, so that slightly lagging followers are served from memory.
 const PRELOAD_BYTES_MAX: usize = 4 << 20;
 
 /// What the log held when it was opened.
@@ -53,7 +53,7 @@ pub struct LogStart {
     pub vote: Option<Vec<u8>>,
     /// The commit position last written to disk. It may be older than the last one passed to `save_committed`.
     pub committed: Option<Vec<u8>>,
-    /// The position last passed to [`LogStore::purge_to`].
+    /// The encoded log id of the last purged entry, as passed to [`LogStore::purge_to`].
     pub purged: Option<Vec<u8>>,
     /// The index up to which the log was last purged.
     pub purged_index: Option<u64>,
@@ -77,10 +77,10 @@ struct Handle {
 struct Shared {
     files: Arc<Files>,
     queue: Queue<Job>,
-    /// Locked before the queue, so that jobs are queued in the order in which they change the tail. No thread waits
-    /// while holding this lock.
+    /// The newest entries. Take this lock before the queue's lock, so that jobs are queued in the order in which they
+    /// change the tail. No thread blocks while holding this lock.
     tail: Mutex<Tail>,
-    /// The callbacks of the group being written. The writer thread takes them, unless a fault fails the group first.
+    /// The callbacks of the jobs being written. The writer thread calls them, unless `fail_all` has taken them first.
     in_flight: Mutex<Vec<Done>>,
     group_commits: GroupCommits,
     /// Keeps the data directory locked.
@@ -215,7 +215,7 @@ impl LogStore {
         }
     }
 
-    /// The first index that is read from memory.
+    /// The lowest log index that is cached in memory. Older entries are read from disk.
     pub fn in_memory_from(&self) -> u64 {
         locked(&self.0.shared.tail).first()
     }
@@ -232,7 +232,7 @@ impl LogStore {
         (!log.is_empty()).then(|| log.end - 1)
     }
 
-    /// The size in bytes of the entries in `range` in the files, including other records between them.
+    /// Returns how many bytes the entries in `range` occupy on disk, including other records between them.
     pub fn bytes_in(&self, range: Range<u64>) -> u64 {
         self.0.shared.files.index().bytes_in(range)
     }
@@ -257,7 +257,7 @@ impl LogStore {
         self.group_commits().recent()
     }
 
-    /// Writes the queued jobs, syncs, and ends the thread. Later calls fail. Blocks.
+    /// Writes and syncs the queued jobs, and blocks until the writer thread has ended. Later writes fail.
     pub fn shutdown(&self) {
         self.0.shutdown();
     }
@@ -266,7 +266,7 @@ impl LogStore {
         self.submit(vec![Record { kind, index, payload: payload.into() }], done);
     }
 
-    /// Updates the tail and queues the job atomically.
+    /// Applies `records` to the in-memory tail and queues them for the writer thread, as one atomic step.
     fn submit(&self, records: Vec<Record>, done: Option<Done>) {
         let shared = &self.0.shared;
         if let Err(error) = shared.files.fault().check() {
@@ -275,7 +275,7 @@ impl LogStore {
         if let Err((done, error)) = self.queue_job(records, done) {
             finish(done, Err(error));
         } else if shared.files.fault().text().is_some() {
-            // A fault may have been raised between the check and the push.
+            // The store may have failed after the check above, leaving this job in the queue. Fail the job too.
             shared.fail_all();
         }
     }
@@ -291,7 +291,7 @@ impl LogStore {
         let number = tail.next_job();
         if let Err(cause) = records.iter().try_for_each(|record| change(&mut tail, record, number))
         {
-            // A bug in the caller would corrupt the log here, so stop everything.
+            // The caller has a bug, and its records would corrupt the log. Raise a fault to stop the node.
             drop(tail);
             return Err((done, shared.files.fault().fail("change the log", &cause)));
         }
@@ -369,7 +369,7 @@ fn needs_sync(record: &Record) -> bool {
 }
 
 impl Shared {
-    /// Checks that an entry missing from the files was purged or truncated meanwhile. If not, the entry is lost.
+    /// Raises a fault for an entry that was not found in the files, unless it was purged or truncated meanwhile.
     fn check_gone(&self, index: u64) -> io::Result<()> {
         let should_be_there = {
             let tail = locked(&self.tail);

@@ -36,7 +36,7 @@ pub(super) fn open(path: &Path, fault: Fault) -> Result<Tip, StoreError> {
         let is_last = nth + 1 == numbers.len();
         let (file, bytes) = load(path, *number)?;
         if is_last && replay.is_unfinished(*number, &bytes) {
-            // The previous file becomes the last file, and the next record recreates the removed file.
+            // Remove the unfinished last file. It is created again when the next record is written.
             remove(path, *number)?;
             break;
         }
@@ -96,7 +96,7 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Whether the last file holds only unsynced data. Never true for the first file of a log.
+    /// Whether the last file (`number`) was created but never got a synced record. False for a log's first file.
     fn is_unfinished(&self, number: u64, bytes: &[u8]) -> bool {
         let spot = Spot { file: number, offset: 0 };
         self.at != Spot::default()
@@ -104,7 +104,7 @@ impl Replay<'_> {
             && !self.was_synced_behind(spot, bytes)
     }
 
-    /// Continues with the next file.
+    /// Starts replaying file `number`, by reading the summary in its first record.
     fn begin(&mut self, number: u64, file: &Arc<File>, bytes: &[u8]) -> Result<(), StoreError> {
         let spot = Spot { file: number, offset: 0 };
         let first = frame::read(bytes, spot).filter(|(first, _)| first.kind == Kind::Start);
@@ -128,7 +128,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Adds the records of a file, up to the first invalid one.
+    /// Replays the records of a file, and stops at the first invalid record.
     fn add_all(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         while let Some((header, payload)) = frame::read(bytes, self.at)
             && header.before == self.before
@@ -142,8 +142,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Checks that the log really ends after the last file's last record. Returns the offset up to which that file can
-    /// take new records.
+    /// Checks that no synced data follows the last readable record of the last file. Returns the offset up to which new
+    /// records may be appended to that file.
     fn end_of(&self, bytes: &[u8]) -> Result<u32, StoreError> {
         if self.was_synced_behind(self.at, bytes) {
             return Err(self.damaged("a record cannot be read that was on disk"));
@@ -162,7 +162,7 @@ impl Replay<'_> {
         Ok(u32::try_from(file_bytes).expect("offsets are of 32 bits"))
     }
 
-    /// Whether anything at or after `spot` was once on disk.
+    /// Whether there is evidence that data at or after `spot` had been synced.
     fn was_synced_behind(&self, spot: Spot, bytes: &[u8]) -> bool {
         let offsets =
             (spot.offset..).step_by(ALIGNED_TO).take_while(|at| (*at as usize) < bytes.len());

@@ -13,12 +13,12 @@ use super::frame::{Kind, Record};
 /// Length value that marks an absent field.
 const NONE: u32 = u32::MAX;
 
-/// The combined effect of all records up to some point.
+/// The vote, commit position and index range that result from replaying the log up to some record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) vote: Option<Vec<u8>>,
     pub(super) committed: Option<Vec<u8>>,
-    /// The purged index, and the position that the caller stored with it.
+    /// The index of the last purged entry, and its encoded log id as the caller passed it.
     pub(super) purged: Option<(u64, Vec<u8>)>,
     /// The range of indexes in the log; `0..0` if the log never had entries.
     pub(super) log: Range<u64>,
@@ -44,7 +44,7 @@ impl Summary {
         Ok(())
     }
 
-    /// The first record of a new file. `end` is the end offset of the previous file.
+    /// Encodes this summary as the first record of a new log file. `end` is the end offset of the previous file.
     pub(super) fn record(&self, end: u32) -> Record {
         let (index, purged) =
             self.purged.as_ref().map_or((0, None), |(at, mark)| (*at, Some(mark)));

@@ -1,19 +1,19 @@
 //! The log's newest entries in memory, and its range of indexes.
 //!
-//! Replication and apply read from here. The files are read only for older entries.
+//! Replication and the state machine read entries from this cache. The files are read only for older entries.
 //!
 //! Invariants:
 //! - Every entry that the writer thread has not written yet is here.
 //! - Entries are contiguous, from `first` to the end of the log.
-//! - Every log entry below `first` is in the files, with its current content.
+//! - Every log entry below `first` can be read from the files: no queued write will replace it.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-/// Maximum size of the log entries kept in memory: the last four 1 MiB batches. An up-to-date follower has that much
-/// data in flight. A large upload fills all of this memory.
+/// Maximum size of the log entries kept in memory: four 1 MiB batches, as much as the leader has in flight to an
+/// up-to-date follower. Uploading a large object fills the whole cache.
 pub(super) const TAIL_BYTES_MAX: usize = 4 << 20;
 
 /// The indexes and newest entries of a log.
@@ -32,7 +32,7 @@ pub(super) struct Tail {
 }
 
 struct Entry {
-    /// The job that writes this entry.
+    /// The number of the writer thread's job that puts this entry on disk.
     job: u64,
     bytes: Bytes,
 }
@@ -120,8 +120,7 @@ impl Tail {
         }
     }
 
-    /// Notes that the writer thread has written `job`, and drops the oldest entries if there are
-    /// too many.
+    /// Records that `job` has been written. Evicts the oldest written entries while the cache exceeds `bytes_max`.
     pub(super) fn written(&mut self, job: u64) {
         self.written_job = job;
         while self.bytes > self.bytes_max

@@ -2,7 +2,7 @@
 //!
 //! A group of records takes one write and one sync. Invariants:
 //! - A record is written once, after all earlier ones, and is never rewritten.
-//! - A file is completely on disk before the next file records that file's end offset.
+//! - A log file is fully synced before its end offset is written to the first record of the next file.
 //! - A sync marker (`mark` in the code) records how far the log was synced, to distinguish damage from an unfinished
 //!   write. After each sync, the marker is written, unsynced, to the file `synced` and to the log file's last block. If
 //!   the process is killed, `synced` has the latest marker. After a power cut, the last block has at least the previous
@@ -31,7 +31,7 @@ const MARK: &str = "synced";
 /// loses whole blocks.
 pub(super) const MARK_BLOCK_BYTES: u32 = 4096;
 
-/// The end of a log, owned by its single writer.
+/// Appends records to the last log file. Only one thread owns it.
 pub(in crate::store) struct Tip {
     files: Arc<Files>,
     file: Arc<File>,
@@ -43,7 +43,7 @@ pub(in crate::store) struct Tip {
     before: u32,
     /// Everything before this offset is on disk.
     synced: u32,
-    /// The unwritten bytes before `at`.
+    /// Encoded records that are not yet written to the file. They end at position `at`.
     buffer: Vec<u8>,
     summary: Summary,
     mark: File,
@@ -51,7 +51,7 @@ pub(in crate::store) struct Tip {
     full: Vec<(Arc<File>, u32)>,
 }
 
-/// The position at which an opened log continues.
+/// Where appending resumes after an existing log has been opened.
 pub(super) struct End {
     pub(super) file: Arc<File>,
     pub(super) at: Spot,
@@ -175,7 +175,7 @@ impl Tip {
 
 /// The position up to which the log was last synced, according to the sync markers on disk.
 pub(super) fn last_synced(path: &Path) -> Option<Spot> {
-    // Sync markers only make the other checks stricter, so an unreadable marker does no harm.
+    // Ignore unreadable markers. A marker only helps to detect damage, and the log can be read without it.
     let apart = std::fs::read(path.join(MARK)).ok().and_then(|bytes| parse_mark(&bytes));
     let numbers = files::numbers(path).unwrap_or_default();
     numbers.into_iter().filter_map(|number| mark_in_file(path, number)).chain(apart).max()
@@ -187,7 +187,7 @@ fn mark_in_file(path: &Path, number: u64) -> Option<Spot> {
     let at = file.metadata().ok()?.len().checked_sub(MARK_BLOCK_BYTES.into())?;
     let mut bytes = [0; 16];
     file.read_exact_at(&mut bytes, at).ok()?;
-    // A full file has records in its last block, and a record's data may look like a sync marker.
+    // Check that the marker is plausible: in a full file, this block holds record data that may resemble a marker.
     parse_mark(&bytes).filter(|spot| spot.file == number && u64::from(spot.offset) <= at)
 }
 
@@ -198,7 +198,7 @@ fn parse_mark(bytes: &[u8]) -> Option<Spot> {
     (bytes == mark(spot)).then_some(spot)
 }
 
-/// `file:u64 offset:u32 crc:u32`
+/// Encodes a sync marker as `file:u64 offset:u32 crc:u32`.
 fn mark(spot: Spot) -> [u8; 16] {
     let mut mark = [0; 16];
     mark[..8].copy_from_slice(&spot.file.to_le_bytes());

@@ -1,4 +1,4 @@
-//! Stores the bodies of objects by their BLAKE3 hashes, in a generation's database and in files next to it.
+//! Stores the contents (bodies) of objects by BLAKE3 hash: small ones in the state database, large ones in files.
 //!
 //! ```text
 //! 03 hash part:u16                  a small body, split as in `rows`: part 0 is its head
@@ -6,11 +6,11 @@
 //! large/<hash in hex>               a large body (see `files`), or a small one whose place in the database is damaged
 //! ```
 //!
-//! Bodies are read on demand, and never all loaded into memory. The removal marks are local to this database. A body
-//! that is marked for removal is removed at the next open at the latest.
+//! Bodies are read on demand, never all at once. A body that is no longer needed gets a removal mark, a row that is not
+//! replicated. A marked body is deleted, at the latest, when the database is next opened.
 //!
 //! Invariants:
-//! - If a body's head or file exists, the body is complete. Parts are written before their head and removed after it.
+//! - If a body's head row or file exists, it is complete. Its other rows are written first and removed last.
 //! - A read either returns bytes that match the requested hash, or fails (see [`Damaged`]).
 
 use std::io;
@@ -41,7 +41,7 @@ const MARKS: u8 = 0x04;
 pub(crate) enum Action<'a> {
     /// Write the body.
     Put(&'a [u8]),
-    /// Keep the body. Its file was written before the checkpoint.
+    /// Write no data, because the body is in a file that was written before the checkpoint.
     Keep,
     /// Remove a body that is stored in the database, not in a file.
     Remove,
@@ -49,7 +49,7 @@ pub(crate) enum Action<'a> {
     Mark,
 }
 
-/// The open database and its files.
+/// Storage for object bodies: the state database for small bodies, and separate files for large ones.
 pub(crate) struct Bodies {
     db: Db,
     files: Files,
@@ -67,7 +67,7 @@ impl Bodies {
         Ok(Self { db, files: Files::open(path, fault)? })
     }
 
-    /// Whether a body belongs in a file. Such a file is written before the body's checkpoint, not as part of it.
+    /// Whether a body is large enough to get its own file. That file is written before the checkpoint that needs it.
     pub(crate) fn is_for_file(bytes: &[u8]) -> bool {
         bytes.len() > LARGE_BYTES
     }
@@ -76,12 +76,12 @@ impl Bodies {
         &self.db
     }
 
-    /// Whether the body is in a file. A database batch cannot remove a file.
+    /// Whether the body is stored in its own file. If so, it must be removed separately from a database batch.
     pub(crate) fn is_in_file(&self, hash: &Hash) -> bool {
         self.files.path_of(&name(hash)).exists()
     }
 
-    /// Adds an action to the changes of a checkpoint.
+    /// Adds the row writes that carry out `action` on body `hash` to `changes`, a checkpoint's batch.
     pub(crate) fn stage(
         &self,
         changes: &mut Changes,
@@ -107,13 +107,13 @@ impl Bodies {
         self.db.write(changes)
     }
 
-    /// Writes a body of any size to a file. The file takes precedence over the body's rows. Blocks for disk IO.
+    /// Writes a body of any size to a file. Reads prefer that file to a copy in the database. Blocks for disk IO.
     pub(crate) fn put_file(&self, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
         self.files.write(&name(hash), bytes)
     }
 
     fn stage_put(&self, changes: &mut Changes, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
-        // Avoid a damaged page: writing to it would stop the node, and would stop it again after each restart.
+        // Also use a file if the sled page is damaged. Writing there would stop the node, again after each restart.
         if Self::is_for_file(bytes) || self.keys_of(hash)?.is_none() {
             return self.put_file(hash, bytes);
         }
@@ -123,7 +123,7 @@ impl Bodies {
         Ok(())
     }
 
-    /// Stages the removal of a body's rows. Rows in a damaged page stay until the next generation.
+    /// Adds the removal of a body's rows to `changes`. Rows in a damaged page stay until the database is rebuilt.
     fn stage_removal(&self, changes: &mut Changes, hash: &Hash) -> io::Result<()> {
         self.keys_of(hash)?.into_iter().flatten().for_each(|key| changes.remove(key));
         Ok(())
@@ -138,7 +138,7 @@ impl Bodies {
         }
     }
 
-    /// Shares a body's file with another generation without copying it. Returns false if that is not possible.
+    /// Hard-links a body's file into the store `to`. Returns false if that is not possible.
     pub(crate) fn share_file(&self, hash: &Hash, to: &Self) -> bool {
         self.files.share(&name(hash), &to.files)
     }
@@ -175,7 +175,7 @@ impl Bodies {
 
     /// Reads a body and verifies its hash; `None` if it does not exist.
     ///
-    /// An `InvalidData` error concerns only this body; see [`Damaged`].
+    /// An `InvalidData` error means that this body is damaged, while the store stays usable; see [`Damaged`].
     pub(crate) fn read(&self, hash: &Hash) -> io::Result<Option<Vec<u8>>> {
         let (mut path, mut found) = self.read_file(&name(hash))?;
         if found.is_none()
@@ -324,7 +324,7 @@ pub(super) mod tests {
         let hash = *blake3::hash(&small).as_bytes();
         let bodies = made(&temp);
         bodies.put(&hash, &small).expect("put");
-        // Move the body out of the last segments, where sled would mistake damage for the end of its log.
+        // Write more data after the body. In its newest segments, sled would mistake damage for the end of its log.
         for number in 1..800 {
             let (hash, more) = body(ROW_BYTES_MAX / 2 + number);
             bodies.put(&hash, &more).expect("put");

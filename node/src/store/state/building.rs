@@ -1,4 +1,4 @@
-//! Builds a new generation of the state from a snapshot, from the current state, or from an older format.
+//! Builds a new state database (a *generation*) from a snapshot, from the current state, or from an older format.
 //!
 //! The generation gets its own directory, `state-<n>`, which is ignored until CURRENT names it. A crash at any point
 //! leaves either the old state or the complete new one.
@@ -19,7 +19,7 @@ use crate::store::{DataDir, StoreError};
 /// Number of bytes written between two syncs. A larger sync would take long and delay the log's syncs.
 const STEP_BYTES: usize = 512 << 10;
 
-/// Called after each step. An error aborts the build.
+/// A callback that can throttle the build. It runs after every `STEP_BYTES` of data, and an error aborts the build.
 pub(crate) type Pause = Box<dyn FnMut() -> io::Result<()> + Send>;
 
 /// A generation of the state under construction.
@@ -84,7 +84,7 @@ impl Building {
         self.change_row(key, Some(value))
     }
 
-    /// Replaces or removes a row, after [`Building::verify`].
+    /// Replaces or removes a row. Call it only after [`Building::verify`], which expects the rows as first added.
     pub(crate) fn change_row(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
         let (generation, mut changes) = (self.generation(), Changes::default());
         generation.table.stage(&mut changes, key, value);
@@ -115,7 +115,7 @@ impl Building {
         Ok(())
     }
 
-    /// Stops pausing between steps.
+    /// Turns off throttling, so that the rest of the build runs at full speed.
     pub(crate) fn hurry(&mut self) {
         self.steps.pause = Box::new(|| Ok(()));
     }
@@ -147,7 +147,7 @@ impl Drop for Building {
 }
 
 impl Steps {
-    /// Counts written bytes. Once a whole step has been written, calls `end` and pauses.
+    /// Counts written bytes. After every `STEP_BYTES`, calls `end` and then the throttling callback.
     fn count(&mut self, bytes: usize, end: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.bytes += bytes;
         if self.bytes < STEP_BYTES {

@@ -28,8 +28,7 @@ pub fn is_panic_expected() -> bool {
     IS_LOADING.get()
 }
 
-/// Opens and reads the databases in `path`. sled panics on some damage, and this function turns the panic into an
-/// error.
+/// Runs `load`, which opens the databases in `path`. If sled panics on damaged data, returns an error instead.
 pub(crate) fn loading<T>(
     path: &Path,
     load: impl FnOnce() -> Result<T, StoreError>,
@@ -61,7 +60,7 @@ impl Damage {
         let _ = self.listener.set(listener);
     }
 
-    /// Records the result of a read.
+    /// Marks body `hash` as damaged if `read` found damage, and clears that mark if `read` succeeded.
     pub(crate) fn note<T>(&self, hash: &Hash, read: &io::Result<T>) {
         let mut known = locked(&self.known);
         match read {

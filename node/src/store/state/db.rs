@@ -7,8 +7,8 @@
 //! - *Syncing.* [`Db::sync`] flushes sled, and the flush syncs through [`sync`]. A second sync then goes through our
 //!   own file handle, which also sees the write-back errors that sled only logs.
 //! - *Creating.* sled syncs neither its `conf` nor any directory, so [`Db::create`] syncs them.
-//! - *Reading back.* After `kill -9`, rows may exist only in the page cache, so opening ends with a sync. After a
-//!   failed sync, cached rows may never reach the disk, so opening first drops the page cache.
+//! - *Reading back.* After `kill -9`, rows may exist only in the page cache, so opening a database ends with a sync.
+//!   After a failed sync, cached rows may never reach the disk, so opening begins by dropping the cached pages.
 //! - *Hanging.* If a write fails on one of sled's own threads, a flush may wait forever. A watch thread checks for such
 //!   errors.
 //!
@@ -34,11 +34,11 @@ use crate::store::{Fault, StoreError, sync};
 /// How long a database may still hold its file lock after this process has closed the database.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
-/// A row that is written when a database is created.
+/// The key of the row that holds the format version. It is written when the database is created.
 const MARK: &[u8] = b"\x00holdfast";
-/// The format of the database's rows, dated 2026-11.
+/// The format version of the database's rows, introduced in November 2026.
 const MARKED: u8 = 1;
-/// Limits how long a flush can hang unnoticed after a failed write in sled.
+/// How often the watchdog thread checks for a failed write in sled, which could make a flush hang.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
 
 /// A database's segment and cache sizes, in bytes.
@@ -103,8 +103,7 @@ impl Db {
 
     /// Opens the database in `path`, which must have been created by [`Db::create`].
     ///
-    /// Fails if the database's first row is missing. A missing first row means that sled found nothing readable and
-    /// started from scratch.
+    /// Fails if the format version row is missing, which means that sled found nothing readable and started empty.
     pub(crate) fn open(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
         reload(&path.join("db")).map_err(StoreError::io("read", path))?;
         let db = Self::open_unmarked(path, sizes, fault)?;
@@ -142,7 +141,7 @@ impl Db {
         &self.path
     }
 
-    /// Reads a row. Damage is an `InvalidData` error instead of a fault, because other rows may be intact.
+    /// Reads a row. Damage gives an `InvalidData` error but does not stop the store: other rows may be intact.
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<sled::IVec>> {
         self.tree.get(key).map_err(|error| self.read_error(&error))
     }
@@ -161,7 +160,7 @@ impl Db {
         Ok(about.blocks() * 512)
     }
 
-    /// Iterates over rows in key order. As in [`Db::get`], damage is not a fault.
+    /// Iterates over rows in key order. As in [`Db::get`], damage gives an error but does not stop the store.
     pub(crate) fn range(
         &self,
         from: &[u8],
@@ -170,7 +169,7 @@ impl Db {
         self.tree.range(from..to).map(|row| row.map_err(|error| self.read_error(&error)))
     }
 
-    /// Writes a row. A crash preserves a prefix of each thread's writes.
+    /// Writes a row without syncing. If it survives a crash, so do all earlier writes of the same thread.
     pub(crate) fn insert(&self, key: &[u8], row: &[u8]) -> io::Result<()> {
         debug_assert!(row.len() <= rows::ROW_BYTES_MAX, "a row of {} bytes", row.len());
         self.tree.insert(key, row).map(drop).map_err(|error| self.fail("write", &error))
@@ -208,9 +207,9 @@ impl Db {
 
     /// Lets sled free the pages that a batch has replaced. `changes` is the size of the batch.
     ///
-    /// sled uses crossbeam-epoch, which frees 512 objects on every 128th call into sled, two such rounds after their
-    /// release. A whole batch is only one call, so this method makes dummy reads. Without these reads, every row ever
-    /// written would retain about 3 KiB.
+    /// sled frees memory through crossbeam-epoch, which collects up to 512 objects on every 128th call into sled. An
+    /// object is freed two collections after its release. A whole batch is only one call, so this method makes dummy
+    /// reads to trigger collections. Without them, every row ever written would retain about 3 KiB.
     fn free_memory(&self, changes: usize) -> io::Result<()> {
         (0..changes + 4 * 128).try_for_each(|_| self.get(MARK).map(drop))
     }
@@ -219,9 +218,9 @@ impl Db {
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.fault.check()?;
         self.tree.flush().map_err(|error| self.fail("flush", &error))?;
-        // Do not sync the timestamps, which would cost a journal commit.
+        // Use fdatasync: syncing the file's timestamps too would cost a commit of the file system's journal.
         sync::data(&self.file).map_err(|error| self.fail("sync", &error))?;
-        // Check for a fault, because a failed sync on one of sled's own threads is reported only to that thread.
+        // A sync may have failed on one of sled's own threads. The calls above would not report that, but this does.
         self.fault.check()
     }
 
@@ -233,7 +232,7 @@ impl Db {
 impl Drop for Db {
     fn drop(&mut self) {
         if self.fault.text().is_some() {
-            // Do not close the database. Closing would write again, and leave the disk contents unknown.
+            // After a fault, leak the database. Closing it would write again, and leave the disk contents unknown.
             std::mem::forget(self.tree.clone());
         }
     }
@@ -252,7 +251,7 @@ fn reload(path: &Path) -> io::Result<()> {
     io::copy(&mut io::BufReader::with_capacity(1 << 20, file), &mut io::sink()).map(drop)
 }
 
-/// Opens `path`, dropping caches that a crash may have corrupted.
+/// Opens the sled database in `path`, deleting its snapshot files (only a cache) if a crash corrupted them.
 fn open_recovering(path: &Path, config: &sled::Config) -> Result<sled::Db, StoreError> {
     remove_snapshots(path, true).map_err(StoreError::io("remove stale snapshots in", path))?;
     let error = match open_unlocked(config) {
@@ -314,9 +313,9 @@ fn remove_snapshots(path: &Path, only_unfinished: bool) -> io::Result<()> {
     sync::dir(path)
 }
 
-/// Raises the fault for errors on sled's own threads, until the database is dropped.
+/// Starts a watchdog that reports errors of sled's own threads through `fault`, until the database is dropped.
 ///
-/// `config` shares sled's error cell without keeping the database open.
+/// The watchdog reads sled's last error through `config`, because holding `config` does not keep the database open.
 fn watch(config: sled::Config, fault: Fault, alive: Weak<()>) {
     let look = move || {
         while alive.strong_count() > 0 {
@@ -424,7 +423,7 @@ pub(crate) mod tests {
             db.commit(changes).expect("commit");
             fs::read(db.path.join("db")).expect("read")
         };
-        // Write until segments are reused.
+        // Commit enough batches that sled starts to overwrite old segments of its file.
         let mut before = (0..8).map(commit).reduce(|_, last| last).expect("eight");
         let after = commit(8);
         before.resize(before.len().max(after.len()), 0);

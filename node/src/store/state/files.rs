@@ -7,7 +7,7 @@
 //! Invariants:
 //! - A file that exists under its final name is complete on disk, because it is first written under a temporary name
 //!   and synced.
-//! - After [`Files::sync`], a power cut neither restores a removed name nor loses a new one.
+//! - After [`Files::sync`], a power cut neither brings back a deleted file nor loses a new file.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -21,7 +21,7 @@ const NAME: &str = "large";
 /// The suffix of a file that is still being written.
 const UNFINISHED: &str = ".new";
 
-/// The files next to one database.
+/// The directory that holds the large values of one database, one file per value.
 pub(crate) struct Files {
     path: PathBuf,
     /// A handle for syncing the directory.
@@ -46,7 +46,7 @@ impl Files {
             let path = files.path.join(name);
             fs::remove_file(&path).map_err(StoreError::io("remove", &path))?;
         }
-        // After `kill -9`, some changes may exist only in the page cache.
+        // Sync the directory: a process killed with `kill -9` may have left changes only in the page cache.
         files.sync().map_err(StoreError::io("sync", &files.path))?;
         Ok(files)
     }
@@ -55,7 +55,7 @@ impl Files {
     /// on the disk.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.path_of(name);
-        // A damaged file is rewritten.
+        // Compare the contents instead of only checking that the file exists, so that a damaged file is rewritten.
         if fs::read(&path).is_ok_and(|found| found == bytes) {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl Files {
         self.try_read(name).map_err(|error| self.fail("read", name, &error))
     }
 
-    /// Like [`Files::read`], but an error concerns only this file and is not a fault.
+    /// Like [`Files::read`], but an error is only returned, and does not stop the whole store.
     pub(crate) fn try_read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match fs::read(self.path_of(name)) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -109,7 +109,7 @@ impl Files {
         }
     }
 
-    /// Makes all earlier additions and removals of names durable. Blocks for disk IO.
+    /// Syncs the directory, so that all earlier file creations and deletions are durable. Blocks for disk IO.
     pub(crate) fn sync(&self) -> io::Result<()> {
         if self.is_changed.swap(false, Ordering::AcqRel) {
             sync::all(&self.dir).map_err(|error| self.fail("sync", "", &error))?;

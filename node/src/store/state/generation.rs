@@ -1,7 +1,7 @@
 //! One generation of the state: a sled database with rows (see `table`) and small bodies, and the files of large
 //! bodies (see `bodies`).
 //!
-//! Invariant: a checkpoint is one batch, so the database has the rows and bodies of exactly one applied index.
+//! Invariant: each checkpoint is one atomic batch, so the database always holds the state at one applied log index.
 
 use std::fs;
 use std::io;
@@ -35,7 +35,7 @@ impl Generation {
         Ok(Self { table: Table::default(), bodies, number, applied_index: 0 })
     }
 
-    /// Opens a generation and reads its rows. Removes the bodies that can no longer have readers.
+    /// Opens a generation and reads its rows. Deletes the bodies marked for removal, since no reader exists yet.
     pub(crate) fn open(dir: &DataDir, number: u64) -> Result<(Self, Vec<Row>), StoreError> {
         let path = dir.state_path(number);
         let bodies = Arc::new(Bodies::open(&path, dir.fault().clone())?);
@@ -61,7 +61,7 @@ impl Generation {
     }
 }
 
-/// The applied index in a database of rows; 0 before the first checkpoint.
+/// Reads the index of the last log entry whose changes `db` contains; 0 before the first checkpoint.
 pub(crate) fn applied_index(db: &Db) -> io::Result<u64> {
     let Some(bytes) = db.get(APPLIED)? else { return Ok(0) };
     let bytes =

@@ -1,11 +1,11 @@
 //! The replicated state on disk: its rows, and the bodies that they refer to.
 //!
-//! While a node runs, the state in memory is authoritative and the log makes it durable. This database only avoids
-//! replaying the whole log. So writes are collected, and only the newest value per key is kept. The collected writes go
-//! to disk as atomic *checkpoints*, each of which covers everything up to one applied entry.
+//! While a node runs, the state in memory is authoritative and the log makes it durable. This database only saves
+//! replaying the whole log at a restart, so it may lag. Writes are buffered, keeping only the newest value per key.
+//! They go to disk as atomic *checkpoints*, each of which covers everything up to one applied entry.
 //!
-//! Bodies are not kept in memory, but read from this store by hash. A reader pins the state whose bodies it reads (see
-//! [`Pins`]). Those bodies stay readable until the pin is dropped, even across a snapshot install.
+//! Object bodies are not kept in memory, but read from this store by hash. A reader first pins a state (see [`Pins`]).
+//! That state's bodies then stay readable until the pin is dropped, even across a snapshot install.
 //!
 //! Invariants:
 //! - An opened database holds the rows of exactly one applied index, never part of an entry. It also holds every body
@@ -50,7 +50,7 @@ use rows::LARGE_BYTES;
 use table::Row;
 use writer::Writer;
 
-/// Maximum size of the writer's queue, in bytes of rows plus weighted bytes of bodies.
+/// Maximum size of the writer's queue in bytes, where each byte of a body counts `BODY_WEIGHT` times.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// In the queue's size, one body byte counts as this many row bytes. Rows are in memory anyway, so queueing them is
 /// cheap. Queued bodies take extra memory, so the weight makes a few bodies fill the queue.
@@ -197,7 +197,7 @@ impl StateStore {
         self.0.shared.queue.full_for()
     }
 
-    /// The pinned states. Each published state must be recorded in the pins, and a reader of bodies must pin its state.
+    /// Returns the registry of pins. Tell it of each newly published state, and take a pin before reading bodies.
     pub fn pins(&self) -> &Pins {
         &self.0.shared.pins
     }
@@ -220,7 +220,7 @@ impl StateStore {
         self.0.shared.damage.is_known(hash)
     }
 
-    /// The bodies whose last read found their copy damaged.
+    /// Returns the hashes of the bodies that were found damaged on this node when last read.
     pub fn damaged(&self) -> Vec<Hash> {
         self.0.shared.damage.known()
     }
@@ -261,8 +261,8 @@ impl StateStore {
         self.0.shared.disk_bytes.load(Ordering::Relaxed)
     }
 
-    /// Writes a clone of the state to a new, smaller generation while writes continue. Gives up before the free disk
-    /// space falls below `spare_bytes`.
+    /// Reclaims disk space by copying `state` to a new database in the background, while writes continue. Gives up
+    /// before the free disk space falls below `spare_bytes`.
     ///
     /// Does nothing if a rewrite is in progress, or if `state` is not the state after the last write.
     pub fn rewrite(&self, state: Box<dyn Contents>, spare_bytes: u64) {
@@ -367,7 +367,7 @@ impl Shared {
         finish_all(&self.in_flight, outcome, self.dir.fault());
     }
 
-    /// Fails all waiting jobs without the writer thread, which may be hung in the engine.
+    /// Fails all waiting jobs from the calling thread, because the writer thread may be stuck inside sled.
     fn fail_all(&self) {
         self.queue.close();
         let queued = self.queue.take(Some(Duration::ZERO)).jobs;
@@ -387,7 +387,7 @@ impl Job {
     }
 }
 
-/// The cost of a write, with each body byte counted `body_weight` times.
+/// Estimates the bytes that a write takes in the queue, counting each body byte `body_weight` times.
 fn weight(rows: &[RowChange], bodies: &[BodyChange], body_weight: usize) -> usize {
     let of_body = |(hash, bytes): &BodyChange| {
         row_weight(hash, None) + bytes.as_ref().map_or(0, |bytes| bytes.len() * body_weight)

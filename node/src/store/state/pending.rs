@@ -1,4 +1,4 @@
-//! The rows and bodies that wait for the next checkpoint, reduced to the newest change of each.
+//! Buffers changes of rows and bodies until the next checkpoint, keeping only the newest change per key.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,7 +14,7 @@ const CHECKPOINT_CHANGES: usize = 1 << 16;
 /// Batches must be small: while sled applies one, small bodies cannot be read and sled frees no memory.
 const CHECKPOINT_ROWS: usize = 4096;
 const CHECKPOINT_BYTES: usize = 2 << 20;
-/// The assumed cost of removing a stored body, whose size is not known here.
+/// The bytes that removing a body adds to a checkpoint's size. An estimate, as the body's size is unknown here.
 const REMOVED_BODY_BYTES: usize = 4 << 10;
 const CONTAINER_BYTES: usize = 64;
 
@@ -51,14 +51,14 @@ pub(super) struct NewRow {
 /// The pending change of a body.
 pub(super) enum Body {
     Comes(Came),
-    /// No row refers to the body from index `at` on. `came` is set if the body was added in the same checkpoint.
+    /// The body is unused from log index `at` on. `came` is set if it was also added since the last checkpoint.
     Goes {
         at: u64,
         came: Option<Came>,
     },
 }
 
-/// How a body is added.
+/// Where the bytes of a newly added body are until the next checkpoint.
 pub(super) enum Came {
     /// The body is in memory, and will be written with the checkpoint.
     Here(Arc<[u8]>),

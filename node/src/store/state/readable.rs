@@ -1,4 +1,4 @@
-//! Finds a body for a reader: among the writes that wait for a checkpoint, or in a generation.
+//! Looks up an object body by hash: first in memory, among the writes not yet checkpointed, and then on disk.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,7 +22,7 @@ impl Readable {
         Readable(Mutex::new(Inner { waiting: HashMap::new(), stores: vec![bodies] }))
     }
 
-    /// Makes bodies readable while they wait for a checkpoint.
+    /// Keeps newly added bodies in memory, so that they can be read before a checkpoint has written them.
     pub(super) fn add(&self, bodies: &[BodyChange], applied_index: u64) {
         let mut inner = locked(&self.0);
         for (hash, bytes) in bodies {
@@ -45,7 +45,7 @@ impl Readable {
         }
     }
 
-    /// Makes another generation the first one to read from.
+    /// Adds the body store of a new generation. Reads try it before the older stores.
     pub(super) fn prefer(&self, bodies: Arc<Bodies>) {
         locked(&self.0).stores.insert(0, bodies);
     }
@@ -77,7 +77,7 @@ impl Readable {
         damaged.map_or(Ok(None), Err)
     }
 
-    /// The error for a body that a state refers to but that no source has.
+    /// Builds the error for a body that a row refers to, but that is neither in memory nor on disk.
     pub(super) fn missing(&self, hash: &Hash) -> Damaged {
         let stores = &locked(&self.0).stores;
         let path = stores.first().map(|bodies| bodies.db().path().to_owned());

@@ -5,7 +5,7 @@
 //! checkpoints.
 //!
 //! Invariants:
-//! - The clone is the state at a checkpoint, and the changes of every later checkpoint are recorded.
+//! - The copy starts from the state at a checkpoint. All later checkpoints are recorded, to be added to the copy.
 //! - The new generation has only the bodies that its rows refer to. Readers of an earlier state use the old generation.
 //! - The copy is aborted before the free disk space falls below the given minimum.
 
@@ -21,11 +21,11 @@ use super::building::{Building, Pause};
 use super::generation::Generation;
 use crate::store::{DataDir, locked};
 
-/// The longest pause between steps. Cancelling a rewrite may wait this long.
+/// The longest pause that throttles the copying thread. Cancelling a rewrite may wait this long.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// An upper bound on the disk space that one build step takes.
+/// The most disk space that the copy can use up between two checks of the free space.
 const STEP_ROOM_BYTES: u64 = 8 << 20;
-/// Maximum number of catch-up rounds on the rewrite thread. The writer thread adds the remaining changes.
+/// How many times the copying thread may add the changes made meanwhile. The writer thread adds the rest.
 const ROUNDS_MAX: usize = 8;
 /// Number of changes that the writer thread can add in the time that one checkpoint takes.
 const FEW_CHANGES: usize = 4096;
@@ -89,7 +89,7 @@ impl Rewrite {
         Ok(Self { thread, since, is_given_up })
     }
 
-    /// Records the changes of a durable checkpoint.
+    /// Lets `change` record a durable checkpoint's changes, so that they are later added to the copy.
     pub(crate) fn note(&self, change: impl FnOnce(&mut Since)) {
         change(&mut locked(&self.since));
     }
@@ -99,7 +99,7 @@ impl Rewrite {
         self.thread.is_finished()
     }
 
-    /// Returns the new generation, which has everything that `old` has.
+    /// Waits for the copying thread, adds the last changes from `old`, and returns the finished new generation.
     pub(crate) fn finish(self, old: &Generation) -> io::Result<Generation> {
         let mut building =
             self.thread.join().map_err(|_| io::Error::other("its thread has panicked"))??;
@@ -111,13 +111,13 @@ impl Rewrite {
     /// Cancels the rewrite and removes the copy.
     pub(crate) fn give_up(self) {
         self.is_given_up.store(true, Ordering::Relaxed);
-        // The new generation is dropped whatever the outcome.
+        // Wait for the copying thread and drop its result, which deletes the new generation's directory.
         drop(self.thread.join());
     }
 }
 
 impl Since {
-    /// Applies these changes to `building`, and returns their number.
+    /// Applies these changes to `building`, and returns how many there were.
     fn add_to(&self, building: &mut Building, old: &Bodies) -> io::Result<usize> {
         for (key, value) in &self.rows {
             building.change_row(key, value.as_deref())?;
@@ -169,7 +169,7 @@ mod tests {
         (Arc::from([0_u8]), Arc::from(index.to_be_bytes()))
     }
 
-    /// A body that is small enough for the database. Every hundredth body is large enough for a file instead.
+    /// Returns test body `number`. Most are small enough for the database, but every hundredth needs its own file.
     fn body(number: u32) -> (Hash, Arc<[u8]>) {
         let mut bytes = vec![7; if number.is_multiple_of(100) { 200_000 } else { BODY_BYTES }];
         bytes[..4].copy_from_slice(&number.to_le_bytes());

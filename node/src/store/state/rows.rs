@@ -23,11 +23,11 @@ use crate::store::StoreError;
 pub(crate) const ROW_BYTES_MAX: usize = (16 << 10) - 8;
 /// Maximum value size: 60 MiB, far above any limit of the upper layers.
 pub(crate) const VALUE_BYTES_MAX: usize = 60 << 20;
-/// A value larger than this is split into small rows, or is stored in a file. A file costs two syncs.
+/// A larger value is split into 1 KiB rows instead of 16 KiB rows, or is stored in a file, which costs two syncs.
 pub(crate) const LARGE_BYTES: usize = 128 << 10;
 /// The row size for large values, also chosen to fill an allocator size class.
 const SMALL_ROW_BYTES: usize = (1 << 10) - 8;
-/// The only format version so far, dated 2026-11.
+/// The only format version so far, introduced in November 2026.
 const VERSION: u8 = 1;
 /// The size of a head's fixed fields: version, CRC-32, number of rows and length.
 const HEAD_BYTES: usize = 1 + 4 + 2 + 4;
@@ -35,11 +35,11 @@ const HEAD_BYTES: usize = 1 + 4 + 2 + 4;
 /// A value split into rows.
 pub(crate) struct Cut<'a> {
     pub(crate) head: Vec<u8>,
-    /// The parts, numbered from one.
+    /// The rows that follow the head row. Their part numbers start at 1.
     pub(crate) parts: std::slice::Chunks<'a, u8>,
 }
 
-/// The contents of a head.
+/// The parsed first row of a value: its checksum, row count, length and first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head<'a> {
     crc: u32,
@@ -114,7 +114,7 @@ impl From<RowError> for ReadError {
 /// Splits `value` into rows.
 ///
 /// # Panics
-/// If `value` is larger than [`VALUE_BYTES_MAX`], which callers check.
+/// Panics if `value` is larger than [`VALUE_BYTES_MAX`]. Callers must check the size first.
 pub(crate) fn cut(value: &[u8]) -> Cut<'_> {
     assert!(value.len() <= VALUE_BYTES_MAX, "a value of {} bytes", value.len());
     let row_bytes = if value.len() > LARGE_BYTES { SMALL_ROW_BYTES } else { ROW_BYTES_MAX };

@@ -5,8 +5,8 @@
 //! 02 hash part:u16    a large row in parts: length of the key (u32), key, value; the hash is BLAKE3 of the key
 //! ```
 //!
-//! sled writes a tree node larger than a quarter of a segment to a file that it never syncs. A node has up to 20 rows
-//! or 320 keys, so a row with a long key or a large value is split into parts.
+//! If a B-tree node exceeds a quarter of a segment, sled writes it to a file that it never syncs. Such a node has up to
+//! 20 rows or 320 keys. To keep nodes below that size, a row with a long key or a large value is split into parts.
 //!
 //! All rows are also in memory. They are read from here only at startup, when the digest is checked.
 
@@ -27,7 +27,7 @@ const KEY_BYTES_MAX: usize = 1 << 10;
 /// cache keeps at least 256 nodes. Smaller parts cost CPU time.
 const PART_BYTES: usize = (4 << 10) - 8;
 
-/// Tracks which rows are split into parts, so that a write needs no read.
+/// Remembers which rows are split into parts, so that a write can remove old parts without reading the database.
 #[derive(Default)]
 pub(super) struct Table {
     /// The number of parts, by the key of the row.
@@ -64,7 +64,7 @@ impl Table {
         Ok(table)
     }
 
-    /// The size of a row's parts. Removing parts costs as much as writing them, because sled rewrites their nodes.
+    /// Estimates the bytes in the stored parts of row `key`. Removing them costs sled as much as writing them.
     pub(super) fn parts_bytes(&self, key: &[u8]) -> usize {
         self.parts.get(key).map_or(0, |parts| usize::from(*parts) * PART_BYTES)
     }
@@ -127,7 +127,7 @@ mod tests {
         }
     }
 
-    /// sled never syncs its files for large nodes, so a power cut would lose them.
+    /// sled puts large B-tree nodes into separate files that it never syncs, so a power cut would lose those nodes.
     #[test]
     fn the_largest_rows_make_no_node_that_sled_puts_into_a_file() {
         let (temp, db) = made();

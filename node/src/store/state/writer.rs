@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A checkpoint atomically covers all rows and bodies up to one applied entry.
 //! - A body is removed only when no reader has a state that refers to it. Until then, the body is marked for removal.
-//!   The mark is written in the checkpoint that removes the last reference, so the body is also removed after a crash.
+//!   The mark is in the same checkpoint that removes the last reference, so a crash cannot leak the body.
 //! - A large body is written to its file before the start of the checkpoint that refers to the body. A crash in between
 //!   leaves the file unreferenced until the log, which also has the body, is replayed.
 
@@ -37,7 +37,7 @@ pub(super) struct Writer {
     pending: Pending,
     last_checkpoint: Instant,
     marked: Marked,
-    /// The retired generations, oldest first.
+    /// Replaced generations that are kept because readers may still use them, oldest first.
     retired: VecDeque<Retired>,
     rewrite: Option<Rewrite>,
     rewrite_failed: Option<Instant>,
@@ -46,11 +46,11 @@ pub(super) struct Writer {
 /// The bodies of an earlier generation, kept because that generation may still have readers.
 struct Retired {
     bodies: Arc<Bodies>,
-    /// States from this index on do not need these bodies.
+    /// Readers whose state is at or after this applied log index do not need this generation.
     unread_from: u64,
 }
 
-/// The bodies marked for removal, each with the first index whose state no longer needs the body.
+/// The bodies marked for removal, each with the log index from which no row refers to it.
 #[derive(Default)]
 struct Marked {
     at: HashMap<Hash, u64>,
@@ -159,7 +159,7 @@ impl Writer {
         bodies.into_iter().map(put).collect()
     }
 
-    /// Refuses an index below that of the last write, because the rows of two applied indexes would be mixed.
+    /// Fails if `applied_index` is lower than the last write's. Accepting it would mix rows of two different states.
     fn check_order(&self, applied_index: u64) -> io::Result<()> {
         let last = self.last_index();
         if applied_index >= last {
@@ -332,7 +332,7 @@ impl Writer {
     /// Records this generation in CURRENT, so that the next start uses it.
     fn name_generation(&self, number: u64) -> io::Result<()> {
         let dir = &self.shared.dir;
-        // After an error it is unknown which generation CURRENT names.
+        // A failure must stop the node, because the file CURRENT may then name either generation.
         dir.set_layout(|layout| layout.generation = number)
             .map_err(|error| dir.fault().fail("write CURRENT", &error))
     }
@@ -359,7 +359,7 @@ impl Marked {
         self.at.remove(hash);
     }
 
-    /// Takes the next body that has no readers left.
+    /// Removes and returns the hash of the oldest marked body, if `is_unread` says that no reader still needs it.
     fn next(&mut self, is_unread: impl Fn(u64) -> bool) -> Option<Hash> {
         while let Some((at, hash)) = self.order.front().copied()
             && is_unread(at)

@@ -18,20 +18,20 @@ use crate::request::quota::{NoRoom, QuotaLevel, Space};
 use crate::runtime;
 use crate::store::DataDir;
 
-/// Interval between disk checks. At 100 MB/s, one interval's writes are far smaller than the default disk floor.
+/// Interval between disk checks. Even at 100 MB/s, one interval uses far less than the default free-space reserve.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Timeout for a nearby peer to report on its disk.
+/// Timeout for asking a peer about its disk. Two network round trips are added to it.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
-/// Timeout for checking the local disk. Except on network file systems, the kernel has the numbers in memory. So the
-/// timeout mostly allows for a busy machine.
+/// Timeout for reading the local disk's free space. Except on network file systems, the kernel answers from memory, so
+/// the timeout mostly allows for a busy machine.
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a leadership transfer between nearby nodes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// Number of bytes on disk that each unwritten byte of the state will take.
 const STATE_COPIES: u64 = 2;
 
-/// Checks the disk periodically. Also checks at once when the leader changes, or when many bytes were admitted since
-/// the last check.
+/// Checks the free disk space periodically. Also checks at once when the leader changes, or when this node has accepted
+/// a large volume of writes since the last check.
 pub(crate) async fn watch(node: Arc<Node>) {
     node.tasks.spawn(stall::watch(Arc::clone(&node)));
     node.tasks.spawn(keep_ballast(node.dir.clone()));
@@ -71,7 +71,7 @@ async fn keep_ballast(dir: DataDir) {
 
 /// Warns if the disk cannot hold twice the quota. A rewrite of the state needs that much space.
 async fn warn_of_small_disk(node: &Node) {
-    // The next check raises an alarm if the disk does not respond.
+    // Ignore a disk that does not respond: the periodic disk check raises an alarm for that.
     let Ok(own) = node.look_at_disk().await else { return };
     let quota = node.quota.quota_bytes();
     let growth = quota.saturating_mul(2).saturating_sub(node.applied.state().bytes());
@@ -94,7 +94,7 @@ impl Node {
         let looking = Arc::clone(self.quota.looking()).acquire_owned();
         let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
         let looking = looking.map_err(io::Error::other)?;
-        // Order matters: bytes written between the two steps are counted twice instead of being missed.
+        // Read the unwritten bytes before the free space, so that bytes written in between count twice, not never.
         let unwritten = self.store.unsynced_bytes() * STATE_COPIES;
         let path = self.dir.path().to_owned();
         let look = runtime::blocking(move || {
@@ -109,7 +109,7 @@ impl Node {
         Ok(self.quota.note_free(self.peers.own().node_id, free_bytes, free_inodes))
     }
 
-    /// Answers `Peer.Space`.
+    /// Answers the RPC `Peer.Space`, with which another node asks about this node's disk.
     pub(crate) async fn space_for_peer(&self) -> io::Result<peer::SpaceResponse> {
         let space = self.look_at_disk().await?;
         Ok(peer::SpaceResponse {
@@ -203,13 +203,13 @@ async fn hand_over(node: &Node, answers: &[(u64, peer::SpaceResponse)]) -> bool 
     }
 }
 
-/// Whether a voter can take over from a leader that is low on space. A voter with a slow disk would hand leadership
-/// back.
+/// Whether a voter has enough free space to take over as leader. Its disk must not be slow either, or it would hand
+/// leadership back.
 fn has_room(answer: &peer::SpaceResponse) -> bool {
     !answer.low && stall::keeps_up(answer)
 }
 
-/// Only the leader raises quota alarms, because all nodes have the same state.
+/// Updates the quota alarms. Only the leader raises them, because the state has the same size on all nodes.
 fn look_at_quota(node: &Node, before: QuotaLevel, refused: u64) -> (QuotaLevel, u64) {
     let (refused_now, _) = node.quota.refused();
     let level = match node.lead.borrow().leader {

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - Leadership moves only if the other voters whose disks keep up form a majority of all voters. Only such a majority
 //!   can elect a leader and commit its entries. So leadership never circulates among slow disks.
-//! - A check never waits for a disk.
+//! - Checking for a stall never blocks on disk IO.
 //! - A node does not stand for election while its disk hangs.
 //!
 //! [`Pace`]: crate::runtime::Pace
@@ -33,9 +33,9 @@ const HANGS_AFTER: Duration = Duration::from_secs(1);
 /// How long a disk counts as slow after a hang. This is longer than most pauses between writes, so a pause does not
 /// make the disk look healthy.
 const SLOW_FOR: Duration = Duration::from_secs(10);
-/// A voter keeps up if its disk is idle or has completed something within this time. The limit is below `HANGS_AFTER`,
-/// because the voters received the stalled write at about the same time as the leader. If their disks are bad too, they
-/// reach `HANGS_AFTER` only moments after the leader does.
+/// A voter's disk counts as healthy if it is idle or has completed a sync within this time. The limit is below
+/// `HANGS_AFTER`, because the voters received the stalled write only moments after the leader. With the same limit,
+/// their stalled disks would still look healthy when the leader notices its own stall.
 const KEEPS_UP_WITHIN: Duration = Duration::from_millis(500);
 /// Maximum duration of a write on a busy disk, which may need several syncs to work through its queue. If a write takes
 /// longer, the disk is treated as hung, even if it occasionally completes a sync.
@@ -49,11 +49,11 @@ const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(250);
 const FINEST: Duration = Duration::from_millis(1);
 /// If a check runs this late, the process was paused, so the disk is not to blame for the delayed writes.
 const LATE_MAX: Duration = Duration::from_millis(500);
-/// How long to wait to hear from a nearby successor. An election takes a few milliseconds, or two timeouts if the
-/// successor was missing an entry.
+/// How long a resigning leader waits to hear from its successor, not counting network delay. An election takes a few
+/// milliseconds, or two election timeouts if the successor was missing an entry.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(600);
 
-/// Whether a voter reports that its disk keeps up.
+/// Whether a voter's answer shows a healthy disk: not slow, and not stalled for `KEEPS_UP_WITHIN` or longer.
 pub(super) fn keeps_up(answer: &peer::SpaceResponse) -> bool {
     !answer.slow && Duration::from_millis(answer.disk_waits_ms) < KEEPS_UP_WITHIN
 }
@@ -63,7 +63,7 @@ pub(super) fn keeps_up(answer: &peer::SpaceResponse) -> bool {
 pub(crate) struct Waits {
     /// The age of the oldest unfinished write.
     pub(crate) write: Duration,
-    /// The part of the `write` wait that a busy disk does not explain.
+    /// How much of the `write` wait counts as a hang, rather than as the normal delay of a busy disk.
     pub(crate) hangs: Duration,
 }
 
@@ -148,7 +148,7 @@ async fn hand_over(node: &Node, term: u64) -> bool {
     true
 }
 
-/// The answering voters that can take over leadership. Empty if too few disks keep up.
+/// Returns the voters that can take over leadership. Empty unless a majority of all voters report healthy disks.
 fn heirs(answers: &[(u64, peer::SpaceResponse)], voters: usize) -> Vec<u64> {
     let keeping_up = || answers.iter().filter(|(_, answer)| keeps_up(answer));
     if keeping_up().count() <= voters / 2 {
@@ -204,7 +204,7 @@ impl Disk {
             .stall
             .filter(|stall| now.saturating_duration_since(stall.last) < SLOW_FOR)
             .map(|stall| Stall { hangs: false, ..stall });
-        // Check again exactly when the wait would become a hang.
+        // Schedule the next check no later than the moment at which the current wait would reach `HANGS_AFTER`.
         LOOK_EVERY.min(HANGS_AFTER - hangs + FINEST)
     }
 }

@@ -1,4 +1,4 @@
-//! Decides when to rewrite the state to reclaim the disk space of deleted and replaced rows.
+//! Decides when to copy the state to a new database, to reclaim the disk space of deleted and replaced rows.
 
 use std::io;
 
@@ -16,7 +16,7 @@ const WASTE_MIN: u64 = 32 << 20;
 /// Starts a rewrite if the state uses much more space than it needs and the disk has space for the rewrite.
 pub(super) fn look(node: &Node, own: &Space) {
     let state = node.applied.state();
-    // The estimate includes large bodies, although they are separate files and are not copied.
+    // Estimate the size after a rewrite. This counts large bodies too, although their files are not copied.
     let fresh = fresh_bytes(state.bytes(), state.len());
     let spare_bytes = own.spare_bytes();
     if node.store.disk_bytes() > fresh + fresh / 3 + WASTE_MIN

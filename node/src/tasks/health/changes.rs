@@ -7,7 +7,7 @@ use holdfast_proto::v1::{ClusterHealth, MemberHealth, MemberState, Verdict};
 
 use crate::runtime::{self, Instant};
 
-/// How long a change must last before it is logged. An election and the reports about it take less time.
+/// How long a health change must last before it is logged. Long enough that a normal election logs nothing.
 pub(super) const LASTING: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ pub(super) struct Changes(BTreeMap<Trouble, Seen>);
 #[derive(Default)]
 struct Seen {
     is_logged: bool,
-    /// When the verdict began to differ from what was logged.
+    /// Since when the problem has been present but not logged, or gone but not logged as ended.
     differs: Option<Instant>,
 }
 
@@ -60,7 +60,7 @@ impl Changes {
         self.0.retain(|trouble, seen| {
             let cause = present.remove(trouble);
             if cause.is_none() && !has_ended(*trouble, own, health) {
-                // Either another problem hides this problem, or the node was removed.
+                // The problem is no longer listed but has not ended: another problem hides it, or its node was removed.
                 seen.differs = None;
                 return seen.is_logged && is_about_a_member(*trouble, health);
             }

@@ -23,16 +23,16 @@ use crate::monitoring::words::millis;
 use crate::request::node::Node;
 pub(crate) use survey::run;
 
-/// Timeout for a nearby node's report while a caller waits for the verdict.
+/// Timeout for fetching a node's report while a caller waits for the verdict, not counting network delay.
 const FRESH_MAX: Duration = Duration::from_millis(400);
 
 impl Node {
-    /// The verdict based on the latest stored reports.
+    /// Computes the cluster's health from the reports already collected, without contacting other nodes.
     pub(crate) fn health(&self) -> v1::ClusterHealth {
         self.judge(self.report())
     }
 
-    /// The verdict based on fresh reports. If a node does not answer in time, its stored report is used.
+    /// Asks all nodes for new reports and computes the cluster's health. For a late node, uses its stored report.
     pub(crate) async fn fresh_health(&self) -> v1::ClusterHealth {
         let distances = &self.peers.roster().distances;
         let ask = async |id| {
@@ -51,7 +51,7 @@ impl Node {
                 (link.failing, link.since_ms) = (true, millis(waited));
                 link.last_error.clone_from(&error);
             }
-            // If the late follower has also left appends unanswered, it is hung. Do not report it as sound.
+            // A follower that answered neither this call nor the leader's appends is hung, so report it as failing.
             for follower in own.followers.iter_mut().filter(|follower| follower.node_id == id) {
                 let is_unheard = follower.matched_index.is_none();
                 if follower.error.is_empty() && (is_unheard || follower.silent_ms >= millis(waited))

@@ -11,7 +11,7 @@ use crate::request::leadership::Leader;
 use crate::request::node::Node;
 
 impl Node {
-    /// The answer to another node's survey.
+    /// Answers another node's health poll with this node's report and the reports it has collected from others.
     pub(crate) fn reports_for_peer(&self) -> peer::ReportResponse {
         let own = self.report();
         let others = self.reports.all(&self.peers.roster().distances).into_values();

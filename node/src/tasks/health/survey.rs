@@ -15,10 +15,10 @@ use crate::runtime;
 /// The pause between two calls to a member. After a failed call, `ASK_AGAIN_EVERY` applies instead.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_AGAIN_EVERY: Duration = Duration::from_millis(250);
-/// Timeout for a nearby member's answer, long enough for a link whose latency has just increased.
+/// Timeout for a member's answer, on top of the measured network delay. It allows for a sudden rise in latency.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Runs until the node stops. A hung member does not delay the calls to the others.
+/// Polls all other members for their reports until the node stops. A hung member does not delay the other calls.
 pub(crate) async fn run(node: Arc<Node>) {
     let (mut visits, mut visited) = (FuturesUnordered::new(), BTreeSet::new());
     let mut changes = Changes::default();
@@ -48,7 +48,7 @@ async fn visit(node: &Node, id: u64) -> u64 {
 /// Calls a member once, and returns whether it has answered.
 pub(super) async fn ask(node: &Node, id: u64) -> bool {
     let (distances, began) = (&node.peers.roster().distances, runtime::now());
-    // The member may first call back to verify that this node is not a copy.
+    // Allow for two connection setups: the member may call back to verify that this node is not a copy of another.
     let deadline = distances.deadline(id, ANSWER_MAX, 2 * DIAL_TRIPS + 1);
     let answer = runtime::until(deadline, node.peers.report(id)).await;
     match answer.unwrap_or_else(|| Err("no answer".to_owned())) {

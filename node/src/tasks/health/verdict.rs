@@ -1,4 +1,4 @@
-//! The verdict on a cluster, as a pure function of its nodes' reports.
+//! Computes the cluster's overall health (the verdict) as a pure function of its nodes' reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use holdfast_proto::v1::{
 const FAILING_MS_MIN: u64 = 2000;
 const REACHED_MS_MIN: u64 = 5000;
 
-/// What one node knows.
+/// The inputs of the health verdict: the membership and the reports that this node has.
 pub(super) struct Facts<'a> {
     pub(super) own: u64,
     pub(super) members: &'a [u64],
@@ -91,7 +91,7 @@ impl Facts<'_> {
         }
     }
 
-    /// A member's health according to the leader and the member itself.
+    /// Computes the health of member `id` from the leader's report and the member's own report.
     fn led(&self, leader: &NodeReport, id: u64) -> MemberHealth {
         // A report from before the election is out of date.
         let report = self.reports.get(&id).filter(|report| report.term >= leader.term);
@@ -110,7 +110,7 @@ impl Facts<'_> {
         }
     }
 
-    /// A member's health according to this node.
+    /// Computes the health of member `id` from this node's own view, for when there is no leader's report.
     fn unled(&self, id: u64) -> MemberHealth {
         let report = self.reports.get(&id);
         let is_silent =
@@ -168,7 +168,7 @@ impl Facts<'_> {
         u32::try_from((1..).take_while(may_fail).count()).unwrap_or(u32::MAX)
     }
 
-    /// The number of voters that satisfy `counts`, minus the size of a quorum; `None` if that would be negative.
+    /// Returns by how many the voters that satisfy `counts` exceed a quorum; `None` if they are fewer than a quorum.
     fn spare(&self, counts: impl Fn(u64) -> bool) -> Option<usize> {
         let spare = |voters: &BTreeSet<u64>| {
             voters.iter().filter(|id| counts(**id)).count().checked_sub(voters.len() / 2 + 1)

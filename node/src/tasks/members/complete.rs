@@ -69,14 +69,14 @@ enum Left {
     Wait,
     /// A change is incomplete, so a majority of the old voters is still required.
     Change,
-    /// This learner has caught up.
+    /// The learner with this id has caught up, and can be promoted to voter.
     Learner(u64),
     /// The node with this id is no longer a voter, and must be removed.
     Removal(u64),
 }
 
-/// Uses the membership from the server metrics, because that copy is updated first. The peer list and the replication
-/// progress are updated later, and may lag briefly.
+/// Finds the pending membership work. Reads the membership from openraft's server metrics, because they are updated
+/// first. The peer list and the replication progress may lag briefly.
 fn look(raft: &Raft) -> Left {
     let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
     let metrics = raft.metrics();

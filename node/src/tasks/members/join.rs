@@ -24,12 +24,12 @@ pub(crate) struct Joiner {
     pub(crate) node_id: Option<u64>,
     /// The joining node's row for the membership.
     pub(crate) member: Member,
-    /// The hash of the secret that the node presented. The secret may come from the seed.
+    /// The hash of the join secret that the node presented, which comes from an invitation or from the seed file.
     pub(crate) secret: Option<SecretHash>,
 }
 
 impl Node {
-    /// Adds a node and returns its id. Joining again with the same incarnation only updates the node's endpoints.
+    /// Adds a node and returns its id. If its data directory (incarnation) has joined before, only updates endpoints.
     pub(crate) async fn join(&self, joiner: Joiner, deadline: Instant) -> Result<u64, Refused> {
         for endpoint in [&joiner.member.peer_endpoint, &joiner.member.client_endpoint] {
             check_endpoint(endpoint)?;
@@ -104,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Verifies a node's advertised address by dialling it. Returns the nonce of the process that answers.
+    /// Verifies a node's advertised address by dialling it. Returns the nonce that identifies the answering process.
     async fn must_be_there(&self, member: &Member, deadline: Instant) -> Result<u64, Refused> {
         let endpoint = member.peer_endpoint.clone();
         let deadline = deadline.min(runtime::now() + DIAL_BACK_MAX);
@@ -125,8 +125,8 @@ impl Node {
         Ok(hello.nonce)
     }
 
-    /// Accepts a known directory at a new address, unless another process still runs on that directory at the old
-    /// address. Both addresses may lead to the same process, for example as an IP address and its host name.
+    /// Refuses a member's move to a new address if a different process still answers as that member at the old address.
+    /// The same process may answer at both, for example at an IP address and at its host name.
     async fn must_be_gone(
         &self,
         id: u64,

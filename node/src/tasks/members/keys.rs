@@ -1,9 +1,9 @@
-//! The keys in the membership of a secured cluster.
+//! Manages the nodes' TLS keys, which a secured cluster records in its membership.
 //!
 //! Invariants:
-//! - A key enters the membership once: by an invitation, by the seed, or when the cluster is secured.
-//! - The seed admits a node only if the seed lists the node's name and no member has that name.
-//! - A node's invitation and name are revoked before the node is removed, so the node cannot use either to rejoin.
+//! - A node's key is recorded once: when it joins with an invitation or the seed file, or when the cluster is secured.
+//! - A node may join with the seed file only if the seed lists its name (client endpoint) and no member has that name.
+//! - Before a node is removed, its invitation is revoked and its name is taken off the seed, so that it cannot rejoin.
 
 use holdfast_machine::{Command, Request, trust};
 use openraft::ChangeMembers;
@@ -15,7 +15,7 @@ use crate::request::node::Node;
 use crate::runtime::Instant;
 use crate::tasks::rejoin;
 
-/// How many times a member is asked for its key. A busy member occasionally misses a greeting.
+/// How many times a member is asked for its key, because a busy member occasionally fails to answer.
 const GREETINGS_MAX: usize = 10;
 
 impl Node {
@@ -90,7 +90,7 @@ impl Node {
         }
     }
 
-    /// Revokes the invitation and the name of a node that is about to be removed.
+    /// Keeps a node that is being removed from rejoining: revokes its invitation and takes its name off the seed.
     pub(super) async fn dismiss(&self, leaving: &Member, deadline: Instant) -> Result<(), Refused> {
         if leaving.key.is_empty() {
             return Ok(());
@@ -100,7 +100,7 @@ impl Node {
             .await
     }
 
-    /// Removes a member's name from the seed, if the seed lists the name.
+    /// Removes a member's client endpoint from the list of names that may join with the seed file, if it is listed.
     pub(super) async fn revoke_name(&self, of: &Member, deadline: Instant) -> Result<(), Refused> {
         let name = &of.client_endpoint;
         if !trust::seed(&self.applied.state()).map_err(failed)?.names.contains(name) {

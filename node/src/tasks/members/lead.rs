@@ -15,10 +15,10 @@ use crate::request::leadership::{Epoch, Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
-/// A nearby member counts as silent if it has not answered for this long plus a heartbeat interval. Even a member with
-/// a busy disk answers sooner.
+/// A member counts as silent if it has not answered for this long, plus a heartbeat interval and network delay. Even a
+/// member with a busy disk answers sooner.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
-/// How long a nearby successor may take to show that it is fit to lead. The successor may have just started.
+/// Time allowed, besides network delay, for the chosen successor to become fit to lead. It may have just started.
 const FIT_WITHIN: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Round trips allowed for a leadership transfer. The request, the successor's election and its first heartbeat take
@@ -80,7 +80,7 @@ impl Node {
         }
     }
 
-    /// The deadline for a leadership transfer. `near` is the time limit if the nodes are close to each other.
+    /// Returns the deadline for a leadership transfer: `near` from now, extended for the measured network delay.
     pub(crate) fn hand_over_deadline(&self, near: Duration) -> Instant {
         runtime::now() + self.peers.roster().distances.patience_for_any(near, HAND_OVER_TRIPS)
     }
@@ -117,7 +117,7 @@ impl Node {
     pub(crate) async fn transfer_lead(&self, term: u64, heir: u64) {
         let patience = Duration::from_millis(2 * self.config.election_max_ms);
         let (deadline, raft) = (self.hand_over_deadline(patience), self.raft.clone());
-        // The spawned task continues even if the caller disconnects, and ends by itself.
+        // Step down if the transfer times out. A separate task does this even if the caller disconnects, and then ends.
         runtime::spawn(async move {
             runtime::sleep(deadline.saturating_duration_since(runtime::now())).await;
             step_down(&raft, term, heir).await;

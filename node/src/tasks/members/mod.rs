@@ -59,7 +59,7 @@ pub(crate) enum Refused {
     OldRelease(String),
     #[error("the key of the joining node is not invited, or belongs to another data directory")]
     NotInvited,
-    /// The seed does not currently admit the joining node's name.
+    /// The node tried to join with the seed file, but its name is not currently allowed to join that way.
     #[error("{0}")]
     Name(String),
     /// A required member does not answer, or is lagging.
@@ -70,7 +70,7 @@ pub(crate) enum Refused {
 }
 
 impl Node {
-    /// Removes a node: first from the voters, then from the membership.
+    /// Removes a node in two steps: first from the voters, then from the membership.
     pub(crate) async fn remove(&self, node_id: u64, deadline: Instant) -> Result<(), Refused> {
         let _change = self.changing.lock().await;
         self.must_lead()?;
@@ -110,7 +110,7 @@ impl Node {
             self.must_keep_quorum(&voters, node_id)?;
         }
         self.dismiss(leaving, deadline).await?;
-        // The leaving member's row stores the ids of removed nodes. Move those ids to another member's row.
+        // Removed ids are stored in members' rows. Save this id, and those in its row, in a remaining member's row.
         let marks: BTreeSet<u64> = leaving.removed.iter().copied().chain([node_id]).collect();
         let others = || members.iter().filter(|(id, _)| **id != node_id);
         let keeper = others().next().filter(|_| !marks.is_subset(&removed_ids(others())));

@@ -1,8 +1,8 @@
-//! Decides when voters on copied directories continue as a new cluster (decision 25).
+//! Decides when voters that run on copies of their data directories continue as a new cluster (decision 25).
 //!
-//! If the unmoved voters cannot elect a leader, no node can vouch for the copies. Once all voters are present, the
-//! voter with the most up-to-date log decides on a *fork*. That voter announces the fork in each greeting, and the
-//! other voters follow. `serve::fork` then applies the fork to the directory.
+//! Only a leader elected by *unmoved* voters, those on their original directories, can confirm that a copy is safe. If
+//! they cannot elect one, the voter with the newest log decides on a *fork* once all voters answer. It announces the
+//! fork in each peer handshake, and the other voters follow. `serve::fork` then applies the fork to the directory.
 //!
 //! Safety does not depend on the voters agreeing. Each decision has its own cluster id and lists one directory per
 //! voter, and only the fork's founder has the initial state. The delays in this module have only two purposes: a fork
@@ -22,26 +22,26 @@ use crate::store::boot_count::{Fork, Guest};
 
 /// Pause between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long all voters must be present before a fork of only copies. The delay gives the original nodes time to start.
+/// How long all voters must answer before forking, if all run on copies. This gives the original nodes time to start.
 const STEADY_COPIES: Duration = Duration::from_secs(1);
-/// How long all voters must be present before a fork that includes an unmoved node. The old cluster loses that node.
+/// The same delay if the fork includes a node on its original directory, which the old cluster then loses.
 const STEADY_UNMOVED: Duration = Duration::from_secs(5);
 /// The delay before this node logs what it is waiting for.
 const TELL_AFTER: Duration = Duration::from_secs(2);
 
-/// A process that answers as a member.
+/// A running process that identifies itself as a member. It may run on the original directory or on a copy.
 #[derive(Clone, Debug, Default)]
 struct Present {
     id: u64,
     nonce: u64,
     endpoint: String,
-    /// `None` for an older release.
+    /// The process's rejoin status; `None` if it runs an older release, which reports no such status.
     standing: Option<peer::Standing>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Plan {
-    /// No fork is needed: either no voter is in doubt, or the other voters can vouch for those in doubt.
+    /// No fork is needed: no voter runs on an unconfirmed copy, or the other voters can elect a leader to confirm it.
     Nothing,
     Wait(String),
     Found,
@@ -77,8 +77,8 @@ pub(crate) async fn decided(node: &Node) -> Fork {
     }
 }
 
-/// A copy that was absent when the fork was decided may join too. The copy stays in doubt until the new cluster vouches
-/// for it.
+/// Whether this node may join `fork`. A node on a copied directory may do so even if it was absent when the fork was
+/// decided. It then stays in doubt (unable to vote) until the new cluster vouches for it.
 fn accepts(node: &Node, fork: &Fork) -> bool {
     let (own, standing) = (node.peers.own(), describe(node));
     let term = standing.progress.map_or(0, |progress| progress.term);
@@ -124,7 +124,7 @@ fn look(node: &Node, present: &[Present]) -> Plan {
     }
 }
 
-/// What the first node in `present` should do.
+/// Decides whether this node, the first in `present`, should found a fork, wait, or do nothing.
 fn plan(present: &[Present]) -> Plan {
     // A node that is starting counts as absent.
     let standings: BTreeMap<u64, &peer::Standing> = (present.iter().rev())
@@ -168,7 +168,7 @@ fn has_leader(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.values().any(|it| it.leader_id != 0 && !is_powerless(it.leader_id))
 }
 
-/// Whether some unmoved node, judging by its own log, can win an election with the votes of unmoved nodes only.
+/// Whether the nodes on their original directories can elect a leader alone, judging by each candidate's own log.
 fn can_elect(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.iter().any(|(id, candidate)| {
         let grants = |voter: &&u64| {

@@ -1,7 +1,7 @@
 //! Decides whether a starting node may rejoin its cluster.
 //!
-//! A quorum keeps its promises only if each member remembers its own promises. So before a node votes or acknowledges
-//! anything, it asks the other nodes what they have heard from it:
+//! Raft is safe only if each member remembers its votes and the entries that it acknowledged. So before a node votes or
+//! acknowledges anything, it asks the other nodes what they have heard from it:
 //! - A node that has lost data, or was removed, stops permanently and must join again as a new node.
 //! - A node that runs on a copy is *in doubt*, even if the operator asserts that no other node runs on that directory.
 //!   The node may have lost data that no reachable node knows about. The node neither votes nor stores anything until a
@@ -29,8 +29,8 @@ use crate::raft::roster::{Roster, Start, Trust};
 use crate::request::node::Node;
 use crate::runtime;
 
-/// Timeout for a nearby node to report what it has heard. No round-trip times are known at startup. So a node that
-/// neither answers nor refuses the connection delays the start by 1.65 s.
+/// Timeout for a peer to report what it has heard from this node. A default allowance for network delay is added at
+/// startup, so a peer that neither answers nor refuses the connection delays the start by 1.65 s in all.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
 /// Timeout for a quorum to confirm a leader.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub(crate) enum Unfit {
     Removed,
     /// The node's cluster was replaced by the recovered cluster with this id.
     Replaced(String),
-    /// The node runs on a copy, and the original answers at this endpoint.
+    /// The node runs on a copy of a data directory, and the original node still answers at this endpoint.
     Copy(String),
 }
 
@@ -94,7 +94,7 @@ async fn greet_all(peers: &Peers) -> Vec<(String, peer::HelloResponse)> {
     found
 }
 
-/// Checks whether an answer bars this node from rejoining.
+/// Fails if a peer's handshake response shows that this node must not rejoin the cluster.
 fn judge(peers: &Peers, endpoint: &str, answer: &peer::HelloResponse) -> Result<(), Unfit> {
     if holdfast_proto::succeeds(&answer.cluster_id, &peers.own().cluster_id) {
         return Err(Unfit::Replaced(answer.cluster_id.clone()));
@@ -113,8 +113,8 @@ fn judge(peers: &Peers, endpoint: &str, answer: &peer::HelloResponse) -> Result<
     roster.loss_in_answer(answer).map_or(Ok(()), |lost| Err(Unfit::Forgot(lost)))
 }
 
-/// Whether a caller must yield to another process that answered as the same member. An original does not yield to a
-/// copy that is still in doubt.
+/// Whether `caller` must give way to another process that answered with the same node id. A node on its original
+/// directory does not give way to a copy that the cluster has not confirmed yet.
 pub(crate) fn are_rivals(caller: Start, answer: &peer::HelloResponse) -> bool {
     answer.nonce != caller.nonce && (caller.starts == 0 || !is_waiting_copy(answer))
 }
@@ -207,7 +207,7 @@ async fn resolve_doubt(node: &Node) {
     roster.set_members(membership.nodes());
     roster.set_trust(Trust::Follows);
     let is_alone = node.raft.voter_ids().eq([roster.own().node_id]);
-    // A sole voter may be an old copy. No leader exists to detect that, so ask the learners.
+    // A sole voter may run on an outdated copy of its directory. No leader can detect that, so ask the learners.
     if is_alone
         && roster.members().len() > 1
         && let Err(Unfit::Forgot(lost)) = ask(&node.peers).await
@@ -243,7 +243,7 @@ async fn confirmed(node: &Node) -> Option<u64> {
         return Some(0);
     }
     let others = || roster.others().into_iter();
-    // The leader may have joined after this directory was copied.
+    // Look beyond the stored membership, because the leader may have joined after this directory was copied.
     roster.learn_unlisted();
     let greeted = others().map(|id| greet(&node.peers, id));
     for answer in futures::future::join_all(greeted).await.iter().flatten() {

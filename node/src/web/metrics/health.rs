@@ -1,4 +1,4 @@
-//! Metrics for this node's verdict on the cluster, and for this node's links.
+//! Metrics for the cluster's health as this node sees it, and for this node's connections to other members.
 //!
 //! Every node reports on every member, so that a leader's time series continue after the leader dies.
 
@@ -29,7 +29,7 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
         "Whether this is the verdict of this node on the cluster",
         VERDICTS.map(|(it, name)| ([("verdict", name.to_owned())], u64::from(it == verdict))),
     )?;
-    // A node without a verdict reports neither spare voters nor members.
+    // If this node cannot judge the cluster's health, omit `cluster_can_lose` and the per-member samples.
     let judged = Some(&health).filter(|_| verdict != Verdict::Unspecified);
     page.gauge_by(
         "cluster_can_lose",

@@ -184,7 +184,7 @@ impl Now {
         )
     }
 
-    /// The leader's view of the other members. Other nodes emit no samples.
+    /// Writes the replication metrics of each other member. Only the leader emits samples.
     fn replication(&self, page: &mut Page<'_>) -> fmt::Result {
         let node = &self.0;
         let own = node.peers.own().node_id;

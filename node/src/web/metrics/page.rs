@@ -1,4 +1,4 @@
-//! Writes values that are read at scrape time.
+//! Helpers that encode gauges and counters whose values are read from the node at scrape time.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-/// The output that metrics are written to, in sequence.
+/// The response to one scrape. Metrics are appended to it one after another.
 pub(super) struct Page<'a>(pub(super) DescriptorEncoder<'a>);
 
 /// A label's name and value.

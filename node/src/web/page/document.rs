@@ -1,4 +1,4 @@
-//! The two kinds of HTML document, and their headers.
+//! The two HTML documents and their HTTP headers: the status page, and a notice for when it cannot be shown.
 
 use std::sync::LazyLock;
 

@@ -9,7 +9,7 @@ use holdfast_proto::peer::{Event, FailOver, Presence, TakeOver};
 use super::text::{Clock, Shown as _};
 use crate::monitoring::words::{ago, fine, human, node_name};
 
-/// How many of the newest events are shown without a click.
+/// How many of the newest events are visible at first. The viewer must click to expand the rest.
 pub(super) const UNFOLDED_MAX: usize = 10;
 
 pub(super) struct Line {
@@ -27,7 +27,7 @@ pub(super) enum Part {
 }
 use Part::{Name, Text};
 
-/// Formats one line per event. The line names the event's namespace if that is not the chosen namespace.
+/// Formats one line per event. A line names its event's namespace unless that is `chosen`, the one being viewed.
 pub(super) fn lines(events: &[Event], chosen: &str, now: Duration) -> Vec<Line> {
     let line = |event: &Event| {
         let mut parts = sentence(event.what.as_ref()?);

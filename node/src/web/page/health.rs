@@ -12,7 +12,7 @@ use crate::monitoring::diagnosis::{
 use crate::monitoring::words::{ago, can_fail, fine, human, node_name, role, size};
 use crate::raft::types;
 
-/// What a node knows at one moment.
+/// The data from which the health section of the status page is rendered.
 pub(super) struct Facts {
     pub(super) own: u64,
     pub(super) cluster_id: String,
@@ -33,9 +33,9 @@ pub(super) struct Health {
     pub(super) headline: Headline,
     pub(super) leader: Option<String>,
     pub(super) term: u64,
-    /// For example, "2 of 3".
+    /// How many voters are working, out of all voters, for example "2 of 3".
     pub(super) voters: String,
-    /// Why the lists may be stale, and how stale.
+    /// A warning that says why and how far this node's lists of masters, change sources and locks may be out of date.
     pub(super) behind: Option<String>,
     pub(super) findings: Vec<Finding>,
     /// How long ago the last backup was taken, and when.
@@ -47,9 +47,9 @@ pub(super) struct Headline {
     /// The CSS class that sets the colour and shape.
     pub(super) tone: &'static str,
     pub(super) word: &'static str,
-    /// Completes the sentence "The cluster …" on a page that is out of date.
+    /// The verdict in the past tense. It completes the sentence "The cluster …" once the page is out of date.
     pub(super) was: &'static str,
-    /// How many nodes may fail.
+    /// A sentence that says how many nodes may fail without stopping writes.
     pub(super) spare: String,
     pub(super) cause: Option<String>,
     pub(super) help: Option<String>,
@@ -65,7 +65,7 @@ pub(super) struct NodeRow {
     pub(super) sync: String,
     pub(super) data: String,
     pub(super) disk_free: String,
-    /// The node's link to each member, in row order.
+    /// The state of this node's connection to each member, in the order of the rows in the node table.
     pub(super) links: Vec<LinkCell>,
 }
 
@@ -87,7 +87,7 @@ impl Health {
         let backup_ms = Some(facts.backup_unix_ms).filter(|unix_ms| *unix_ms != 0);
         let age = |unix_ms| Backup::Age(now.saturating_sub(Duration::from_millis(unix_ms)));
         let backup = backup_ms.map_or(Backup::Never, age);
-        // Without a leader no voter is sound, so count the voters that answer.
+        // Without a leader no voter can be `Sound` (leading or caught up), so count the voters that answer instead.
         let counts = |node: &&Member| match cluster.leader {
             Some(_) => node.state == State::Sound,
             None => node.state != State::Silent,
@@ -144,7 +144,7 @@ impl NodeRow {
     fn new(cluster: &Cluster, node: &Member, facts: &Facts) -> NodeRow {
         let report = node.report.as_ref();
         let (state, tone) = match node.state {
-            // The members' states are derived from a leader's report, which this node lacks.
+            // Show "unknown": member states are derived from the leader's report, which this node does not have.
             State::NotReady if cluster.verdict == Verdict::Unspecified => ("unknown", "off"),
             State::Sound => ("sound", "good"),
             State::NotReady => ("not ready", "warn"),

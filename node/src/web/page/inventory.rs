@@ -16,13 +16,13 @@ use crate::runtime::{self, Instant};
 
 /// An inventory is cached for this multiple of the time it took to read. So reading uses 2% of one core.
 const KEPT_FACTOR: u32 = 50;
-/// Maximum cache time. The limit is needed because a stall of the machine also counts as read time.
+/// Maximum cache time. Without it, a host that stalls during a read would keep that result cached far too long.
 const KEPT_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of namespaces offered per kind of row. The viewer can type in other namespaces.
+/// Maximum number of namespaces listed for each of masters, change sources and locks. Viewers can type in others.
 const NAMESPACES_MAX: usize = 1000;
-/// Maximum number of pages (1,000 objects each) searched for polls, as in `holdfast changesource list`.
+/// Maximum number of pages of 1,000 objects scanned for the plug-in's poll records, as in `holdfast changesource list`.
 const OBJECT_PAGES_MAX: usize = 20;
-/// Maximum number of holders named in one row. The same limit applies to waiters.
+/// Maximum number of lock holders named in one table row of the page. The same limit applies to waiters.
 pub(super) const PARTIES_MAX: usize = 5;
 
 /// The cached inventories by namespace, each with its expiry time.
@@ -39,7 +39,7 @@ pub(super) struct Inventory {
     pub(super) locks: Vec<Lock>,
 }
 
-/// A change source of either layout.
+/// A change source, whether its Buildbot masters share one database or each have their own.
 pub(super) struct Source {
     pub(super) report: SourceReport,
     pub(super) fence: Option<u64>,
@@ -52,7 +52,7 @@ pub(super) struct Source {
 }
 
 pub(super) struct Lock {
-    /// The lock, with its first holders and waiters.
+    /// The lock, with its lists of holders and waiters cut to `PARTIES_MAX` each.
     pub(super) held: locks::Held,
     /// The total number of holders. `waiting` is the total number of waiters.
     pub(super) holding: usize,
@@ -145,7 +145,7 @@ impl Reader<'_> {
 
     fn polls(&self, masters: &[MasterReport], recorded: &Recorded<'_>) -> Result<Polls, Fault> {
         let mut names = plugin::source_names(masters, recorded);
-        // With a shared database, no master lists a released source, so also search the poll objects for names.
+        // If masters share a database, none reports a released change source. Find its name in the poll records.
         let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
         let mut after = has_shared.then_some(0);
         for _ in 0..OBJECT_PAGES_MAX {

@@ -20,10 +20,10 @@ pub(super) const SEARCH_WORDS_MAX: usize = 8;
 /// The page shows an inventory's age once the age exceeds this time, which is one refresh interval.
 const UNTOLD_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// The namespaces that a viewer is offered.
+/// The page's namespace selector: the namespace being viewed, and links to choose another.
 pub(super) struct Namespaces {
     pub(super) chosen: String,
-    /// Each name with its link.
+    /// Pairs of a namespace's name and the URL that shows it.
     pub(super) links: Vec<(String, String)>,
     pub(super) has_more: bool,
 }
@@ -38,7 +38,7 @@ pub(super) struct Lists<'a> {
     pub(super) has_unowned: bool,
     pub(super) has_sources: bool,
     pub(super) has_locks: bool,
-    /// Whether the plug-in has stored the data for the extra columns.
+    /// Whether any row has data for this optional table column. Likewise for the next two fields.
     pub(super) has_layouts: bool,
     pub(super) has_polls: bool,
     pub(super) has_fences: bool,
@@ -94,15 +94,15 @@ pub(super) struct PartyRow<'a> {
     pub(super) lease: u64,
     pub(super) label: &'a str,
     pub(super) host: &'a str,
-    /// The name of the party's slot; empty if the slots are unnamed.
+    /// The name of the lock slot for this holder or waiter; empty if the lock's slots are unnamed.
     pub(super) slot: &'a str,
-    /// For example, "for 3 min · fence 12 · pid 4120".
+    /// Details shown next to the holder's or waiter's name, for example "for 3 min · fence 12 · pid 4120".
     pub(super) details: String,
 }
 
 impl Namespaces {
-    /// `used` lists the namespaces that have something to show. `granted` lists the namespaces of the viewer's
-    /// credential.
+    /// Builds the namespace selector. `used` has three lists: the namespaces with masters, with change sources, and
+    /// with locks. `granted` lists the namespaces that the viewer's credential gives access to.
     ///
     /// If the query has no namespace, one is chosen from the first non-empty list. So a namespace with masters takes
     /// precedence over a namespace with only a short-lived lock.
@@ -132,7 +132,7 @@ impl Namespaces {
 }
 
 impl<'a> Lists<'a> {
-    /// `now` is the wall clock, as the time since 1970.
+    /// Filters and paginates `inventory` as `query` asks. `now` is the wall clock, as the time since 1970.
     pub(super) fn new(inventory: &'a Inventory, query: &Query, now: Duration) -> Lists<'a> {
         let Inventory { read_at, masters, sources, locks } = inventory;
         let search = query.search.to_lowercase();

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - No step waits for a quorum, another node or a disk.
-//! - All open pages together use at most one thread, which is not a runtime thread.
-//! - A verdict is shown as out of date unless it is proved to be recent (`page.css`, `page.js`).
+//! - Rendering uses at most one thread for all viewers together, and never blocks a worker of the async runtime.
+//! - The browser marks the health verdict as out of date unless it has proof that it is recent (`page.css`, `page.js`).
 
 mod document;
 mod events;
@@ -44,13 +44,13 @@ use inventory::Inventories;
 use lists::{Lists, Namespaces};
 use query::Query;
 
-/// The page of a running node.
+/// Returns the route that serves the status page once the node is running.
 pub(crate) fn routes(node: &Arc<Node>) -> Router {
     let page = Page { node: Arc::clone(node), inventories: Arc::default() };
     Router::new().route("/", get(show)).with_state(page)
 }
 
-/// The page of a node that is not running yet.
+/// Returns the route that serves a 503 notice while the node starts. `why` says what the node is waiting for.
 pub(crate) fn waiting(why: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
     let show = move || {
         let notice = Notice::waiting(&why(), runtime::wall_ms());
@@ -89,7 +89,7 @@ async fn show(
     let query = Query::parse(&query.unwrap_or_default());
     let viewer = Viewer { node, caller: caller.map(|Extension(caller)| caller) };
     if !guard::may_read(&viewer.node, viewer.caller.as_deref(), &v1::GetHealthRequest::default()) {
-        // The cluster was secured after this request had arrived.
+        // Authentication was turned on after this request arrived, so its caller was never identified.
         return document::response(StatusCode::FORBIDDEN, &Notice::secured(runtime::wall_ms()));
     }
     let mut inventories = inventories.lock_owned().await;
@@ -122,7 +122,7 @@ impl Viewer {
         let inventory = is_allowed.then(|| inventories.get(&state, &namespaces.chosen));
         let inventory = inventory.transpose()?;
 
-        // Collect the facts last, because reading a large inventory takes a moment.
+        // Read the health data last, so that it is still fresh after the slow read of a large inventory.
         let facts = facts(node, backups::last_wall_ms(&state)?);
         let now = Duration::from_millis(facts.now_ms);
         let mut events = node.recent_events();

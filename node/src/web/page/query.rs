@@ -5,7 +5,7 @@ use holdfast_machine::grouped;
 /// Maximum rows per page of a list. The number is small, so that the sections below the list are easy to find.
 pub(super) const ROWS_MAX: usize = 25;
 
-/// A list with pages.
+/// One of the paginated tables on the status page.
 #[derive(Clone, Copy)]
 pub(super) enum List {
     Masters,
@@ -34,7 +34,7 @@ pub(super) struct Paged<T> {
 /// The position of a page in its list.
 pub(super) struct Pager {
     pub(super) list: &'static str,
-    /// For example, "26–50 of 10,000".
+    /// The range of rows shown and the total, for example "26–50 of 10,000".
     pub(super) place: String,
     /// Links to the first, previous, next and last page. The current page gets no link. Empty for a short list.
     pub(super) steps: Vec<(&'static str, Option<String>)>,
@@ -72,7 +72,7 @@ impl Query {
         query
     }
 
-    /// The link to a whole namespace.
+    /// Returns the URL that shows `namespace` without any filter.
     pub(super) fn namespace_link(namespace: &str) -> String {
         Query { namespace: namespace.to_owned(), ..Query::default() }.link("namespaces")
     }
@@ -113,7 +113,7 @@ impl Query {
         Paged { rows: all[start..end].iter().copied().map(row).collect(), pager }
     }
 
-    /// A link without a path, so that it works under any proxy prefix.
+    /// Encodes this query as a link to `section`. The link has no path, so it works under any proxy prefix.
     fn link(&self, section: &str) -> String {
         let mut link = form_urlencoded::Serializer::new(String::new());
         let texts = [("namespace", &self.namespace), ("q", &self.search), ("owner", &self.owner)];

@@ -6,16 +6,16 @@ use askama::filters::{Escaper as _, Html, HtmlSafe};
 use holdfast_proto::text::is_control;
 use time::OffsetDateTime;
 
-/// Words that mark the end of a command in a remedy's text.
+/// In help text that quotes a `holdfast` command, these words show that the command has ended and prose resumes.
 const AFTER_COMMAND: [&str; 7] = ["again", "and", "for", "on", "says", "shows", "where"];
 
 /// Methods that format a text for the page.
 pub(super) trait Shown {
-    /// Shows a user-chosen name in isolation, so that its writing direction does not affect the surrounding text.
+    /// Wraps a user-chosen name in `<bdi>`, so that right-to-left text in it does not reorder the surrounding text.
     fn isolated(&self) -> Name<'_>;
-    /// Shows one of our own sentences, with its `holdfast` commands marked up.
+    /// Renders a message written by Holdfast, with each `holdfast` command in it formatted as code.
     fn with_commands(&self) -> Sentence<'_>;
-    /// A short key by which the script recognizes a row.
+    /// Returns a short key by which the page's JavaScript recognizes a table row after a refresh.
     fn row_key(&self) -> String;
 }
 

@@ -21,7 +21,7 @@ pub(super) fn typed(kind: &'static str, body: Body) -> Response {
     response
 }
 
-/// JSON on one line.
+/// Builds a response whose body is one line of JSON.
 pub(super) fn line(body: &Value) -> Response {
     typed(JSON, format!("{body}\n").into())
 }
@@ -35,7 +35,7 @@ pub(super) fn object(schema: &str, revision: u64, mut members: Value) -> Respons
     response
 }
 
-/// A 64-bit number as a string, because not every JSON parser can represent it.
+/// Encodes a 64-bit number as a JSON string, because some JSON parsers lose precision on large numbers.
 pub(super) fn number(number: impl std::fmt::Display) -> Value {
     number.to_string().into()
 }

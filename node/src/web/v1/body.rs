@@ -23,7 +23,7 @@ const DROPPED_BYTES_MAX: usize = 16 << 20;
 
 /// Reads a body, up to the size limit of a value.
 pub(super) async fn read(headers: &HeaderMap, body: Body, deadline: Instant) -> Result<Vec<u8>> {
-    // A client that sets `Expect` sends nothing until the body is polled.
+    // A client that sets `Expect` waits before sending, so an oversized body can be refused without reading it.
     if headers.contains_key(EXPECT) && body.size_hint().lower() > VALUE_BYTES_MAX as u64 {
         return Err(too_large());
     }
@@ -46,7 +46,7 @@ pub(super) async fn read(headers: &HeaderMap, body: Body, deadline: Instant) -> 
         let (status, cause) = (StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body is encoded");
         return Err(Error::malformed(status, "BAD_REQUEST", cause.to_owned(), help));
     }
-    // RFC 9110, section 14.5.
+    // Refuse a partial body, which would otherwise be stored as the whole value (RFC 9110, section 14.5).
     if headers.contains_key(CONTENT_RANGE) {
         return Err(Error::bad_request("the body is a range".to_owned(), help));
     }

@@ -33,10 +33,10 @@ const TIMEOUT_MS_MAX: u64 = 60_000;
 /// What all requests to one node share.
 pub(super) struct Api {
     pub(super) node: Arc<Node>,
-    /// Limits the number of waiting requests. Each waiting request holds one permit.
+    /// Limits how many requests may wait for a change or a lock at once. Each holds one permit.
     pub(super) waiting: Semaphore,
-    /// The idle sender ids, each with its last seq. A write without an idempotency key uses such a pair as its key. The
-    /// pool grows to the peak number of concurrent writes.
+    /// A pool of idle (sender id, last sequence number) pairs. A write without an idempotency key borrows a pair to use
+    /// as its key. The pool grows to the peak number of concurrent writes.
     senders: Mutex<Vec<(u64, u64)>>,
 }
 
@@ -60,11 +60,11 @@ pub(super) struct Written {
     pub(super) revision: u64,
     /// Whether the request has an idempotency key.
     pub(super) has_key: bool,
-    /// Whether this outcome repeats the outcome of an earlier attempt.
+    /// Whether an earlier attempt had already applied this write, so that `outcome` is its stored result.
     pub(super) is_repeat: bool,
 }
 
-/// A sender with a write in progress. The sender is returned to the pool even if the caller disconnects.
+/// A sender id borrowed for one write. Dropping it returns the id to the pool, even if the caller disconnects.
 struct Sender<'a>(&'a Api, (u64, u64));
 
 impl Api {
@@ -130,12 +130,12 @@ impl Call {
         &self.api.node
     }
 
-    /// The check that the equivalent gRPC call would have to pass.
+    /// Builds the access check of the gRPC call `name`, which this HTTP request must pass too.
     pub(super) fn rule(&self, name: &'static str, request: &impl Ruled) -> Option<Check> {
         Check::new(&self.api.node, name, self.caller.clone(), request, || self.deadline())
     }
 
-    /// Runs a check, and writes its audit line.
+    /// Runs the access check, if there is one, and records it in the audit log.
     pub(super) async fn pass(&self, rule: Option<&Check>) -> Result<()> {
         if let Some(rule) = rule {
             rule.run().await?;
@@ -154,7 +154,7 @@ impl Call {
         Ok(state)
     }
 
-    /// Unwraps the result of a state query.
+    /// Unwraps the result of a state query. A `Fault` means that the state is damaged, and stops the node.
     pub(super) fn checked<T>(&self, result: std::result::Result<T, Fault>) -> Result<T> {
         Ok(self.api.node.checked(result)?)
     }
@@ -182,7 +182,7 @@ impl Call {
         runtime::now() + Duration::from_millis(self.timeout_ms)
     }
 
-    /// Hashes everything that determines the request's effect. Nodes of all releases must compute the same hashes.
+    /// Pairs the idempotency key with a hash of all that determines the request's effect. All releases must hash alike.
     fn named(&self, key: &[u8]) -> Key {
         let mut hasher = blake3::Hasher::new();
         let mut add = |name: &str, bytes: &[u8]| {

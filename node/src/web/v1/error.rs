@@ -33,7 +33,7 @@ struct Parts {
 }
 
 impl Error {
-    /// An error of a request that was not applied.
+    /// Creates an error which tells the client that its request changed nothing.
     pub(super) fn new(
         status: StatusCode,
         (code, reason): (&str, &str),
@@ -84,7 +84,7 @@ impl Error {
             .field("applied", "unknown".into())
     }
 
-    /// Adjusts the error for a request that has already written, so that it does not claim that nothing was applied.
+    /// Adjusts the error so that it does not claim "nothing was applied". Use it after a request's first write.
     pub(super) fn after_a_write(self) -> Error {
         if self.0.status != StatusCode::SERVICE_UNAVAILABLE {
             return self;

@@ -73,7 +73,7 @@ fn tags(mut list: &str) -> Option<Vec<(bool, &str)>> {
     }
 }
 
-/// The key as it was sent.
+/// Validates the `Idempotency-Key` header and returns its bytes unchanged; `None` if it is absent.
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Vec<u8>>> {
     let mut lines = headers.get_all(IDEMPOTENCY_KEY).iter().map(|line| line.as_bytes());
     let Some(key) = lines.next() else { return Ok(None) };

@@ -2,8 +2,8 @@
 //!
 //! While a request waits for a lock, the node renews the request's lease.
 //!
-//! Invariant: a response with a fence comes from a write made by the same request. So a repeated request renews the
-//! lock, and never reports a lock that was lost in the meantime.
+//! Invariant: a response reports a held lock (its fence) only after this same request has confirmed it with a write. So
+//! a retried request renews the lock instead of replaying an old answer, and never reports a lock that was lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ struct Target {
     timeout_ms: u64,
 }
 
-/// Ends a waiter's lease if the waiter's request ends without reporting the lock's state.
+/// A drop guard that ends a waiter's lease if its request fails or is cancelled while waiting for the lock.
 struct Cleanup(Option<(Target, u64)>);
 
 pub(super) async fn list(call: Call) -> Result<Response> {
@@ -149,7 +149,7 @@ impl Target {
         Ok((of_lock(reply.outcome)?, revision))
     }
 
-    /// The current outcome of taking or renewing a lock. If the write repeated an earlier one, renews the lease first.
+    /// Returns the outcome of taking or renewing a lock. A replayed outcome may be stale, so it renews the lease first.
     async fn present(
         &self,
         call: &Call,
@@ -223,8 +223,8 @@ impl Target {
 impl Drop for Cleanup {
     fn drop(&mut self) {
         let Some((target, lease)) = self.0.take() else { return };
-        // If these writes fail, the lease expires anyway. The writes carry no owner, because the request may have ended
-        // when the owner's credential was removed.
+        // If these writes fail, the lease expires anyway. They are sent without the caller's credential, because
+        // removing that credential may be what ended the request.
         runtime::spawn(async move {
             let left = target.send(None, LockWrite::GiveUp { lease }).await;
             if let Ok((LockOutcome::Held { token, .. }, _)) = left {

@@ -16,7 +16,7 @@
 //!
 //! # Invariants
 //!
-//! - A GET proposes nothing, and no request uses a session.
+//! - A GET never writes to the Raft log, and no request uses a client session.
 //! - A request with an unknown query parameter is refused, so a typo never drops a condition.
 
 mod answer;
@@ -82,7 +82,7 @@ pub(super) fn waiting(why: Arc<dyn Fn() -> String + Send + Sync>) -> Router {
     EVERYWHERE.iter().fold(Router::new(), |router, path| router.route(path, refuse.clone()))
 }
 
-/// Converts a refusal to JSON. The refusal comes from the checks that are shared with gRPC.
+/// If a check shared with gRPC refused the request, converts its gRPC status to a JSON error response.
 pub(super) fn in_json(mut response: Response) -> Response {
     let refusal = response.extensions_mut().remove::<Status>();
     refusal.map_or(response, |status| Error::from(status).into_response())

@@ -1,4 +1,4 @@
-//! Handlers for masters, change sources, and a load balancer's check of the current holder.
+//! Handlers for masters and change sources, and the health check by which a load balancer finds the current holder.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
@@ -53,7 +53,7 @@ pub(super) async fn changesources(call: Call) -> Result<Response> {
 /// Returns 200 if the holder in the query has the lock or the change source, and 503 otherwise.
 pub(super) async fn holder(mut call: Call) -> Result<Response> {
     if call.query.text("timeout").is_none() {
-        // A load balancer should learn the cause of a failure before its own timeout expires.
+        // Use a shorter default timeout, so that a load balancer gets the error before its own timeout expires.
         call.timeout_ms = millis(call.node().reads.round_max());
     }
     let (query, fence) = (&call.query, call.query.any_number("fence")?);
@@ -91,7 +91,7 @@ pub(super) async fn holder(mut call: Call) -> Result<Response> {
     Ok(([("holdfast-fence", token.to_string())], response).into_response())
 }
 
-/// Refuses a query that specifies no holder of `what`, or has parameters meant for another kind of holder.
+/// Checks that a query names a holder of `what` with one of the `own` parameters, and has no `foreign` parameter.
 fn check_holder(query: &Query, what: &str, own: &[&str], foreign: &[&str]) -> Result<()> {
     query.apart(what, foreign)?;
     if own.iter().any(|name| query.text(name).is_some()) {

@@ -60,7 +60,7 @@ impl Query {
         self.0.get(name).map(String::as_str)
     }
 
-    /// Parses a parameter whose value must be a valid name in the state.
+    /// Returns the value of parameter `name`, after checking that its length is valid for a stored name.
     pub(super) fn name(&self, name: &str) -> Result<Option<String>> {
         self.text(name).map(|text| checked_name(name, text)).transpose()
     }
@@ -107,7 +107,7 @@ impl Query {
     }
 }
 
-/// Refuses a name that is not valid in the state.
+/// Refuses a name that is empty or longer than `NAME_BYTES_MAX`.
 pub(super) fn checked_name(what: &str, text: &str) -> Result<String> {
     if (1..=NAME_BYTES_MAX).contains(&text.len()) {
         return Ok(text.to_owned());

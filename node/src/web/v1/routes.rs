@@ -9,10 +9,10 @@ use super::error::Result;
 use super::query::Known;
 use super::{answer, cluster, locks, owners, state};
 
-/// The file is a link to `docs/openapi.json`, because a source distribution contains only the crates.
+/// The OpenAPI spec, through a symlink to `docs/openapi.json`, because a source distribution contains only the crates.
 const OPENAPI: &str = include_str!("openapi.json");
 
-/// One method of one path.
+/// An HTTP method and path, with the accepted query parameters and the handler.
 pub(super) struct Route {
     pub(super) method: Method,
     pub(super) path: &'static str,

@@ -150,14 +150,14 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
     }))
 }
 
-/// The value that made a condition fail. Null if the value has changed again or cannot be read; the request is refused
-/// either way.
+/// Returns the stored value that made a conditional write fail, for the error response. Null if the value has changed
+/// again or cannot be read; the request is refused either way.
 async fn winner(call: &Call, object: &ObjectName, key: &str, mod_revision: Option<u64>) -> Value {
     let find = |state: &State| {
         let found = object.value(call, state, key).ok()??;
         (Some(found.mod_revision) == mod_revision).then(|| answer::bytes(found.value))
     };
-    // A value at a given revision never changes, so it can be read from any state that has it.
+    // Try the local state first. That is safe, because the value written at a given revision never changes.
     let here = find(&call.node().applied.state());
     if here.is_some() || mod_revision.is_none() {
         return here.into();

@@ -1,7 +1,7 @@
 //! Reads that can wait for a change: `after=REVISION&wait=30s`.
 //!
-//! The node's history shows whether something has changed after a revision. The response is always read from the
-//! current state, so a caller that was away sees only the last of several changes.
+//! The node's buffer of recent changes shows whether anything changed after a revision. The response is always read
+//! from the current state, so a caller that missed several changes sees only their final result.
 //!
 //! Invariant: a request never keeps waiting after a change. If the node cannot tell whether there was a change, it
 //! responds with 410 or 503.
@@ -38,9 +38,9 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(super) enum Subject<'a> {
     Objects,
-    /// The values of an object, or one of them.
+    /// A change to any of an object's values or, if a key is given, to that key only.
     Values(&'a ObjectName, Option<&'a str>),
-    /// All masters, or the one with this name.
+    /// A change to any master or, if a name is given, to that master only.
     Masters(Option<&'a str>),
     ChangeSources(Option<&'a str>),
     Locks(Option<&'a str>),
@@ -96,12 +96,12 @@ pub(super) async fn view(
     Ok(response)
 }
 
-/// The parameter `wait`.
+/// Parses the query parameter `wait`, which says how long the request may block.
 pub(super) fn duration(query: &Query) -> Result<Option<Duration>> {
     Ok(query.millis("wait", 0..=millis(WAIT_MAX))?.map(Duration::from_millis))
 }
 
-/// Takes a slot among the waiting requests.
+/// Takes the permit that a request needs in order to wait. Fails if `WAITING_MAX` requests are already waiting.
 pub(super) fn place(waiting: &Semaphore) -> Result<SemaphorePermit<'_>> {
     waiting.try_acquire().map_err(|_| {
         let cause = format!("{} requests are already waiting (the limit)", grouped(WAITING_MAX));
@@ -111,7 +111,7 @@ pub(super) fn place(waiting: &Semaphore) -> Result<SemaphorePermit<'_>> {
 }
 
 impl Subject<'_> {
-    /// The revision after which to look for a change; `None` if the state already shows a change.
+    /// Returns the revision from which to watch for a change; `None` if `state` already has a change since `after`.
     fn cursor(self, call: &Call, state: &State, after: u64) -> Result<Option<u64>> {
         let revision = state.header().revision;
         if after < call.checked(state.first_revision())? {
@@ -130,8 +130,8 @@ impl Subject<'_> {
         Ok(Some(after))
     }
 
-    /// Whether the subject changes after `cursor` and before `end`. If there is no change, advances the cursor past all
-    /// checked revisions.
+    /// Waits until the deadline `end` for the subject to change after revision `cursor`, and returns whether it did. If
+    /// it did not, advances `cursor` past all checked revisions.
     pub(super) async fn changes(self, call: &Call, cursor: &mut u64, end: Instant) -> Result<bool> {
         let (node, mut object) = (call.node(), self.object(call)?);
         let mut watch = Watch::new(&node.applied, vec![self.filter(call, object)], *cursor);
@@ -161,7 +161,7 @@ impl Subject<'_> {
                 }
             };
             if object.is_none() && matches!(self, Subject::Values(..)) {
-                // The history is slightly ahead of the state. Wait for the state, to look up the object's name.
+                // Events can arrive before their state is published. Wait for it, to look up the object by name.
                 let has_run = |_: &u64| node.applied.state().header().revision >= run.through;
                 drop(node.applied.watch().wait_for(has_run).await);
                 object = self.object(call)?;

@@ -1,7 +1,7 @@
 //! Reads a log that `replay` refuses, and repairs the log if nothing important is lost.
 //!
-//! The stored state makes the applied entries unnecessary, so only the later entries and the vote matter. There are
-//! three kinds of damage:
+//! Applied entries may be lost, because the stored state already contains their effects. Only the later entries and the
+//! vote matter. There are three kinds of damage:
 //!
 //! - One flipped bit in a header is corrected using the header's checksum.
 //! - A damaged payload loses one record, and its header still identifies that record.
@@ -9,8 +9,8 @@
 //!   gap is trusted only once a later record confirms it.
 //!
 //! Invariants:
-//! - The returned entries were all in the log at the same time.
-//! - A repaired log has the last vote, and every synced entry after the stored state.
+//! - Salvaged entries were all in the log at the same time: truncated ones never mix with their replacements.
+//! - A repaired log has the last vote, and every synced entry after the stored state's applied index.
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +30,7 @@ use super::tip::{Tip, last_synced};
 use crate::store::dir::layout::LogFormat;
 use crate::store::{DataDir, Fault, StoreError, sync};
 
-/// The readable part of a damaged log, from some index on.
+/// The part of a damaged log that can still be read, starting at the log index `from`.
 #[derive(Debug, Default)]
 pub(crate) struct Remains {
     from: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Remains {
     pub(crate) entries: Vec<Bytes>,
     /// One past the last index that the log had; `None` if that is unknown.
     pub(crate) end: Option<u64>,
-    /// Whether no gap has occurred since the start of `entries`.
+    /// Whether every record header since the first of `entries` was readable, so that no truncation was missed.
     is_chained: bool,
     /// The last vote. The outer `Option` is `None` if a later vote may have been lost.
     vote: Option<Option<Vec<u8>>>,
@@ -86,7 +86,7 @@ impl Remains {
         self.from + self.entries.len() as u64
     }
 
-    /// The records of an equivalent log; `None` if something is lost.
+    /// Converts the salvaged data into the records of a replacement log; `None` if the vote or an entry is lost.
     fn into_records(self, purged: Vec<u8>) -> Option<Vec<Record>> {
         let vote = self.vote.clone().filter(|_| self.is_complete())?;
         let marks = [
@@ -132,7 +132,7 @@ impl Remains {
         }
     }
 
-    /// Notes that the log has no entry from `index` on.
+    /// Discards the salvaged entries from `index` on, because a later record shows that the log no longer had them.
     fn cut(&mut self, index: u64) {
         let left = index.saturating_sub(self.from);
         self.entries.truncate(usize::try_from(left).unwrap_or(usize::MAX));

@@ -1,4 +1,4 @@
-//! Tests that a repair of a damaged log either keeps everything after the stored state, or changes nothing.
+//! Tests that repairing a damaged log either keeps the vote and all unapplied entries, or changes nothing.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -22,10 +22,10 @@ use observer::{Observer, Sight};
 
 /// The pause between two observations, exchanges or writes. The pause limits the cost of a flood of events.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Timeout for an exchange with a nearby member.
+/// Timeout for exchanging events with a member, not counting network delay.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// The file that stores the events.
+/// Loads the recent events from the file EVENTS, and saves them there.
 #[derive(Clone)]
 pub(crate) struct Timeline {
     node: Arc<Node>,
@@ -48,7 +48,7 @@ impl Node {
 }
 
 impl Timeline {
-    /// Reads the file, and starts the tasks.
+    /// Loads the saved events, and starts the tasks that observe, exchange and save new events.
     pub(crate) async fn start(node: &Arc<Node>) -> Timeline {
         let timeline = Timeline { node: Arc::clone(node), stored: Arc::default() };
         let reader = timeline.clone();
@@ -70,7 +70,7 @@ impl Timeline {
         }
         let (cluster_id, list) = (&self.node.peers.own().cluster_id, EventList { events });
         if let Err(error) = self.node.dir.write_events(cluster_id, &list.encode_to_vec()) {
-            // A full or broken disk has its own alarm. The next event triggers a retry.
+            // A debug line is enough, because a full or broken disk raises an alarm. The next event triggers a retry.
             tracing::debug!("cannot write EVENTS: {error}");
         }
     }
@@ -129,7 +129,7 @@ async fn exchange(node: Arc<Node>) {
     loop {
         let (version, mut members) = (events.version(), node.peers.roster().others());
         told.retain(|id, _| members.contains(id));
-        // Skip members whose link is failing. The survey detects when they are back.
+        // Skip unreachable members. The periodic health poll (`survey`) notices when they are reachable again.
         let is_failing = |id| distances.link(id).is_some_and(|link| link.failed_at.is_some());
         members.retain(|id| told.get(id) != Some(&version) && !is_failing(*id));
         let tell = async |id| {

@@ -18,7 +18,7 @@ use crate::tasks::health::changes::LASTING;
 /// Maximum error in an event's time. A longer gap between two observations means that the process was paused.
 const GAP_MAX: Duration = Duration::from_secs(3);
 
-/// What a node knows at one moment.
+/// One observation of the cluster by this node: the leader, the term and the health at one moment.
 pub(super) struct Sight {
     pub(super) own: u64,
     pub(super) now: Instant,
@@ -32,7 +32,7 @@ pub(super) struct Sight {
     pub(super) health: ClusterHealth,
 }
 
-/// What a node has seen before.
+/// Remembers earlier observations of the cluster, to detect what has changed in the next one.
 #[derive(Default)]
 pub(super) struct Observer {
     looked: Option<Instant>,
@@ -87,7 +87,8 @@ impl Observer {
             self.leaderless = lacks_quorum.then(|| since.unwrap_or(sight.now));
             return None;
         }
-        // Use `heard` only on a leader. On a follower, `heard` already refers to the new leader.
+        // Measure the time without a leader. `heard` is the last contact with the old leader only if this node now
+        // leads.
         let gap = heard.filter(|_| leads).or(since).map(|since| sight.now - since);
         let is_witness = gap.is_some_and(|gap| gap <= GAP_MAX || self.open_term == term);
         let leaderless_ms = gap.map(millis);
@@ -154,7 +155,7 @@ mod tests {
     }
 
     impl Story {
-        /// n1 is ready, and has just heard from a leader.
+        /// Starts a scenario in which node n1 is ready and has just heard from a leader.
         fn new() -> Story {
             let start = crate::runtime::now();
             let sight = Sight {
