@@ -10,10 +10,10 @@ use holdfast_machine::{Fault, State, objects};
 use crate::serve::ServeError;
 use crate::store::Hash;
 
-/// Maximum number of objects named in a refusal. `--salvage` lists all of them.
+/// Maximum number of lost objects that the `store-damaged` error lists. `--salvage` lists all of them.
 const NAMED_MAX: usize = 10;
 
-/// Possibly acknowledged data that can no longer be read from a directory.
+/// Data that can no longer be read from a data directory. Its writes may have been acknowledged to clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Losses {
     /// The entries at the end of the log that cannot be applied, if there are any.
@@ -24,7 +24,7 @@ pub struct Losses {
     pub(super) bodies: BTreeSet<Hash>,
 }
 
-/// The first unreadable entry and all later entries. The later entries depend on the unreadable one.
+/// The first unreadable log entry and all later entries, which cannot be applied without it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostEntries {
     /// The index of the first lost entry.
@@ -93,7 +93,7 @@ impl Losses {
         self.entries.is_none() && self.objects.is_empty()
     }
 
-    /// The losses that remain after using the bodies from other directories.
+    /// Returns the losses that remain once `salvage` has supplied intact bodies from other data directories.
     ///
     /// # Errors
     /// `store-damaged` if anything is still lost and `salvage` does not allow losses. The error names `path`.

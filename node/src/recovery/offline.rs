@@ -3,8 +3,8 @@
 //! The resulting state is the stored state with the *whole* log applied, in memory only. A node does not know which of
 //! its last entries reached a majority, so any of them may have been acknowledged.
 //!
-//! Invariant: damage in the log or in a body is recorded in the survey, and no data is dropped unless the caller's
-//! [`Salvage`] allows it.
+//! Invariant: damage in the log or in an object's body is reported in the directory's `Survey`, and no data is dropped
+//! unless the caller's [`Salvage`] allows it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -147,14 +147,14 @@ impl Survivor {
         &self.survey
     }
 
-    /// Adds this directory's intact copies of the bodies that another directory has lost.
+    /// Copies into `salvage` each body that another directory has lost (`losses`) and that is intact in this one.
     pub fn lend(&self, losses: &Losses, salvage: &mut Salvage) {
         // This directory may have lost the body too, or may never have had it.
         let copy = |hash: &Hash| Some((*hash, self.body(hash).ok()?));
         salvage.spares.extend(losses.bodies.iter().filter_map(copy));
     }
 
-    /// Uses the bodies from other directories, and drops the data that is still damaged. Returns what was dropped.
+    /// Replaces damaged bodies with the copies in `salvage`, and drops data that is still damaged. Returns the losses.
     ///
     /// # Errors
     /// `store-damaged` if data is lost and `salvage` does not allow losses.
@@ -172,7 +172,7 @@ impl Survivor {
     /// bytes processed so far, and the total number of bytes.
     ///
     /// # Errors
-    /// The errors of `emit`, or `InvalidData` if a body has been damaged since the survey.
+    /// The errors of `emit`, or `InvalidData` if a body has been damaged since the directory was opened and checked.
     pub fn backup(
         &self,
         mut emit: impl FnMut(&[u8], u64, u64) -> io::Result<()>,
@@ -219,7 +219,7 @@ impl Survivor {
     }
 }
 
-/// Runs `work`, then gives any files that root created to the node's user, so that the node can still start.
+/// Runs `work`, then chowns any files that root created to the node's user, so that the node can still start.
 fn keep_owner<T>(
     path: &Path,
     work: impl FnOnce() -> Result<T, ServeError>,
@@ -230,8 +230,8 @@ fn keep_owner<T>(
     done.and_then(|done| given.map(|()| done))
 }
 
-/// The user that a directory's node runs as. The directory itself may belong to another user, because the directory may
-/// be the root of a volume.
+/// Returns the user that the node runs as, taken from the owner of its IDENTITY file. The directory itself may be the
+/// root of a volume, and belong to another user.
 fn owner(path: &Path) -> Option<Owner> {
     Owner::of(&path.join("IDENTITY"))
 }

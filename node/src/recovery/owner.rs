@@ -10,7 +10,7 @@ use crate::store::is_of_node;
 
 const ROOT: u32 = 0;
 
-/// The unprivileged user and group on whose behalf root works.
+/// The unprivileged user and group that should own the files which this process writes as root.
 #[derive(Clone, Copy)]
 pub(super) struct Owner {
     user: u32,

@@ -3,7 +3,7 @@
 //! The node gets the state as if from a snapshot, and a log that is purged up to that state. The node's addresses are
 //! not known yet, so the node records them at its first start, like a node that has moved.
 //!
-//! Revisions, ids and fences continue from the current time in microseconds since 1970 (decision 21).
+//! New revisions, ids and fences count up from the current Unix time in microseconds (decision 21).
 //!
 //! Invariant: IDENTITY is written last, so no node starts in a directory that a crash left unfinished.
 
@@ -23,9 +23,9 @@ use crate::serve::{ServeError, found};
 use crate::store::{Building, DataDir, Identity, LogStore, Network, StateStore, TrustFile};
 
 const NODE_ID: u64 = 1;
-/// A directory with only these entries counts as empty. They come from the file system or a refused start.
+/// A directory with only these files counts as empty. The file system or a node that refused to start leaves them.
 const NOTHING: [&str; 3] = ["lost+found", "LOCK", "CURRENT"];
-/// Maximum time by which another machine's clock may be ahead, in milliseconds.
+/// Tolerated clock skew: how far the data's timestamp may be ahead of this machine's clock, in milliseconds.
 const SKEW_MS_MAX: u64 = 60_000;
 
 /// The first node of a restored or recovered cluster.
@@ -54,11 +54,11 @@ pub enum Clock {
     Trusted,
 }
 
-/// Where a state comes from.
+/// Facts about the backup or the surviving directory from which the new cluster takes its state.
 pub(super) struct Origin {
     /// The latest timestamp in the source, in milliseconds since 1970.
     pub(super) unix_ms: u64,
-    /// Whether the old cluster allowed plain text beyond loopback. Backups do not record this setting.
+    /// Whether the old cluster allowed unencrypted connections on non-loopback addresses. Backups do not record this.
     pub(super) is_insecure: bool,
     /// The old cluster. Nodes and clients must refuse the old cluster once they have contacted the new cluster.
     pub(super) replaces: Option<Uuid>,
@@ -66,7 +66,7 @@ pub(super) struct Origin {
     pub(super) key: Option<Vec<u8>>,
 }
 
-/// A callback that receives one body of the old state.
+/// A callback that is called with each object body of the old cluster's state.
 pub(super) type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 /// A locked directory that was empty. If this value is dropped before an identity is written, the directory is emptied
@@ -74,7 +74,7 @@ pub(super) type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 pub(super) struct Target(DataDir);
 
 impl Target {
-    /// Locks the directory and runs `work`, then hands the directory to `owner` even if `work` fails.
+    /// Locks the empty directory and runs `work`. Then chowns the directory to `owner`, even if `work` failed.
     pub(super) fn fill(
         path: &Path,
         owner: Option<Owner>,
@@ -140,8 +140,8 @@ impl Target {
         })
     }
 
-    /// Writes TRUST, and returns the fingerprint for the member's row. The first start of a secured cluster adds an
-    /// admin, because the admin's credential file may have been lost with the old disks.
+    /// Writes the TRUST file, and returns the key's fingerprint for the membership. A secured cluster creates an admin
+    /// credential at its first start, because the old admin's file may have been lost with the old disks.
     fn protect(&self, network: Network, key: Option<Vec<u8>>) -> Result<String, ServeError> {
         let (key, is_secured) =
             (key.unwrap_or_else(certificates::new_key), network == Network::Secured);
@@ -161,7 +161,7 @@ impl Target {
         let named = objects::chunks(state).map(|chunk| chunk.map(|(hash, _)| hash.0));
         let named: BTreeSet<_> =
             named.collect::<Result<_, _>>().map_err(|fault| inconsistent(&fault))?;
-        // An error of the target disk must not be blamed on the source.
+        // Keep errors from writing the target apart, so that they are not reported as errors of reading the source.
         let mut own_error = None;
         let read = bodies(&mut |body| {
             if named.contains(blake3::hash(body).as_bytes()) {
@@ -203,7 +203,7 @@ fn floor(now_ms: u64, origin_ms: u64, revision: u64) -> Result<u64, ServeError> 
     Ok(floor)
 }
 
-/// Returns a cluster id that [succeeds](holdfast_proto::succeeds) the old id.
+/// Creates a cluster id that is recognisable as a [successor](holdfast_proto::succeeds) of the old id.
 fn id_after(old: Uuid, now_ms: u64) -> Uuid {
     let old_ms = old.as_u64_pair().0 >> 16;
     let new = Builder::from_unix_timestamp_millis(now_ms.max(old_ms + 1), &rand::random());

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use holdfast_machine::grouped;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// An admission queue. Clones share the same places.
+/// Limits the number and total size of waiting calls. Clones count against the same limits.
 #[derive(Clone)]
 pub(crate) struct AdmissionQueue {
     limits: Limits,
@@ -27,7 +27,7 @@ pub(crate) struct Limits {
     pub(crate) bytes_max: usize,
 }
 
-/// A place in the queue, freed on drop.
+/// The permit of one admitted call. Dropping it returns the call's slot and bytes to the queue.
 #[derive(Debug)]
 pub(crate) struct Place {
     _call: OwnedSemaphorePermit,

@@ -1,9 +1,9 @@
 //! Reduces contention on a value that many clients want to change.
 //!
-//! A client reads a value and writes it back only if the value is unchanged. If many clients do this at once, one
-//! succeeds and the others waste their work. So the leader makes the clients take turns. If a client's comparison fails
-//! twice in a row, the client gets the newest value in the answer and keeps its turn. That client's next write then
-//! succeeds. A client that tries only once never keeps its turn, so no request waits for its retry.
+//! A client reads a value and writes it back only if the value is unchanged (compare-and-set). If many clients do this
+//! at once, one succeeds and the others waste their work. So the leader makes them take turns. If a client's
+//! compare-and-set fails twice in a row, the answer has the newest value, and the turn stays reserved for that client,
+//! so its next write succeeds. One failure reserves nothing, so nobody waits for a client that never retries.
 //!
 //! The turns only decide the order of the writes. Every write is still compared with the stored value.
 
@@ -16,14 +16,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::runtime::{self, Instant, locked};
 
-/// How long a client keeps its turn after a failed comparison. In that time the client must read the answer, read the
-/// value if needed, and write again.
+/// How long the turn stays reserved for a client whose compare-and-set failed. In that time the client must read the
+/// answer, read the value if needed, and write again.
 const KEPT_MAX: Duration = Duration::from_millis(5);
 /// Maximum time that a request waits for its turn. This limit is below the shortest client timeout.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// How long a session is remembered after its comparison failed.
+/// How long the leader remembers that a session's compare-and-set on a value failed.
 const LOST_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of sessions remembered per value. Most of those sessions may have ended.
+/// Maximum number of sessions with a failed compare-and-set remembered per value. Most of them may have ended.
 const LOST_SESSIONS_MAX: usize = 4096;
 
 /// The set of values with recent contention. Clones share the set.
@@ -41,7 +41,7 @@ struct Values {
 struct Value {
     /// A single permit, granted to waiters in order.
     turn: Arc<Semaphore>,
-    /// The sessions that have not written the value since their comparison failed.
+    /// The sessions whose compare-and-set on this value failed, and that have not written the value since.
     lost: BTreeSet<u64>,
     lost_at: Instant,
     kept: Option<Kept>,
@@ -54,7 +54,7 @@ struct Kept {
     permit: OwnedSemaphorePermit,
 }
 
-/// One request's turn, which ends when it is dropped.
+/// A request's turn to attempt a compare-and-set on one value. Dropping it lets the next request proceed.
 pub(crate) struct Turn {
     contention: Contention,
     key: Vec<u8>,
@@ -64,7 +64,7 @@ pub(crate) struct Turn {
 }
 
 impl Contention {
-    /// Waits for a request's turn to change the value that it has read. Returns `None` for other kinds of request.
+    /// Waits until it is the turn of a compare-and-set request. Returns `None` for other kinds of request.
     pub(crate) async fn take(&self, request: &Request) -> Option<Turn> {
         let key = request.contends_for()?;
         let session = request.origin?.session;

@@ -10,10 +10,10 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use super::propose::WriteFailed;
 use super::read::ReadFailed;
 
-/// The label `outcome`.
+/// The metric label `outcome`, as a name and a value.
 pub(crate) type Outcome = [(&'static str, &'static str); 1];
 
-/// The label `reason`. The label's values are constants, so the number of values is bounded.
+/// The metric label `reason`. Its values are constants, so the number of time series is bounded.
 pub(crate) type Reason = [(&'static str, &'static str); 1];
 
 /// The outcomes of writes, as reported to their callers.

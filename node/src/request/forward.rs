@@ -44,7 +44,7 @@ struct Outgoing {
     owed: Owed,
 }
 
-/// A pending answer. Holds the request's place in the admission queue until it is sent, even if the caller is gone.
+/// An answer owed to a caller. Occupies the admission queue until the answer is sent, even if the caller is gone.
 struct Owed {
     answer: oneshot::Sender<Attempt>,
     _place: Place,
@@ -128,8 +128,8 @@ enum Step {
 }
 
 async fn send(peers: &Peers, stream: &mut Option<OpenStream>, id: u64, outgoing: Outgoing) {
-    // Skip the request if its caller is gone. The caller may have found another leader, and other requests must not
-    // wait for the old leader.
+    // Skip the request if its caller has stopped waiting, perhaps because it found a new leader. Contacting the old
+    // leader for this request would delay the requests behind it.
     if outgoing.owed.answer.is_closed() {
         return;
     }
@@ -141,7 +141,7 @@ async fn send(peers: &Peers, stream: &mut Option<OpenStream>, id: u64, outgoing:
             Ok(opened) => *stream = Some(opened),
             Err(message) => {
                 let failed = Failed::NotProposed { reason: NotProposed::NotLeader, message };
-                // It is fine if the caller is gone: nothing was sent.
+                // Ignore a caller that has stopped waiting: its request was never sent to the leader.
                 let _ = outgoing.owed.answer.send(Err(failed));
                 return;
             }
@@ -167,7 +167,7 @@ async fn open(peers: &Peers, leader: u64) -> Result<OpenStream, String> {
 
 fn deliver(stream: &mut OpenStream, response: peer::ForwardResponse) {
     let Some(owed) = stream.owed.remove(&response.id) else { return };
-    // It is fine if the caller is gone: the outcome stays stored for a retry.
+    // Ignore a caller that has stopped waiting: a retry of the request gets the stored outcome.
     let _ = owed.answer.send(attempt(response.outcome));
 }
 
@@ -191,7 +191,7 @@ fn break_off(stream: OpenStream, cause: &str) {
     }
 }
 
-/// The leader's answer to a forwarded request.
+/// Encodes the leader's answer to a forwarded request for the peer protocol.
 pub(crate) fn outcome_to_wire(attempt: Attempt) -> Outcome {
     match attempt {
         Ok(response) => match response.encode() {

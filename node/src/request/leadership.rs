@@ -21,7 +21,7 @@ use crate::raft::replication::inbox::Inbox;
 use crate::raft::storage::machine::Applied;
 use crate::runtime::{self, Aside, Instant, watch};
 
-/// A distant leader may stay silent for this many round trips or for the election timeout, whichever is longer.
+/// A silent leader is forgotten after this many round trips or after the election timeout, whichever is longer.
 pub(crate) const SILENT_TRIPS: u32 = 3;
 /// How often a node checks whether its silent leader is back: one heartbeat interval.
 const SILENT_LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -52,7 +52,7 @@ pub(crate) enum Leader {
     Other(u64),
 }
 
-/// One node's time as the ready leader of one term.
+/// The period in which this node leads one term and accepts calls. Provides the cluster clock for that term.
 #[derive(Debug)]
 pub(crate) struct Epoch {
     pub(crate) term: u64,
@@ -147,7 +147,7 @@ enum Learned {
     Me(Arc<Epoch>),
     /// This node has won the election, but has not applied the first entry of its term.
     NotReady,
-    /// Another node is the leader. It must be heard from again within the remaining time, or it is treated as silent.
+    /// Another node is the leader. Unless a message from it arrives within `left`, it is treated as silent.
     Other {
         leader: u64,
         left: Duration,
@@ -185,7 +185,7 @@ fn lead_myself(before: &Lead, term: u64, applied: &Applied) -> Learned {
     }))
 }
 
-/// Publishes any change, and logs one line for each leader change.
+/// Publishes the term and the leader if either has changed, and logs one line for each leader change.
 fn announce(sender: &watch::Sender<Lead>, id: u64, term: u64, leader: Leader) {
     let before = sender.borrow().clone();
     let same_leader = match (&before.leader, &leader) {

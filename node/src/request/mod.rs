@@ -1,4 +1,4 @@
-//! The path of a request through a node: [`node::Node`] receives every call, and proposes, forwards or reads.
+//! The path of a request through a node. [`node::Node`] serves reads, and proposes writes or forwards them.
 
 pub(crate) mod admission;
 mod contention;

@@ -33,14 +33,14 @@ use crate::store::{DataDir, LogStore, StateStore};
 /// Limits on the calls held while there is no leader. Further calls are refused as overloaded. The limits are large
 /// enough for 64 connections with 256 requests each, or for 64 values of maximum length.
 const HELD: Limits = Limits { waiting: "for a leader", calls_max: 16_384, bytes_max: 64 << 20 };
-/// Maximum number of leases attached to one node. Each attached lease needs a task.
+/// Maximum number of leases attached to client connections at one node. Each attached lease needs a task.
 const ATTACHED_MAX: usize = 4096;
 /// Forwarded requests above this size are decoded on another thread, so that they do not delay heartbeats.
 const DECODED_IN_PLACE_MAX: usize = 256 << 10;
 /// Pause before a retry, for example when the leader is not ready yet. A leader change ends the pause early.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Everything that serves calls.
+/// A running node, with all the components that it needs to serve calls.
 pub(crate) struct Node {
     pub(crate) config: Config,
     pub(crate) raft: Raft,
@@ -152,7 +152,8 @@ impl Node {
                         lead.mark_unchanged();
                         let changed = async {
                             if lead.changed().await.is_err() {
-                                // The node is stopping and the leader will not change again, so wait out the pause.
+                                // The channel closed because the node is stopping. Never complete, so the full pause
+                                // elapses.
                                 std::future::pending().await
                             }
                         };
@@ -192,7 +193,7 @@ impl Node {
         state
     }
 
-    /// The term and index that a linearizable read on another node must see, or why this node cannot provide them.
+    /// Returns the term and log index that another node must apply before a linearizable read, or why this failed.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Result<(u64, u64), &'static str> {
         // The leader must be ready. A leader does not know what earlier leaders committed until it has applied its own
         // first entry.
@@ -224,12 +225,12 @@ impl Node {
         };
         match runtime::until(deadline, attempt).await {
             Some(attempt) => attempt,
-            // The request may be in flight. Had it still been waiting for a leader, `hold` would have failed earlier.
+            // The request may have been sent. If no leader had appeared, `hold` would have failed before this timeout.
             None => Err(Failed::Unknown("no answer before the deadline".to_owned())),
         }
     }
 
-    /// Waits until something is known about a leader.
+    /// Holds a request while there is no leader, until the term or the leader changes.
     async fn hold(
         &self,
         request: &Request,
@@ -265,7 +266,7 @@ async fn moved_on(lead: &mut watch::Receiver<Lead>, term: u64) {
 }
 
 impl Node {
-    /// Proposes a forwarded request if this node is the leader. A request is never forwarded twice.
+    /// Proposes a request that a follower forwarded. If this node is not the leader, it does not forward it further.
     pub(crate) async fn take_forwarded(
         &self,
         request: peer::ForwardRequest,
@@ -290,7 +291,7 @@ impl Node {
             )),
         };
         if attempt.is_ok() {
-            // Announce the commit promptly, because the client may send its next read to the forwarding node.
+            // Tell followers of the commit promptly: the client's next read may wait for it at the forwarding node.
             self.peers.roster().notices.hurry(applied_index(&self.applied.state()));
         }
         peer::ForwardResponse { id: request.id, outcome: Some(forward::outcome_to_wire(attempt)) }

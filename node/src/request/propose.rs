@@ -5,10 +5,10 @@
 //! Later requests accumulate while a few entries are in flight, so entries grow with the load and no timer is needed.
 //!
 //! Invariants:
-//! - Nothing is admitted before the epoch exists (see [`crate::request::leadership`]). A proposal that reaches Raft in
-//!   a different term is never applied.
-//! - A request that needs no entry (an unchanged value, a commit that conflicts) is answered only after a read barrier,
-//!   and only if no write that it depends on is in flight.
+//! - No request is admitted before this node is the ready leader (see [`crate::request::leadership`]). A proposal is
+//!   never applied if the term changes between its admission and its arrival at Raft.
+//! - A request that needs no log entry (an unchanged value, a conflicting transaction) is answered only after a quorum
+//!   has confirmed the leader (a read barrier), and only if no write that it depends on is in flight.
 //! - No acknowledgement is sent after a sync has failed on this node.
 
 use std::collections::HashMap;
@@ -79,7 +79,7 @@ pub(crate) type Attempt = Result<Response, Failed>;
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) entries: AtomicU64,
-    /// The number of the last proposed entry that was committed.
+    /// Ordinal of the last committed proposal, as counted by `entries`. This is not a log index.
     committed: AtomicU64,
     pub(crate) requests: AtomicU64,
 }
@@ -99,7 +99,7 @@ struct Pending {
     _place: Place,
     /// How many entries had been proposed when the request arrived.
     entries_before: u64,
-    /// Whether the request must get an entry, because an attempt to answer without an entry has failed.
+    /// Whether the request must go through the Raft log, because answering it from the applied state has failed.
     through_log: bool,
     answer: oneshot::Sender<Attempt>,
 }
@@ -158,7 +158,7 @@ impl Proposer {
         attempt
     }
 
-    /// Proposes an entry without requests. The entry advances the clock and expires anything that is due.
+    /// Proposes an entry without requests. It advances the cluster clock, which expires overdue leases and the like.
     pub(crate) async fn tick(raft: &Raft, epoch: &Epoch) {
         let entry =
             Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests: Vec::new() };
@@ -166,7 +166,7 @@ impl Proposer {
         let (responder, outcome) = ProgressResponder::complete_only();
         let sent = raft.write(Batch(bytes)).with_leader(epoch.term).responder(responder).await;
         if sent.is_ok() {
-            // The outcome does not matter, because the next tick is computed from the state.
+            // Ignore a failure: the next tick is scheduled from the applied state, where unhandled deadlines remain.
             let _ = outcome.await;
         }
     }
@@ -221,7 +221,7 @@ impl Worker {
                 && open.bytes < limits::BATCH_BYTES_MAX
             {
                 let Ok(pending) = queue.try_recv() else { break };
-                // An entry may hold only one large request. A second large request starts the next entry.
+                // A request that would make a non-empty entry exceed the size limit starts the next entry instead.
                 let bytes = pending.request.encoded_len_hint();
                 if !open.requests.is_empty() && open.bytes + bytes > limits::BATCH_BYTES_MAX {
                     next = Some(pending);
@@ -237,7 +237,7 @@ impl Worker {
 
     fn admit(&self, mut pending: Pending, open: &mut Open) {
         if pending.answer.is_closed() {
-            // The caller is gone, and may retry if it wants to.
+            // Drop the request, because its caller has stopped waiting. The caller can still retry it.
             return;
         }
         // No read barrier is needed if two conditions hold. First, a quorum has committed an entry proposed after the
@@ -395,7 +395,7 @@ fn fail_all(answers: Vec<oneshot::Sender<Attempt>>, failed: &Failed) {
     }
 }
 
-/// Whether the request is independent of all writes in flight, as an answer without a log entry requires.
+/// Whether no write in flight touches a key that the request depends on. Only then may the request skip the log.
 fn is_quiet(keys_in_flight: &KeysInFlight, request: &Request) -> bool {
     let keys_in_flight = locked(keys_in_flight);
     let relies_on = request.relies_on();

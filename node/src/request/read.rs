@@ -44,13 +44,13 @@ const BEHIND_MAX: Duration = Duration::from_millis(200);
 pub(crate) enum ReadFailed {
     /// No quorum confirmed a leader before the deadline.
     NoLeader,
-    /// This node cannot follow the leader, but other nodes may be able to.
+    /// This node lags behind the leader and cannot serve the read. Another node may be able to serve it.
     Behind,
     Overloaded,
     Stopping,
 }
 
-/// A read that waits for the result of a round.
+/// The reply channel of a read that waits for a ReadIndex round.
 type Waiting = oneshot::Sender<Result<(), ReadFailed>>;
 
 /// Serves linearizable reads.
@@ -103,13 +103,13 @@ impl Reads {
         self.confirmer.round_max()
     }
 
-    /// The index that a linearizable read must see, if a quorum confirms that this node is the leader.
+    /// Returns the log index that a linearizable read must wait for; `None` unless a quorum confirms this leader.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Option<u64> {
         self.confirmer.read_index(deadline).await
     }
 }
 
-/// The context for a read round. The context holds no sender for the queue of reads, so that the queue can close.
+/// Runs ReadIndex rounds. It must hold no sender for the queue of reads, or that queue would never close.
 #[derive(Clone)]
 struct Confirmer {
     raft: Raft,
@@ -167,7 +167,7 @@ impl Confirmer {
         let confirmed = async {
             let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
             let (read, _applied) = read.ok()?;
-            // Use the term in which the index was taken. A quorum in a later term proves nothing about that index.
+            // Confirm leadership for the term in which the read index was taken. A later term proves nothing about it.
             let term = read.committed_leader_id().term;
             let membership =
                 Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
@@ -178,7 +178,7 @@ impl Confirmer {
         runtime::until(deadline, confirmed).await?
     }
 
-    /// Completes only if this node's Raft fails to reach `term`, although the node has heard from that term's leader.
+    /// Completes only if Raft is stuck below `term` after `BEHIND_MAX`, although that term's leader was heard from.
     async fn stays_behind(&self, term: u64) {
         let metrics = self.raft.server_metrics();
         let is_behind = || metrics.borrow_watched().vote.leader_id.term < term;

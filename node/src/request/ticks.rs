@@ -15,19 +15,19 @@ use crate::raft::Raft;
 use crate::raft::storage::machine::Applied;
 use crate::runtime::{self, watch};
 
-/// The longest time without an entry while a lease exists.
+/// Maximum time between two log entries while any lease exists, in milliseconds.
 const UNSTAMPED_MS_MAX: u64 = 1000;
 /// Maximum time without an entry right after an election. The value is one heartbeat interval, which is longer than
 /// most disks need to store an entry.
 const UNSTAMPED_MS_MIN: u64 = 50;
-/// A leader's unrecorded time is limited to 1/`STAMPED_PARTS` of its recorded time.
+/// The time since the last entry may be at most 1/`STAMPED_PARTS` of the time that this leader's entries cover.
 const STAMPED_PARTS: u64 = 8;
 /// Minimum pause between two ticks. Several ticks are needed if more deadlines are due than one entry can handle.
 const TICK_PAUSE: Duration = Duration::from_millis(2);
 /// The shortest pause between two searches for the next deadline, however fast entries arrive.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs until the node stops. Idle unless this node is the leader.
+/// Proposes ticks whenever this node is the leader. Runs until the node stops.
 pub(crate) async fn run(raft: Raft, applied: Arc<Applied>, mut lead: watch::Receiver<Lead>) {
     loop {
         let leader = lead.borrow_and_update().leader.clone();
@@ -78,7 +78,7 @@ fn time_to_tick(applied: &Applied, epoch: &Epoch, began_ms: u64) -> Option<Durat
     Some(epoch.until(deadline_ms.min(stamped_ms + unstamped_ms)))
 }
 
-/// How much time a leader may leave unrecorded after it has recorded `stamped_ms` in entries.
+/// Returns how long a leader may go without a log entry, once its entries have advanced the clock by `stamped_ms`.
 fn unstamped_ms_max(stamped_ms: u64, has_lease: bool) -> u64 {
     let most = if has_lease { UNSTAMPED_MS_MAX } else { u64::MAX };
     (stamped_ms / STAMPED_PARTS).clamp(UNSTAMPED_MS_MIN, most)

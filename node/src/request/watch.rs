@@ -1,9 +1,9 @@
-//! A watch: a cursor into the recent history. A watch can wait for more changes.
+//! A watch: a cursor into the history of recent changes. It returns the changes after the cursor, or waits for some.
 //!
 //! Invariants:
-//! - A watch returns every relevant revision after its cursor: completely, in order and exactly once. The watch may
-//!   also return revisions that are not relevant. The cursor never moves back.
-//! - A watch blocks nothing and buffers nothing. It reports when its reader has fallen behind the retained history.
+//! - A watch returns every revision after its cursor that matches its filters: completely, in order and exactly once.
+//!   It may also return revisions that do not match. The cursor never moves back.
+//! - A slow watch delays no write and buffers nothing. If it falls behind the retained history, it reports that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::raft::history::watchers::{Filter, Watcher};
 use crate::raft::storage::machine::Applied;
 use crate::runtime;
 
-/// Approximate size of one step, in bytes. The size is large enough to use frames efficiently, and small enough that a
-/// thousand lagging watchers fit in memory.
+/// Approximate size of the changes that a watch returns at once, in bytes. Large enough to use network frames
+/// efficiently, and small enough that a thousand lagging watchers fit in memory.
 const STEP_BYTES_MAX: usize = 256 << 10;
 
 /// One reader's position in the history.

@@ -2,8 +2,8 @@
 //!
 //! Node logic spawns, sleeps, selects and reads clocks only through this module, so that a simulated runtime can drive
 //! a whole cluster from a seed. The cargo feature `sim` selects `simulated` (one thread, virtual time) instead of
-//! `real` (tokio). Most channels come directly from tokio::sync, because they need no runtime. `watch` comes from here,
-//! because tokio's version wakes its receivers in random order.
+//! `real` (tokio). Most channels come directly from tokio::sync, because they need no runtime. Import the `watch`
+//! channel from here, because tokio's wakes its receivers in random order, which a seed cannot reproduce.
 
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard};
@@ -22,7 +22,7 @@ pub(crate) use real::*;
 /// The runtime that Raft runs on.
 pub(crate) type Runtime = pace::Paced;
 
-/// Locks a mutex for a short critical section. The section must neither wait nor panic.
+/// Locks a mutex for a short critical section. The caller must not wait or panic while it holds the guard.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no code panics while it holds this lock")
 }

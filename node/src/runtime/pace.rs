@@ -26,8 +26,8 @@ type RaftInstant = <Base as AsyncRuntime>::Instant;
 /// Timer resolution. A sleep shorter than this cannot come from openraft's ticker task.
 const FINEST: Duration = Duration::from_millis(1);
 
-/// Extra time, beyond the minimum election timeout, in which the answer to a vote request is still accepted. The time
-/// is enough to open a new connection over the longest supported distance. A vote that never arrives blocks nothing.
+/// Extra time, beyond the minimum election timeout, in which the answer to a vote request is still accepted. It is
+/// enough to connect to the most distant supported node. Waiting this long for a lost answer delays nothing else.
 pub(crate) const LATE_VOTE_MAX: Duration = Duration::from_secs(3);
 
 tokio::task_local! {
@@ -76,7 +76,7 @@ impl Pace {
         Arc::new(Pace { heartbeat, election_min, last: Mutex::default(), aside })
     }
 
-    /// Runs the future that starts openraft, so that openraft's ticker uses this pace.
+    /// Runs `start`, the future that starts openraft, with this `Pace` as a task-local that openraft's ticker inherits.
     pub(crate) async fn drive<F: Future>(self: &Arc<Pace>, start: F) -> F::Output {
         PACE.scope(Arc::clone(self), start).await
     }
@@ -129,7 +129,7 @@ impl Pace {
         locked(&self.last).heard.map(|heard| heard.elapsed())
     }
 
-    /// The length of time after `now` in which no timer can be due.
+    /// Returns how long after `now` openraft's ticker can sleep without missing a heartbeat or an election timeout.
     fn quiet_for(&self, now: Instant) -> Duration {
         let last = locked(&self.last);
         let since = |at: Instant| now.saturating_duration_since(at);
@@ -191,7 +191,7 @@ impl AsyncRuntime for Paced {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        // Only openraft's vote requests have a timeout that equals the minimum election timeout.
+        // Recognise a vote request by its timeout: no other timeout in openraft equals the minimum election timeout.
         let is_for_a_vote = PACE.try_with(|pace| pace.election_min == duration).unwrap_or(false);
         Base::timeout(if is_for_a_vote { duration + LATE_VOTE_MAX } else { duration }, future)
     }

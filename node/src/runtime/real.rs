@@ -47,7 +47,7 @@ pub(crate) async fn background<T: Send + 'static>(
         if let Err(error) = rustix::process::setpriority_process(None, BACKGROUND_NICE) {
             tracing::debug!(%error, "background work runs like any other");
         }
-        // The caller may have been cancelled.
+        // Ignore a failed send: the caller may have been cancelled, and then nobody needs the result.
         let _ = done.send(work());
     })?;
     wait.await.map_err(|_| io::Error::other("background work has panicked"))?
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(ends, [1250, 1250, 1250, 1500].map(ms));
     }
 
-    // The shutdown tests cover a bug in which a cleanly stopped node exited with code 70.
+    // This and the other shutdown tests are regression tests: a cleanly stopped node used to exit with code 70.
     #[test]
     fn blocking_work_that_comes_after_the_shutdown_is_no_panic() {
         let runtime = runtime();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// Each distinct refusal is logged once per window.
+/// Each distinct refusal is logged at most once in a period of this length.
 const WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of refusals logged per window.
 const REFUSALS_MAX: usize = 600;

@@ -1,6 +1,6 @@
 //! Keys and certificates: P-256, valid from 1970 to 9999.
 //!
-//! Holdfast's clients verify the cluster's name. A node's certificate also lists its hosts, for tools such as curl.
+//! Holdfast's clients check the cluster's name in a certificate, not the host. Hosts are listed for tools like curl.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,7 +30,7 @@ pub(crate) fn new_key() -> Vec<u8> {
     key_pair().serialize_der()
 }
 
-/// The certificate of a node that has no CA yet. Other nodes check only the key in this certificate.
+/// Creates a self-signed certificate for a node that has no CA yet. Other nodes check only its public key.
 pub(super) fn self_signed(key: &[u8]) -> io::Result<CertifiedKey> {
     let certificate =
         node_params(0, &BTreeSet::new()).self_signed(&parse(key)?).map_err(io::Error::other)?;
@@ -53,7 +53,7 @@ pub(crate) fn signed(
     certified(key, vec![own.into(), ca])
 }
 
-/// Checks that this CA has signed a certificate. No clock is read.
+/// Checks that `ca` has signed `certificate`. The result does not depend on the current time.
 pub(super) fn verify(
     certificate: &CertificateDer<'_>,
     ca: &CertificateDer<'_>,

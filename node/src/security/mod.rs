@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A secured node never uses plain text again.
-//! - TLS sessions are not resumed, so each connection proves its key.
+//! - TLS sessions are never resumed, so a node must prove on every connection that it holds its private key.
 
 pub(crate) mod audit;
 pub(crate) mod certificates;
@@ -30,11 +30,11 @@ use verifier::{OfCalled, OfCaller};
 pub(crate) struct Security {
     /// The fingerprint of this node's key.
     pub(crate) key: String,
-    /// Whether this node listens beyond loopback.
+    /// Whether this node listens on a non-loopback address.
     is_exposed: bool,
     // This mutex is only held briefly.
     present: Mutex<Present>,
-    /// The contents of TRUST. Locked while the file is written.
+    /// What was last saved to the data directory's TRUST file. Locked while the file is written.
     saved: Mutex<Option<TrustFile>>,
 }
 
@@ -87,12 +87,12 @@ impl Security {
         self.is_exposed && self.network() == Network::Loopback
     }
 
-    /// Reads or changes the content of TRUST, in memory.
+    /// Lets `with` read or change the in-memory copy of the TRUST file. `save` writes changes to disk.
     pub(crate) fn trust<T>(&self, with: impl FnOnce(&mut TrustFile) -> T) -> T {
         with(&mut locked(&self.present).trust)
     }
 
-    /// Persists any changes. Blocks for disk IO if anything has changed.
+    /// Writes the TRUST file if its in-memory copy has changed. Blocks for disk IO in that case.
     pub(crate) fn save(&self, dir: &DataDir) -> Result<(), DirError> {
         let mut saved = locked(&self.saved);
         let trust = locked(&self.present).trust.clone();

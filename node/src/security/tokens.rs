@@ -1,24 +1,24 @@
 //! Token rotation for credentials.
 //!
-//! Sessions and leases belong to the id of a credential's row, so a rotation must not change that row. Instead, each
-//! later token gets an extra row in the same table, named `token-ID-NUMBER`, where ID is the credential's id. Number 0
-//! is not a token, but marks the first token as retired: its row holds that token's hash with all bits inverted. The
-//! state machine sees the extra rows as monitor credentials, so rotation needs no new command or feature level.
+//! Sessions and leases refer to a credential by the id of its row, so a rotation must keep that row. Each token added
+//! by rotation gets an extra row in the same table, named `token-ID-NUMBER`, where ID is the credential's id. The row
+//! with NUMBER 0 marks the original token as retired, and holds that token's hash with all bits inverted. To the state
+//! machine, extra rows are credentials with the role monitor, so rotation needs no new command or feature level.
 //!
 //! Invariants:
-//! - A later token has the same identity and rights as its credential, and is valid only while the credential exists.
+//! - A token added by rotation has its credential's identity and rights, and is valid only while that exists.
 //! - Callers never see the extra rows.
 
 use holdfast_machine::trust::{self, Command, Credential, Role, SecretHash};
 use holdfast_machine::{Fault, State};
 
-/// All rows of the table.
+/// All rows of the credentials table, split into real credentials and the extra rows that rotation added.
 pub(crate) struct Tokens {
     pub(crate) credentials: Vec<Credential>,
     later: Vec<Later>,
 }
 
-/// A row that belongs to a credential.
+/// An extra row that token rotation added for the credential with the id `of`.
 struct Later {
     of: u64,
     number: u64,
@@ -40,7 +40,7 @@ pub(crate) fn is_valid(state: &State, token: u64, of: u64) -> bool {
     exists(of) && if token == of { !exists(!token) } else { exists(token) }
 }
 
-/// Whether this name is reserved. No credential may have a reserved name.
+/// Whether `name` has the form `token-ID-NUMBER`, which is reserved for rotation. No credential may have such a name.
 pub(crate) fn is_reserved(name: &str) -> bool {
     parse(name).is_some()
 }
@@ -86,13 +86,14 @@ impl Tokens {
         first.into_iter().chain(later.map(remove)).collect()
     }
 
-    /// The commands that remove the rows of credentials that were removed or renewed.
+    /// Returns the commands that delete leftover rotation rows, whose credential was removed or renewed.
     pub(crate) fn tidy(&self) -> Vec<Command> {
         let exists = |id| self.credentials.iter().any(|it| trust::id_of(&it.hash) == id);
         self.later.iter().filter(|later| !exists(later.of)).map(remove).collect()
     }
 
-    /// Returns a random hash for each extra row, because a renewal must replace every hash. No token matches them.
+    /// Pairs each rotation row's name with a random hash that matches no token. A renewal needs a new hash for each
+    /// row.
     pub(crate) fn void_hashes(&self) -> impl Iterator<Item = (String, SecretHash)> {
         self.later.iter().map(|later| (later.row.name.clone(), rand::random()))
     }

@@ -1,8 +1,8 @@
 //! Accepts connections while keeping enough file descriptors for the node itself.
 //!
 //! Clients, other nodes and the store share the descriptors of one process (getrlimit(2), `RLIMIT_NOFILE`). Clients get
-//! what is left after a fixed reserve. Further connections are closed immediately, so that the client tries another
-//! node instead of waiting.
+//! what is left after a fixed reserve. Connections beyond that limit are closed immediately, so that the client tries
+//! another node instead of waiting.
 //!
 //! Invariants:
 //! - A connection that does not use HTTP/2 is closed after [`OPENING_MAX`], whatever it sends or reads. This covers
@@ -42,10 +42,10 @@ const OPENING_MAX: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Problems are logged at most once per interval.
 const LOG_EVERY: Duration = Duration::from_secs(60);
-/// RFC 9113, section 3.4.
+/// The bytes with which every HTTP/2 client opens a connection (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Accepted connections, for a server.
+/// The stream of accepted connections that a server consumes.
 pub(super) type Incoming = BoxStream<'static, io::Result<Connection>>;
 
 /// Accepts as many client connections as the process's descriptor limit allows.
@@ -68,7 +68,6 @@ fn descriptors() -> usize {
     limit.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)
 }
 
-/// How many clients may be connected.
 fn clients_max(descriptors: usize) -> usize {
     // If the process has very few descriptors, the node reserves only half of them.
     descriptors.saturating_sub(RESERVED).max(descriptors / 2)
@@ -156,7 +155,7 @@ impl Opening {
         Opening { missing: Some(PREFACE), deadline, timer: timer(deadline) }
     }
 
-    /// Whether these bytes complete the preface.
+    /// Matches newly received bytes against the rest of the HTTP/2 preface. Returns whether the preface is complete.
     fn ends_with(&mut self, bytes: &[u8]) -> bool {
         let Some(missing) = self.missing else { return false };
         let (now, later) = missing.split_at(bytes.len().min(missing.len()));

@@ -29,7 +29,7 @@ const FILE: &str = "admin.credential";
 const LEADER_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How many nodes a new cluster invites: enough to survive the loss of one node.
+/// Number of invitations that a new cluster creates. With two more nodes, it survives the loss of one.
 const INVITED: usize = 2;
 
 /// Completes startup, then runs until the node stops. `endpoint` is this node's client endpoint.
@@ -40,8 +40,8 @@ pub(super) async fn run(
     ready: Ready,
 ) {
     if node.peers.security().trust(|trust| trust.owes_admin) {
-        // Wait for the file before reporting readiness, because the user's next command needs it. Limit the wait,
-        // because writing the file needs a quorum and a service manager must not wait long.
+        // Wait for `admin.credential` before reporting readiness, because the user's next command needs it. Limit the
+        // wait, because adding the admin needs a quorum and a service manager must not wait long.
         let mut adding = pin!(add(&node, endpoint.clone(), on_formed));
         let added = runtime::until(runtime::now() + FORM_MAX, &mut adding).await;
         ready.tell();
@@ -58,7 +58,7 @@ pub(super) async fn run(
     follow_members(&node, &endpoint).await;
 }
 
-/// Keeps the file's member list current, so that the file works while this node is down.
+/// Keeps the endpoints in `admin.credential` current, so that its user finds other members while this node is down.
 async fn follow_members(node: &Node, endpoint: &str) {
     let (own, mut metrics, mut named) =
         (node.peers.own().node_id, node.raft.server_metrics(), Vec::new());
@@ -136,8 +136,8 @@ async fn add(
     };
     change(node, command).await?;
     take_over(node)?;
-    // Write the file only now, because the file must work as soon as it exists. After a crash before this point, the
-    // next start adds another admin.
+    // Write the file only after the cluster has stored the credential, so that it works as soon as it exists. After a
+    // crash before this point, the next start adds another admin.
     let (written, to) = (file.clone(), path.clone());
     runtime::blocking(move || written.write(&to)).await?;
     node.peers.security().trust(|trust| trust.owes_admin = false);

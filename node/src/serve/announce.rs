@@ -14,7 +14,7 @@ use crate::tasks::rejoin::Unfit;
 /// How long a newly joined node waits for its first entries before it reports that none have arrived.
 const UNCALLED_MAX: Duration = Duration::from_secs(5);
 
-/// Runs until the cluster permanently refuses this node.
+/// Announces this node's address whenever needed. Returns only if the cluster permanently refuses this node.
 pub(super) async fn run(node: &Node, identity: &Established, endpoints: &Endpoints) -> ServeError {
     let asking =
         Asking { dialer: node.peers.dialer(), ticket: None, roster: Some(node.peers.roster()) };

@@ -13,7 +13,7 @@ use crate::tasks::rejoin::Unfit;
 /// cluster that was recovered from the directory.
 pub(crate) const RECOVERED_AS: &str = "recovered as cluster ";
 
-/// The first thing to check when a directory is empty or new.
+/// Hint for the operator, added to errors about an empty or new data directory.
 pub(super) const MOUNTED: &str = "if this machine was a member before, is the disk mounted?";
 
 /// An error with a summary, a cause and a remedy. Its code is the name of a runbook section.
@@ -119,7 +119,7 @@ impl ServeError {
         }
     }
 
-    /// The error for a node that may no longer take part in its cluster.
+    /// Builds the error for a node that is no longer allowed to take part in its cluster.
     pub(super) fn unfit(unfit: &Unfit) -> ServeError {
         match unfit {
             Unfit::Replaced(by) => ServeError::replaced(by),

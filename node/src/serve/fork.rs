@@ -1,7 +1,7 @@
-//! Moves a directory into the fork that its node has decided to join (`tasks::rejoin::fork`).
+//! Converts a data directory for a fork: a new cluster formed from copied directories (`tasks::rejoin::fork`).
 //!
-//! The running node only writes the decision to the file LIFE and restarts. The next start performs these steps before
-//! Raft runs, and repeats them after a crash:
+//! The running node only records its decision to join the fork in the file LIFE, and restarts. The next start performs
+//! these steps before Raft runs, and repeats them after a crash:
 //! 1. The node forgets what it has heard from other nodes, because those records may describe the original directories.
 //! 2. If the node is a guest (a member present at the fork), its directory is no longer treated as a copy. Every node
 //!    writes the new cluster id to IDENTITY, and after that write the fork cannot be undone.
@@ -28,7 +28,7 @@ use crate::store::boot_count::Fork;
 use crate::store::{DataDir, Identity, LogStart, LogStore, Row, StateStore, durable};
 use crate::tasks::rejoin;
 
-/// Runs until this node must restart for a fork.
+/// Waits until this node decides to join a fork, saves that decision, and returns an error that asks for a restart.
 pub(super) async fn run(node: &Node) -> ServeError {
     let (fork, dir) = (rejoin::fork::decided(node).await, node.dir.clone());
     tracing::warn!(
@@ -80,7 +80,8 @@ pub(super) fn complete(dir: &DataDir, mut identity: Identity) -> Result<Identity
     Ok(identity)
 }
 
-/// Whether this node's term and commit index are still below the fork's. They may have advanced before Raft stopped.
+/// Whether this node's term and commit index are still below those at which the fork starts. Raft kept running briefly
+/// after the decision to fork, so both may have advanced.
 fn is_followed(fork: &Fork, store: &StateStore, start: &LogStart) -> io::Result<bool> {
     let vote = start.vote.as_ref().map(|bytes| codec::decode::<Vote>("vote", bytes)).transpose()?;
     let committed =

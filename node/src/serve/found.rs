@@ -1,8 +1,8 @@
 //! Forms a cluster. This is an explicit step, done once in an empty directory.
 //!
-//! [`form`] records the first node of a new cluster, and starts nothing. The next start in that directory begins the
-//! cluster, with the addresses given at that time. Every later start resumes the cluster. A normal start never forms a
-//! cluster in an empty directory, so that an unmounted disk does not become a second cluster.
+//! [`form`] only records in a data directory that it is the first node of a new cluster. The node's next start there
+//! *begins* the cluster: it initialises Raft with the addresses given then. Later starts resume the cluster. A normal
+//! start never forms a cluster in an empty directory, so that an unmounted disk does not become a second cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -53,7 +53,7 @@ pub fn form(data_dir: &Path, node_id: Option<u64>) -> Result<Formed, ServeError>
 
 /// Records in the directory that its cluster has been started.
 pub(super) fn begun(dir: &DataDir) {
-    // If this write fails, the next start tries to begin the cluster and finds that the cluster has already begun.
+    // A failed write is harmless: the next start tries to initialise the cluster again, and finds that it exists.
     if let Err(error) = dir.set_founded() {
         tracing::warn!("cannot record that the cluster was started: {error}");
     }
@@ -66,7 +66,7 @@ pub(crate) fn alone(node_id: u64, member: Member) -> io::Result<bytes::Bytes> {
     Ok(codec::encode(&members.map_err(io::Error::other)?))
 }
 
-/// Makes an initial state and its log durable, and closes them. The store reads back every row and body.
+/// Writes an initial state and its log durably, and closes both stores. Every row and body is read back as a check.
 pub(crate) fn install(
     state: &State,
     node_id: u64,

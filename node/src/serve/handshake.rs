@@ -1,8 +1,8 @@
 //! Opens an accepted connection as TLS or plain text, depending on its first byte.
 //!
-//! A secured node also reads plain text, but only to answer probes and to explain why it refuses everything else. The
-//! peer port of an unsecured node also accepts TLS, because the cluster may have just been secured. Until the node is
-//! running, client connections wait here, except those that use plain HTTP/1.
+//! A secured node also reads plain text, but only to answer health probes and to explain why it refuses all else. The
+//! peer port of an unsecured node also accepts TLS, because peers may learn first that the cluster was secured. Until
+//! the node is running, client connections wait here, except those that use plain HTTP/1.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,12 +28,12 @@ pub(super) enum Port {
     Peer,
 }
 
-/// Opens the connections of both ports.
+/// Sets up each accepted connection as TLS or plain text, on both the client port and the peer port.
 #[derive(Clone)]
 pub(super) struct Handshakes {
     pub(super) gate: Gate,
     pub(super) links: Links,
-    /// Whether the client port is serving. An empty node that has a seed also counts as serving.
+    /// Whether the client port accepts calls. Also true while an empty node with a seed file waits for its cluster.
     pub(super) is_serving: watch::Receiver<bool>,
 }
 

@@ -24,7 +24,7 @@ use crate::web::metrics::Metrics;
 use crate::{grpc, web};
 
 const TEXT: &str = "text/plain; charset=utf-8";
-/// OpenMetrics 1.0, "Protocol Negotiation".
+/// The content type of `/metrics`; see OpenMetrics 1.0, "Protocol Negotiation".
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// All client routes: the gRPC services and the pages.
@@ -114,7 +114,7 @@ async fn only_get(request: Request) -> Response<Body> {
     page(StatusCode::METHOD_NOT_ALLOWED, TEXT, text)
 }
 
-/// Handles a path that is neither a service nor a page.
+/// Answers a request whose path matches neither a gRPC service nor an HTTP route.
 async fn nowhere(request: Request) -> Response<Body> {
     if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("unknown method").into_http();

@@ -27,8 +27,8 @@ use crate::store::{DataDir, Identity};
 
 /// Pause between attempts to reach a cluster that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Extra time beyond [`LISTEN`] for which a founder listens once a connection has arrived. The extra time covers the
-/// round trips of TLS and the greeting.
+/// Before forming a cluster, a node listens for [`LISTEN`] in case an existing cluster calls it. If a connection
+/// arrives, the node listens this much longer, to cover the round trips of TLS and the greeting.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 
 /// A node's established identity.
@@ -50,7 +50,7 @@ pub(super) struct Entry<'a> {
     pub(super) endpoints: &'a Endpoints,
     pub(super) gate: &'a Gate,
     pub(super) ready: &'a Ready,
-    /// Set only if the node is empty and has a seed.
+    /// The service that answers clients until a cluster exists. Set only if the node is empty and has a seed file.
     pub(super) waiting: Option<&'a Arc<Waiting>>,
 }
 
@@ -58,7 +58,7 @@ impl Entry<'_> {
     /// Determines this node's identity, and persists the identity before any other node learns of it.
     pub(super) async fn establish(&self, seed: Option<Seed>) -> Result<Established, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
-        // On the wire, 0 means that there is no nonce.
+        // Set the lowest bit so that the nonce is never 0, which on the wire means "no nonce".
         let nonce = rand::random::<u64>() | 1;
         let identity = match dir.identity() {
             Some(identity) => {
@@ -113,8 +113,8 @@ impl Entry<'_> {
         Ok(Established { own, forms, is_moved, others })
     }
 
-    /// Forms or joins a cluster, unless the directory already belongs to one. TRUST is written before IDENTITY, because
-    /// a directory with only IDENTITY looks as if an older release had created it.
+    /// Forms or joins a cluster, unless the directory already belongs to one. Writes the TRUST file before IDENTITY:
+    /// otherwise a crash could leave only IDENTITY, which looks like a directory of an older release.
     async fn enter(&self, identity: Identity) -> Result<Identity, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
         let security = gate.security();
@@ -170,7 +170,7 @@ impl Entry<'_> {
         asking.join_first(newcomer, members, RETRY_PAUSE, explain).await
     }
 
-    /// Checks that the join line and the members belong to this directory's cluster.
+    /// Checks that the join line and the nodes listed in `--join` belong to this directory's cluster.
     async fn check_cluster(&self, own: [u8; 16], members: &[String]) -> Result<(), ServeError> {
         let text = |id| uuid::Uuid::from_bytes(id).to_string();
         let own = text(own);
@@ -189,7 +189,7 @@ impl Entry<'_> {
             .filter(|member| **member != self.endpoints.client)
             .map(String::as_str)
             .collect();
-        // Without TRUST, the cluster has not begun yet, because the first start writes that file beforehand.
+        // No TRUST file means that the cluster has never run, because its first start writes that file.
         if self.dir.founds() && self.dir.trust()?.is_none() {
             others::check_none(&plain, &own, &members).await
         } else if self.gate.security().is_secured() {
@@ -215,7 +215,7 @@ fn dialer(security: Arc<Security>) -> Dialer {
 fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     match dir.check_place(false) {
         Ok(()) if !dir.has_lost_heard() => Ok(false),
-        // HEARD is missing, and other files may be too, so treat the directory as a copy.
+        // The file HEARD is missing, and other files may be too, so treat the directory as a copy.
         Ok(()) if moved => Ok(true),
         Ok(()) => Err(ServeError::new(
             "bad-identity",
@@ -229,7 +229,7 @@ fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     }
 }
 
-/// Forms a new cluster. Refuses if other nodes treat this node as a member, because its disk must then be missing.
+/// Forms a new cluster. Refuses if other nodes call this node as a member: its real data disk must then be missing.
 async fn found(identity: Identity, config: &Config, gate: &Gate) -> Result<Identity, ServeError> {
     tracing::warn!(
         "--form creates a new cluster whenever the data directory is empty: remove it from now on, \

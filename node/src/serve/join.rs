@@ -32,7 +32,7 @@ const ADVERTISED: &str = "check --advertise-client and --advertise-peer";
 /// The context for a join request.
 pub(super) struct Asking<'a> {
     pub(super) dialer: &'a Dialer,
-    /// The ticket that admits this node to a secured cluster.
+    /// The secret and the CA's hash, which this node needs to join a secured cluster.
     pub(super) ticket: Option<Ticket<'a>>,
     /// The node's roster, once it is running.
     pub(super) roster: Option<&'a Roster>,
@@ -49,7 +49,7 @@ pub(super) struct Ticket<'a> {
 pub(super) struct Newcomer<'a> {
     pub(super) identity: Identity,
     pub(super) request: v1::JoinRequest,
-    /// Notified as soon as the node has to wait.
+    /// Tells the service manager that startup is done, as soon as the node has to wait for the cluster.
     pub(super) ready: &'a Ready,
 }
 
@@ -108,7 +108,7 @@ impl Asking<'_> {
         }
     }
 
-    /// Asks to join a cluster. A node that belongs to a cluster never asks a different cluster.
+    /// Sends a join request to `endpoints`. A node that already has a cluster never asks to join a different one.
     pub(super) async fn ask(
         &self,
         endpoints: &[String],
@@ -200,7 +200,7 @@ impl Asking<'_> {
                 ServeError::new("join-failed", "the cluster refuses this name", message, "")
             }
             "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
-            // An existing member retries, because these codes then only mean that one of the two nodes is lagging.
+            // Fatal only for a new node. A member retries, as these codes then just mean that it or the callee lags.
             "NOT_INVITED" | "UNAUTHENTICATED" | "TLS_REQUIRED" if self.roster.is_none() => {
                 not_invited("the cluster refuses this node", message)
             }

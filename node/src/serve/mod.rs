@@ -1,8 +1,8 @@
 //! Starts and stops a node.
 //!
 //! Startup order: settings, data directory and its lock, sockets, identity (forming or joining if new), a check that
-//! syncs are real, stores, Raft, services. Any obstacle ends the start with an error that says what to do. A failed
-//! start leaves no changes that need undoing.
+//! syncs reach the disk, stores, Raft, services. Any obstacle ends the start with an error that says what to do. A
+//! failed start leaves no changes that need undoing.
 //!
 //! Shutdown order: transfer leadership, finish the calls in flight, close the services, stop Raft, close the stores.
 //! Shutdown takes bounded time, so a supervisor never has to kill the node.
@@ -129,7 +129,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let (node, Endpoints { client, peer }) = (&running.node, &endpoints);
     tracing::info!("n{id} of cluster {cluster} serves clients at {client} and peers at {peer}");
     if identity.forms.is_some() {
-        // Wait for the newest feature level, so that the first sessions get numbers that no other cluster uses.
+        // Wait for the newest feature level, at which session ids differ from those of every other cluster.
         node.reach_newest_level(runtime::now() + found::FORM_MAX).await;
         found::begun(&node.dir);
     }
@@ -141,7 +141,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         () = &mut stop => None,
         Some(text) = stops => Some(ServeError::stopped(node, &text)),
         error = announce::run(node, &identity, &endpoints) => {
-            // No leader will answer this node again, so do not wait for the calls that the node still holds.
+            // No leader will answer this node again, so drop the pending client calls instead of draining them.
             servers.abandon_clients();
             Some(error)
         }
@@ -194,7 +194,7 @@ impl Running {
         let parts = Parts { config, dir: dir.clone(), peers, forms, first_term, stop_reason };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
-        // Read the membership from the log, because the roster and the applied state may not have the membership yet.
+        // Ask Raft for the membership in its log, because the roster and the applied state may not have it yet.
         let members = node.raft.with_raft_state(|state| {
             let members = state.membership_state.effective().membership().nodes();
             members.map(|(id, member)| (*id, member.clone())).collect()
@@ -205,7 +205,7 @@ impl Running {
         reach::check_member(&node.config, identity, members).await?;
         let timeline = Timeline::start(&node).await;
         gate.open(&node);
-        // A peer may have reported lost data while this node was starting.
+        // During startup, a peer may have reported that this node has lost data.
         if let Some(lost) = dir.forgot() {
             node.has_forgotten(lost);
         }

@@ -1,4 +1,4 @@
-//! Checks a directory's cluster against the nodes listed in `--join`.
+//! Compares the cluster id in the data directory with the cluster ids of the nodes listed in `--join`.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::raft::network::{Dialer, Expected};
 use crate::runtime;
 use crate::store::boot_count::Fork;
 
-/// Timeout for a connected node to report its cluster: three times the longest round trip. Nodes that start together
-/// wait this long for each other.
+/// Timeout for a connected node to report its cluster id: three times the longest supported round trip. A starting node
+/// does not answer yet, so nodes that start together each wait out this timeout.
 const STATUS_MAX: Duration = Duration::from_secs(1);
-/// Timeout for a node to report its cluster before a new cluster begins. This timeout is longer than the usual one,
-/// because the check runs only once and a missed answer leads to two clusters.
+/// Timeout for a node to report its cluster id before this node starts a new cluster. Longer than `STATUS_MAX`, because
+/// the check runs only once, and missing an existing cluster would create a second one.
 const FIRST_STATUS_MAX: Duration = Duration::from_secs(3);
 
-/// What a node reports to a plain-text caller.
+/// What a node reveals to a caller without TLS: its cluster id, or only that it is secured.
 enum Found {
     Cluster(String),
     Secured,
@@ -56,8 +56,8 @@ pub(super) async fn check_same(
     Ok(())
 }
 
-/// Refuses to begin a cluster if an endpoint already belongs to a cluster. The endpoint cannot belong to this node's
-/// cluster, because a cluster that has not begun has no other members.
+/// Refuses the first start of a new cluster if a node at `endpoints` already belongs to a cluster. That must be a
+/// different cluster, because one that has never run has no other members.
 pub(super) async fn check_none(
     plain: &Dialer,
     own: &str,

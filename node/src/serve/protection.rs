@@ -16,13 +16,13 @@ use crate::config::{Config, Start};
 use crate::security::{Security, certificates};
 use crate::store::{DataDir, Network, TrustFile};
 
-/// How a node enters and secures its cluster. The default is right for every start after the first.
+/// Options for joining a cluster and for securing it. The default is right for every start after the first.
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Access {
     /// Whether to use TLS.
     pub protection: Protection,
-    /// Stop as soon as the cluster has accepted the node, so that a service manager can start it.
+    /// Exit as soon as the cluster has accepted the node, so that a service manager can run the node from then on.
     pub only_join: bool,
     /// Add an admin, and write its credential to `admin.credential` in the data directory.
     pub new_admin: bool,
@@ -36,7 +36,7 @@ pub(super) type OnFormed = Box<dyn FnOnce(&Path, &[JoinLine]) + Send + Sync>;
 /// Whether a node uses TLS.
 #[derive(Debug, Default)]
 pub enum Protection {
-    /// A new cluster is secured if it listens beyond loopback. An existing cluster keeps its mode.
+    /// A new cluster is secured if it listens on a non-loopback address. An existing cluster keeps its mode.
     #[default]
     Usual,
     /// A new cluster is secured even on loopback. An existing cluster must already be secured.
@@ -109,7 +109,7 @@ pub(super) fn decide(
     Security::new(trust, saved, is_exposed).map_err(|error| wrong_key(dir, &error.to_string()))
 }
 
-/// Refuses to expose a loopback cluster to a network, and warns about a cluster that is exposed.
+/// Refuses a non-loopback address in a loopback-only cluster, and warns if an insecure cluster uses such an address.
 pub(super) fn check_exposure(security: &Security) -> Result<(), ServeError> {
     if security.is_exposed_unasked() {
         return Err(loopback_only("the cluster has no TLS and no credentials"));

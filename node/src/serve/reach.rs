@@ -115,7 +115,7 @@ fn is_here(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// The address under which `other` sees this machine. The lookup connects a UDP socket, which sends nothing.
+/// Returns the local IP address used to reach `other`. The lookup connects a UDP socket, which sends nothing.
 pub fn own_ip(other: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match other {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

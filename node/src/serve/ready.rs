@@ -1,7 +1,7 @@
 //! Notifies a service manager that the node has started (sd_notify(3)).
 //!
-//! The node notifies once it has accepted its directory, or is waiting to join a cluster. It does not wait for a
-//! quorum, because the other machines may be down for longer than the start timeout.
+//! The node notifies once its data directory has passed the startup checks, or once it is waiting to join a cluster. It
+//! does not wait for a quorum, because the other machines may be down for longer than the start timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use crate::runtime;
 
-/// After this long, the node reports readiness even if it is still starting, because systemd kills it after 90 s.
+/// After this long, a node that is still starting reports readiness anyway. Otherwise systemd would kill it at 90 s.
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// The readiness notification, which is sent at most once. Dropping this value does not send the notification.

@@ -30,7 +30,7 @@ use crate::store::{DataDir, Identity, LogStore, StateStore};
 /// Pause between rounds of asking the other nodes. Each round resolves their names, and the wait may last days.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Loads the seed if the node is empty, or if an init has just made it the founder.
+/// Loads the seed file if the node is empty, or if `holdfast init` has just chosen this node to found the cluster.
 pub(super) fn load(config: &Config, dir: &DataDir) -> Result<Option<Seed>, ServeError> {
     let is_founder = dir.founds() && dir.accepted_founder()?.is_some();
     match &config.seed {
@@ -65,7 +65,7 @@ pub(super) fn waiting(
     Ok(Some(Waiting::new(seed.clone(), dir.clone(), gate.clone())))
 }
 
-/// Waits until a cluster accepts this node, or an init makes this node the founder.
+/// Waits until a cluster accepts this node, or `holdfast init` chooses this node to found a new cluster.
 pub(super) async fn wait(
     newcomer: Newcomer<'_>,
     waiting: &Arc<Waiting>,
@@ -84,8 +84,8 @@ pub(super) async fn wait(
     waiting.until(pending, joining).await
 }
 
-/// Writes the initial state of a cluster that an init has founded here. As long as [`DataDir::founds`] is true, Raft
-/// has not run, so after a crash the state is simply written again. Blocks.
+/// Writes the initial state of a cluster that `holdfast init` has founded on this node. Blocks. After a crash the state
+/// can simply be written again, because Raft has not run while [`DataDir::founds`] is true.
 pub(super) fn begin(
     dir: &DataDir,
     seed: Seed,
@@ -105,7 +105,7 @@ pub(super) fn begin(
     Ok(dir.set_founded()?)
 }
 
-/// The initial state. Its numbering starts at the current time in microseconds since 1970 (decision 21).
+/// Builds the initial state. Its revisions and ids start at the current Unix time in microseconds (decision 21).
 fn first_state(seed: Seed, members: &[u8]) -> io::Result<State> {
     let (Seed { authority, secret, admin, names, .. }, wall_ms) = (seed, runtime::wall_ms());
     let floor = wall_ms.saturating_mul(1000);
@@ -130,7 +130,7 @@ fn read(path: &Path, config: &Config) -> Result<Seed, ServeError> {
 }
 
 fn read_file(path: &Path) -> io::Result<(SeedFile, Authority)> {
-    // Keep the path out of errors. A user may pass the file's content by mistake, which includes the CA's key.
+    // Do not echo the path in errors: a user may have passed the file's content, with the CA's key, as the path.
     if path.to_string_lossy().contains("ca_key") && !path.exists() {
         return Err(io::Error::other("--seed takes the path of a file, not its content"));
     }
@@ -144,7 +144,7 @@ fn read_file(path: &Path) -> io::Result<(SeedFile, Authority)> {
     }
 }
 
-/// The names of all nodes, and this node's name.
+/// Returns the names of all nodes listed in `--join`, and this node's own name.
 fn names(config: &Config) -> Result<(BTreeSet<String>, String), ServeError> {
     let Start::Join(listed) = &config.start else {
         let help = "add --join HOST:PORT,… with the names of all nodes, this one too";

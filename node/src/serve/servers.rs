@@ -1,7 +1,7 @@
 //! Runs the servers of both ports, from the beginning of startup until shutdown.
 //!
-//! Until the node is running, the client port answers only probes, and other connections wait in their handshake. An
-//! empty node with a seed answers all connections immediately.
+//! Until the node is running, the client port answers only health probes, and other connections wait in their
+//! handshake. The exception is an empty node with a seed file, which answers all connections immediately.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,13 +37,13 @@ const PEER_WINDOW_BYTES: u32 = 16 << 20;
 /// Ping interval on all connections, so that the calls of a vanished caller are released.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(10);
-/// Maximum age of a connection while the node is starting. A call in flight then gets the same time again to finish.
+/// While the node is starting, connections are closed at this age. A call in flight gets as long again to finish.
 const EARLY_MAX: Duration = Duration::from_secs(10);
 
 /// The client server and the peer server. Dropping this value closes both ports.
 pub(super) struct Servers {
     pub(super) links: Links,
-    /// Taken once the node is running.
+    /// Sends the node's routes to the client server once the node is running; `None` afterwards.
     routes: Option<oneshot::Sender<Routes>>,
     stop: watch::Sender<bool>,
     client: runtime::JoinHandle<()>,
@@ -51,7 +51,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Starts serving probes on the client port, and starts passing calls from other nodes through the gate.
+    /// Starts both servers. For now the client port answers health probes, and `gate` decides on calls from peers.
     pub(super) fn start(
         gate: &Gate,
         dir: &DataDir,
@@ -136,7 +136,7 @@ async fn answer_probes(
     let router = early.accept_http1(true).add_routes(probes);
     tokio::select! {
         routes = started => routes.ok(),
-        // The shutdown signal never fires. It is passed so that dropping the server tells the connections to close.
+        // This signal never fires. But only with a signal does dropping the server tell its connections to close.
         ended = router.serve_with_incoming_shutdown(incoming, std::future::pending()) => {
             tracing::error!("serve probes: {ended:?}");
             None

@@ -1,4 +1,4 @@
-//! Keeps a running node in sync with the CA and the credentials in its state.
+//! Applies changes of the CA and the credentials in the replicated state to a running node and its connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::runtime;
 use crate::security::audit;
 use crate::store::Network;
 
-/// How often the state is checked. The streams of a removed caller can continue for at most this long.
+/// How often the state is checked for changes. Open streams outlive their removed credential by at most this long.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// How often an idle plain-text node checks whether a secured peer has called it.
 const PLAIN_CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(super) fn begin(node: &Node, members: &BTreeMap<u64, Member>) -> Result<(), 
     Ok(security.save(&node.dir)?)
 }
 
-/// Runs until the node stops.
+/// Applies changes of the CA and the credentials to this node and its open connections, until the node stops.
 pub(super) async fn follow(node: Arc<Node>, links: Links) {
     let mut was_secured = node.peers.security().is_secured();
     let mut applied = node.applied.watch();

@@ -12,7 +12,7 @@ use crate::runtime::locked;
 const CLIENT_PORT: u16 = 7480;
 const PEER_PORT: u16 = 7481;
 
-/// All assigned addresses.
+/// The simulated network's table of which machines each address routes to.
 pub(super) struct Addresses(Mutex<Inner>);
 
 struct Inner {

@@ -42,7 +42,7 @@ pub enum Seen {
         /// The revision's events, in order.
         events: Vec<Event>,
     },
-    /// There are no more events up to this revision.
+    /// Progress notice: all events up to this revision have been delivered.
     Through(u64),
     /// Revisions after the cursor have been compacted.
     Compacted {
@@ -119,7 +119,7 @@ impl World {
             // A refusal, for example from a non-leader, changes nothing.
             let _ = node.move_lead(None, deadline).await;
         });
-        // A lost call changes nothing either.
+        // Ignore a failed call too: the transfer is only an attempt.
         let _ = moved.await;
     }
 

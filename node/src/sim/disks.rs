@@ -1,4 +1,4 @@
-//! Disk operations other than crashes: wiping, copying and restoring disks, and inspecting their contents.
+//! Simulates what can happen to a disk besides a crash: it is wiped, copied or restored. Also inspects disks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,7 @@ use super::world::World;
 use crate::raft::storage::machine::{applied_index, snapshot_meta};
 use crate::runtime::locked;
 
-/// A disk that is not in a machine.
+/// A simulated disk that is not currently installed in any machine.
 pub struct Disk(DataDir);
 
 impl World {

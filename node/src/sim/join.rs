@@ -22,7 +22,7 @@ use crate::tasks::rejoin::Unfit;
 /// How long one endpoint may take to answer, as in `serve::join`.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Runs until the cluster refuses this node. `others` are the addresses of some other nodes.
+/// Sends join requests as needed, until the cluster refuses this node. `others` are addresses of other nodes.
 pub(super) async fn run(node: &Node, address: &str, others: &[String]) -> Away {
     let (client, peer) = (client_endpoint(address), peer_endpoint(address));
     loop {
@@ -69,7 +69,7 @@ fn is_final(refused: &Refused) -> bool {
     )
 }
 
-/// Sends the call to an endpoint. A follower forwards it to the leader, once.
+/// Sends a join request to an endpoint. A follower forwards it to the leader, but it is never forwarded twice.
 fn ask(
     caller: &Node,
     endpoint: String,

@@ -49,7 +49,7 @@ struct Inner {
     distances: BTreeMap<(u64, u64), Duration>,
 }
 
-/// One direction between two nodes.
+/// The network conditions for messages from one node to another, in that direction only.
 #[derive(Clone, Copy, Default)]
 struct Link {
     cut: bool,
@@ -68,7 +68,7 @@ impl Links {
         locked(&self.inner).links.entry((from, to)).or_default().cut = true;
     }
 
-    /// Heals one link.
+    /// Removes any cut or extra delay from the link from `from` to `to`.
     pub(super) fn mend(&self, from: u64, to: u64) {
         locked(&self.inner).links.remove(&(from, to));
         self.healed.notify_waiters();

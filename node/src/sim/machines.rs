@@ -21,7 +21,6 @@ use crate::raft::types::Member;
 use crate::runtime::{self, Host, locked, watch};
 use crate::tasks::rejoin::Unfit;
 
-/// The id of the only simulated cluster.
 const CLUSTER: &str = "simulated";
 
 /// How a process ended, if it was not killed.
@@ -31,7 +30,7 @@ enum End {
 }
 
 impl World {
-    /// Adds a machine with an empty disk. The machine's clock counts `clock_rate` microseconds a second.
+    /// Adds a machine with an empty disk. Its clock advances `clock_rate` microseconds per simulated second.
     pub fn add_machine(&self, id: u64, clock_rate: u64, configure: impl FnOnce(&mut Config)) {
         let mut config = Config::new("/simulated");
         configure(&mut config);
@@ -96,7 +95,7 @@ impl World {
         member.is_some_and(|member| member.peer_endpoint == endpoint)
     }
 
-    /// Gives a machine's next process the addresses of other nodes.
+    /// Configures machine `id` with the addresses of the nodes `others`. Takes effect at its next start.
     pub fn tell(&self, id: u64, others: &[u64]) {
         let mut machines = locked(&self.machines);
         let others = others.iter().map(|other| machines[other].address.clone()).collect();
@@ -112,7 +111,7 @@ impl World {
         let _ = is_ready.await;
     }
 
-    /// Not async, so that a node's code is compiled into this crate and not into each caller of `start`.
+    /// Spawns the process. Not async, so that the node is compiled in this crate and not in each caller of `start`.
     fn launch(self: &Arc<World>, id: u64, forms: bool, ready: oneshot::Sender<()>) {
         let (host, boot) = {
             let mut machines = locked(&self.machines);
@@ -190,7 +189,7 @@ impl World {
         self.crash(id);
     }
 
-    /// Whether a node's reason for stopping is justified.
+    /// Whether the simulation really did to this node what `away` claims, so that the node was right to stop.
     fn is_due(&self, id: u64, away: &Away) -> bool {
         let is_in_place = self.is_in_place(id);
         let machines = locked(&self.machines);
@@ -198,7 +197,7 @@ impl World {
         match away {
             Away::Forgot(_) => machine.disk.may_lack(),
             Away::Removed => machine.is_unwanted,
-            // In the simulation, no two processes have the same disk.
+            // Always a false alarm, because the simulation never runs a disk and its copy at the same time.
             Away::Copy(_) => false,
             Away::Refused(_) => machine.disk.may_lack() || !is_in_place,
         }
@@ -232,12 +231,11 @@ impl World {
     }
 }
 
-/// A machine's initial address.
 fn address(id: u64) -> String {
     format!("a{id}")
 }
 
-/// One process, from its start to its end.
+/// Everything needed to run one simulated node process, from its start to its exit.
 struct Boot {
     world: Arc<World>,
     id: u64,

@@ -106,7 +106,7 @@ impl Channel {
     }
 }
 
-/// Sends a body from the current process, and returns the body that the receiver reads.
+/// Sends an HTTP body over the simulated network, and returns the receiver's end of that body.
 ///
 /// The frames that are ready now travel with the headers, so a unary call is one message in each direction.
 fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) -> Body {
@@ -128,7 +128,7 @@ fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) ->
     runtime::spawn_outside(async move {
         let lost = || Some(Err(Status::unavailable(Failure::Lost.to_string())));
         loop {
-            // The kernel resets the connections of a process that has died.
+            // If the sending process died, deliver an error, as a real kernel would reset the connection.
             let (sent, frame) =
                 in_flight.recv().await.unwrap_or_else(|| (runtime::since_start(), lost()));
             let crossed = world.cross(from, to, &kind, sent).await;

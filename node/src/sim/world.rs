@@ -33,7 +33,7 @@ pub struct World {
     faults: Mutex<Vec<String>>,
     /// Number of disks created so far, not counting each machine's first disk.
     pub(super) disks: AtomicU64,
-    /// The highest index that had been written when a disk was last swapped.
+    /// The highest log index on any machine's disk at the time of the last disk swap.
     pub(super) written: AtomicU64,
     pub(super) seed: u64,
 }
@@ -73,7 +73,7 @@ pub enum Away {
     Forgot(String),
     /// The node was removed from the cluster.
     Removed,
-    /// The node was identified as a copy running alongside its original.
+    /// The node's disk was identified as a copy, while a node on the original disk is still running.
     Copy(String),
     /// The cluster refuses to accept the node.
     Refused(String),
@@ -110,7 +110,7 @@ impl World {
             links: Links::new(seed ^ 0x4c69_6e6b),
             addresses: Addresses::new(seed ^ 0x4164_6472),
             machines: Mutex::default(),
-            // The offset basis of FNV-1a.
+            // The hash starts at the standard initial value (offset basis) of 64-bit FNV-1a.
             trace: Mutex::new(Trace { hash: 0xcbf2_9ce4_8422_2325, events: 0, prints }),
             faults: Mutex::default(),
             disks: AtomicU64::new(0),
@@ -144,7 +144,7 @@ impl World {
         if is_changing(membership) { Vec::new() } else { membership.voter_ids().collect() }
     }
 
-    /// Whether a node knows of an incomplete change of the voters.
+    /// Whether node `id` sees a change of the set of voters that is still in progress.
     #[must_use]
     pub fn is_changing(&self, id: u64) -> bool {
         self.node(id).is_some_and(|node| {
@@ -258,7 +258,7 @@ impl World {
         (trace.hash, trace.events)
     }
 
-    /// Records something that must never happen.
+    /// Records a violated invariant, which the test later collects with `take_faults`.
     pub fn fault(&self, what: String) {
         self.note(format_args!("{what}"));
         locked(&self.faults).push(what);

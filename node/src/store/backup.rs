@@ -1,4 +1,4 @@
-//! The backup file, which holds one state and its bodies. See docs/formats.md for the format.
+//! The backup file: a snapshot of the state, and the bodies of its stored objects. See docs/formats.md for the format.
 //!
 //! Invariants:
 //! - Writing and checking need memory for only one record, regardless of the size of the state.
@@ -13,7 +13,7 @@ use holdfast_machine::{State, objects};
 /// The first bytes of every backup.
 pub const MAGIC: &[u8; 16] = b"holdfast backup\n";
 const VERSION: u32 = 1;
-/// Uncompressed size at which a record is closed. Larger records barely compress better.
+/// The writer starts a new record after this many uncompressed bytes. Larger records barely compress better.
 const RECORD_BYTES: usize = 1 << 20;
 /// Maximum size of a record, compressed or not: a full record plus the largest row or body.
 const RECORD_BYTES_MAX: usize = 4 << 20;
@@ -254,7 +254,6 @@ fn fill(file: &mut impl Read, bytes: &mut [u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// The head and the records of a backup.
     fn pieces() -> (Head, Vec<Vec<u8>>) {
         let (state, mut pieces) = (State::new(), Vec::new());
         let head = Head::of("0192f0c1-2c5e-7000-8000-000000000001", &state, 7);

@@ -10,7 +10,7 @@ pub(crate) enum Asks {
     Stand,
     /// The caller asks for a vote.
     Vote,
-    /// The caller asks this node to store entries or a state.
+    /// The caller asks this node to store log entries or a snapshot.
     Store,
     /// Any call that does not ask this node to vote, stand for election or store anything.
     Other,
@@ -22,7 +22,7 @@ pub(crate) struct Caller {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,
     pub(crate) incarnation: u64,
-    /// The caller's boot count is 0 for a node in doubt, and for releases that do not count their boots.
+    /// The caller's boot count and nonce. The count is 0 if the caller is in doubt or its release counts no boots.
     pub(crate) start: Start,
     /// The target's id and incarnation; `None` for releases that do not send these.
     pub(crate) to: Option<(u64, u64)>,
@@ -102,7 +102,7 @@ impl Roster {
         self.admit_cluster(&caller.cluster_id)?;
         let node = caller.node_id;
         let Some(member) = self.member(node) else {
-            // A lagging node may not know a newer member.
+            // Only the leader refuses an unknown caller. Any other node may lag, and not know of a new member yet.
             return if leads { Err(Unwelcome::NotMember(node)) } else { Ok(()) };
         };
         let (known, found) = (member.incarnation, caller.incarnation);

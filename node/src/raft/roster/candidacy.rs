@@ -19,7 +19,7 @@ pub(crate) const LEADER_TRIPS: u32 = 4;
 /// How many round trips a node waits for a voter's answer before it asks that voter again.
 pub(crate) const ANSWER_TRIPS: u32 = 2;
 
-/// How often per term a node defers its own election to one candidate. Limited, as the candidate may be unable to win.
+/// Times per term that a node defers its election to the same candidate. Limited, as that candidate may never win.
 const YIELDS_MAX: u32 = 2;
 
 /// Decides when this node may ask for votes.
@@ -30,7 +30,7 @@ pub(crate) struct Candidacy(Mutex<Inner>);
 struct Inner {
     /// The leader that was last heard from, or the candidate that last got this node's vote.
     awaited: Option<(u64, Instant)>,
-    /// When each voter was last asked.
+    /// When this node last sent each voter a request for a pre-vote or a vote.
     asked: BTreeMap<u64, Instant>,
     /// When this node last granted a pre-vote to a node with a lower id.
     yielded: Option<Instant>,

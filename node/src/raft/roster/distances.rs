@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// The round-trip time assumed for a link without a recent measurement: the longest that Holdfast supports.
+/// Round-trip time assumed for a link with no recent measurement. It is the longest time that Holdfast supports.
 const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
 /// Maximum plausible round-trip time. A slower answer indicates a stalled process, not a distant one.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
@@ -18,14 +18,14 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 const SAMPLES: usize = 3;
 /// How long a measurement stays valid. A node that was away for longer may have moved.
 const MEASURED_FOR: Duration = Duration::from_secs(10);
-/// Number of round trips that a first call needs, for TCP, TLS and `Hello`.
+/// Number of round trips needed to open a connection: the TCP and TLS handshakes, and the `Hello` call.
 pub(crate) const DIAL_TRIPS: u32 = 3;
 
-/// The links from this node to the others.
+/// Round-trip times and failures of this node's calls to each other node, keyed by node id.
 #[derive(Default)]
 pub(crate) struct Distances(Mutex<BTreeMap<u64, Link>>);
 
-/// The calls from this node to one other node.
+/// Round-trip times and failures of the calls from this node to one other node.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
     /// The measured round-trip times, newest last.
@@ -76,7 +76,7 @@ impl Distances {
         locked(&self.0).get(&node).cloned()
     }
 
-    /// The duration of `trips` measured round trips to a node; zero if there is no measurement. Use this for delays.
+    /// Returns `trips` times the round-trip time to a node, or zero if unmeasured. Use it for delays, not timeouts.
     pub(crate) fn trips(&self, node: u64, trips: u32) -> Duration {
         self.round_trip(node).unwrap_or_default() * trips
     }
@@ -91,7 +91,7 @@ impl Distances {
         runtime::now() + self.patience(node, work, trips)
     }
 
-    /// Like [`Distances::patience`], but for work that may involve any responsive node.
+    /// Like [`Distances::patience`], but uses the longest recent round-trip time, for work that may involve any node.
     pub(crate) fn patience_for_any(&self, work: Duration, trips: u32) -> Duration {
         let farthest = locked(&self.0).values().filter_map(Link::round_trip).max();
         work + with_jitter(farthest.unwrap_or_default()) * trips

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::runtime::{self, Instant, locked};
 
-/// The contact with each other node, in the latest term in which this node led.
+/// Tracks how each other node has answered this node's appends, in the latest term in which this node was leader.
 #[derive(Default)]
 pub(crate) struct Followed {
     contacts: Mutex<BTreeMap<u64, Contact>>,
@@ -65,7 +65,7 @@ impl Followed {
         });
     }
 
-    /// The contact with a node; `None` if nothing was sent to it in that term.
+    /// Returns how `node` has answered this node's appends in `term`; `None` if nothing was sent to it in that term.
     pub(crate) fn contact(&self, node: u64, term: u64) -> Option<Contact> {
         locked(&self.contacts).get(&node).filter(|contact| contact.term == term).cloned()
     }
@@ -94,7 +94,7 @@ impl Followed {
         voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
     }
 
-    /// Ignores updates for an earlier term.
+    /// Applies `change` to the `Contact` of `node`, unless that `Contact` already belongs to a later term than `term`.
     fn update(&self, node: u64, term: u64, change: impl FnOnce(&mut Contact)) {
         let new = || Contact {
             term,

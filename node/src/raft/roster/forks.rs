@@ -1,4 +1,4 @@
-//! Information from greetings about copied directories and forks, kept for `rejoin::fork`.
+//! Stores what `Hello` calls revealed about copied data directories and cluster forks, for `rejoin::fork` to read.
 
 use std::sync::Mutex;
 
@@ -20,7 +20,7 @@ impl Forks {
         locked(&self.0).has_met_copy = true;
     }
 
-    /// Whether a member in doubt has answered since this function was last called.
+    /// Returns whether a member in doubt (on a copied directory) has answered a greeting, and resets that flag.
     pub(crate) fn take_met_copy(&self) -> bool {
         std::mem::take(&mut locked(&self.0).has_met_copy)
     }
@@ -34,7 +34,7 @@ impl Forks {
         locked(&self.0).invitation.take()
     }
 
-    /// Describes to the operator what the moved nodes are waiting for.
+    /// Returns a message for the operator that says what the nodes on moved or copied directories are waiting for.
     pub(crate) fn waits(&self) -> Option<String> {
         locked(&self.0).waits.clone()
     }

@@ -121,8 +121,8 @@ impl Roster {
                 Stranger::Starting { node }
             });
         }
-        // Check whether this node has lost data before it makes any call. A node whose disk was rolled back must not
-        // get the member's vote or truncate the member's log.
+        // Before this node makes further calls to the member, check whether the answer shows that this node lost data.
+        // A node whose disk was rolled back must not get the member's vote or truncate the member's log.
         if let Some(lost) = self.loss_in_answer(answer) {
             self.forget(&lost);
             return Err(Stranger::Witness { node: meant });
@@ -148,7 +148,7 @@ impl Roster {
         }
     }
 
-    /// Logs which node answered in a member's place, once per distinct answer.
+    /// Logs that `stranger` answered instead of member `expected`, unless that repeats the last such message.
     pub(crate) fn tell(&self, expected: u64, stranger: &Stranger) {
         let text = stranger.to_string();
         let mut told = locked(&self.told);
@@ -161,7 +161,7 @@ impl Roster {
                  earlier releases counted such answers as those of n{expected}, so writes that they \
                  acknowledged may be on this node only"
             ),
-            // This is normal for every node that joins or restarts.
+            // Not a warning, because every node gives such answers while it joins or restarts.
             Stranger::Newcomer { .. } => tracing::info!("{text}; its answers are ignored"),
             Stranger::InDoubt { .. } => tracing::info!("{text}"),
             Stranger::Starting { .. } | Stranger::Witness { .. } => tracing::debug!("{text}"),
@@ -174,7 +174,8 @@ impl Roster {
         told.insert(expected, text);
     }
 
-    /// Records the fork that created another node's cluster, if that cluster is a fork of this one.
+    /// Parses `line`, which describes the fork that created a peer's cluster. Records the fork if it is from our
+    /// cluster.
     pub(crate) fn note_invitation(&self, line: &str) {
         if let Some(fork) = Fork::parse(line).filter(|fork| fork.from == self.own.cluster_id) {
             self.forks.invite(fork);
@@ -216,7 +217,7 @@ impl Roster {
     /// The ids of removed nodes, according to the applied state.
     fn removed(&self) -> BTreeSet<u64> {
         let Some(applied) = self.applied.get() else { return BTreeSet::new() };
-        // An unreadable membership is a fault, which the state machine detects itself.
+        // The error can be ignored here: the state machine also detects an unreadable membership, and stops the node.
         let Ok(meta) = snapshot_meta(&applied.state()) else { return BTreeSet::new() };
         let members = meta.last_membership.membership();
         let removed = members.nodes().flat_map(|(_, member)| member.removed.iter().copied());

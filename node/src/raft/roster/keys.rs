@@ -1,9 +1,9 @@
-//! Maps keys to the members of a secured cluster.
+//! Maps TLS public keys to the members of a secured cluster.
 //!
 //! The membership records the keys. A node that is new or was offline may have an incomplete membership, so it also
 //! accepts keys that a member reports. Node ids are never reused, so the set of known keys only grows.
 //!
-//! Invariant: a node that is known to be removed has no key, even if a member vouches for that node.
+//! Invariant: once a node is known to be removed, its key is rejected, even if a member still reports that key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ impl Roster {
         found.filter(|_| !key.is_empty()).map(|(id, _)| *id)
     }
 
-    /// Accepts that these nodes have these keys.
+    /// Trusts each given key as belonging to the node id paired with it. Skips empty keys.
     pub(crate) fn vouch(&self, keys: impl IntoIterator<Item = (u64, String)>) {
         locked(&self.vouched).keys.extend(keys.into_iter().filter(|(_, key)| !key.is_empty()));
     }

@@ -16,7 +16,7 @@ use crate::raft::{Raft, convert};
 use crate::store::HeardOf;
 use crate::store::boot_count::Had;
 
-/// One start of a data directory.
+/// Identifies one boot of a node on its data directory, by a boot count and a nonce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Start {
     pub(crate) starts: u64,
@@ -41,7 +41,7 @@ impl Roster {
             // Right after startup, Raft's synced position is just the stored vote, without an entry.
             (leads && last.is_some()).then_some(peer::Progress { term: leader.term, last })
         };
-        // `synced` is set only once, because a process runs only one node.
+        // `set` cannot fail here: this function is called only once, because a process runs only one node.
         let _ = self.synced.set(Box::new(synced));
     }
 
@@ -55,7 +55,7 @@ impl Roster {
         self.note_had(id, self.nonce(id).unwrap_or(0), acknowledged);
     }
 
-    /// Records how much log a member has on disk. `nonce` identifies the member's process that reported it.
+    /// Records where a member's log ends on its disk. `nonce` identifies the member's process that reported this.
     pub(crate) fn note_had(&self, id: u64, nonce: u64, progress: peer::Progress) {
         let (term, Some(last)) = goes_to(progress) else { return };
         let mut known = self.write();
@@ -71,14 +71,14 @@ impl Roster {
         self.dir.hear_all(&heard.collect::<Vec<_>>())
     }
 
-    /// Describes the data that this node has lost, according to another node's greeting. A node in doubt ignores what
-    /// greetings claim, and considers only answers.
+    /// Describes the data that this node has lost, according to another node's `Hello` request. A node in doubt ignores
+    /// such requests and returns `None`: it considers only the answers to its own `Hello` calls.
     pub(crate) fn own_loss(&self, heard: Option<&peer::Heard>) -> Option<String> {
         self.loss(heard.filter(|_| self.trust() != Trust::None)?)
     }
 
-    /// Describes the data that this node has lost, according to an answer. A node in doubt believes only a leader that
-    /// has a quorum, because accepting a loss disables a directory that a fork may still need.
+    /// Describes the data that this node has lost, according to a `Hello` answer. A node in doubt believes only a
+    /// leader with a quorum, because accepting the loss disables its data directory, which a fork may still need.
     pub(crate) fn loss_in_answer(&self, answer: &peer::HelloResponse) -> Option<String> {
         let is_final = answer.standing.as_ref().is_none_or(|it| it.leader_id == answer.node_id);
         self.loss(answer.heard.as_ref().filter(|_| is_final || self.trust() != Trust::None)?)
@@ -126,7 +126,7 @@ impl Roster {
         self.renewed.send_modify(|renewed| *renewed += 1);
     }
 
-    /// What this node reports having heard from another node; `None` while this node is in doubt.
+    /// Returns the boot and log end that this node remembers for node `id`; `None` while this node is in doubt.
     pub(super) fn testimony(&self, id: u64) -> Option<peer::Heard> {
         self.heard(id).filter(|_| self.trust() != Trust::None)
     }
@@ -141,7 +141,7 @@ impl Roster {
         Some(peer::Heard { incarnation, starts, nonce, acknowledged, acknowledged_by })
     }
 
-    /// What another node has reported about itself; `None` if the report came from a different incarnation.
+    /// Returns the latest known boot and log end of node `id`; `None` if they belong to another incarnation of it.
     fn memory(&self, id: u64) -> Option<HeardOf> {
         let known = self.read().get(&id).map(|known| (known.member.incarnation, known.had));
         let heard = self.dir.heard(id)?;
@@ -172,7 +172,7 @@ pub(super) fn forgotten(
         ));
     }
     let (had, has) = (heard.acknowledged?, began_at?);
-    // Compare the logs even if the peer knows this start: it may have recorded the start before seeing the log end.
+    // Compare the logs even if the peer knows this boot: it may have recorded the boot before it saw the log's end.
     let is_less = now.nonce != heard.acknowledged_by && goes_to(has) < goes_to(had);
     is_less.then(|| shortened(had, has))
 }

@@ -11,7 +11,7 @@
 //! - This node syncs a member's latest start to disk before accepting any message from that start. So a rolled-back
 //!   directory is detected, as long as one of the nodes that relied on the directory is reachable.
 //! - A node that is told it has lost data believes the report, and stops permanently.
-//! - A node in doubt is not recorded by peers and reports no peer's data loss, so a copy cannot harm the originals.
+//! - Peers record no boot of a node in doubt, and it accuses no peer of data loss. So copies cannot harm originals.
 //!
 //! An in-place rollback of a node's disk cannot be detected while all nodes that heard from that node are down
 //! (docs/operations.md).
@@ -53,7 +53,7 @@ const ELSEWHERE_MAX: usize = 3;
 
 type Synced = Box<dyn Fn() -> Option<peer::Progress> + Send + Sync>;
 
-/// All other members, and this node.
+/// This node's own identity, and all that it knows about the other members.
 pub(crate) struct Roster {
     own: Own,
     dir: DataDir,
@@ -71,7 +71,7 @@ pub(crate) struct Roster {
     /// Whether all members support feature level 2. If so, calls without a target id are refused.
     is_strict: AtomicBool,
     trust: RwLock<Trust>,
-    /// The cluster that was recovered from this cluster. Set when the recovered cluster answers at a member's address.
+    /// Id of a new cluster that was recovered from this one. Set when one of its nodes answers at a member's address.
     pub(crate) successor: OnceLock<String>,
     /// For each member, the last message logged about another node answering in its place.
     told: Mutex<BTreeMap<u64, String>>,
@@ -104,7 +104,7 @@ struct Known {
     member: Member,
     /// Other endpoints where the member was found or reported, newest first.
     elsewhere: Vec<String>,
-    /// How much log the member has on disk. The member reports this position as either follower or leader.
+    /// Where the member's log ends on its disk, as the member itself reported while it was a follower or the leader.
     had: Option<Had>,
 }
 
@@ -138,7 +138,7 @@ impl Roster {
 
     /// Records what this node has on disk. Must be called before the node sends any message.
     pub(crate) fn begin(&self, began_at: peer::Progress, applied: &Arc<Applied>) {
-        // `begin` is called only once, because a process has only one boot.
+        // `set` cannot fail here: `begin` is called only once per process.
         let _ = self.began_at.set(began_at);
         let _ = self.applied.set(Arc::clone(applied));
     }
@@ -195,7 +195,7 @@ impl Roster {
         *known = next;
     }
 
-    /// Adds a member that Raft already uses, before the new membership has reached the roster.
+    /// Adds a member if it is missing. Raft may contact a new member before the roster gets the new membership.
     pub(crate) fn add_member(&self, id: u64, member: &Member) {
         let new = || Known { member: member.clone(), ..Known::default() };
         self.write().entry(id).or_insert_with(new);

@@ -1,4 +1,4 @@
-//! Stores the latest report from each other member.
+//! Stores the latest health report from each other member.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

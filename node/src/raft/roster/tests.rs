@@ -33,7 +33,7 @@ fn roster(dir: &tempfile::TempDir, node_id: u64, starts: u64) -> Roster {
     started(roster)
 }
 
-/// A roster whose node has read its empty log.
+/// Marks the roster's node as having finished reading its log, which is empty.
 fn started(roster: Roster) -> Roster {
     roster.began_at.set(peer::Progress::default()).expect("it has just begun");
     roster
@@ -159,7 +159,7 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
         acknowledged,
         acknowledged_by: 4,
     };
-    // The loss is also detected if the node's start became known before its log position did.
+    // The loss is also detected if the peer recorded the node's new boot before it saw the node's log position.
     let lost = |has, had| {
         let lost = [4, 5].map(|starts| forgotten(now, has, &heard(had, starts)).is_some());
         assert_eq!(lost[0], lost[1]);
@@ -167,12 +167,12 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
     };
     assert!(lost(Some(progress(3, 99)), Some(progress(3, 100))));
     assert!(!lost(Some(progress(3, 100)), Some(progress(3, 100))));
-    // A newer leader may have truncated the log. An older term means that the vote was lost too.
+    // A shorter log in a newer term is no loss: the new leader may have truncated it. An older term means a lost vote.
     assert!(!lost(Some(progress(4, 90)), Some(progress(3, 100))));
     assert!(lost(Some(progress(2, 200)), Some(progress(3, 100))));
     assert!(!lost(None, Some(progress(3, 100))));
     assert!(!lost(Some(progress(3, 1)), None));
-    // Entries that the current process acknowledged arrived after that process opened its log.
+    // No loss: the current process acknowledged entry 100 itself, so the entry arrived after it opened its log at 99.
     let itself = peer::Heard { acknowledged_by: 5, ..heard(Some(progress(3, 100)), 5) };
     assert_eq!(forgotten(now, Some(progress(3, 99)), &itself), None);
 }
@@ -229,7 +229,7 @@ fn a_leader_that_went_back_gets_no_line_to_a_follower_that_remembers() {
     assert!(dials(2, progress(3, 100), None) && !dials(2, progress(3, 99), None));
     // After a normal restart, Raft reports the stored vote without an entry.
     assert!(dials(2, progress(3, 100), Some(peer::Progress { term: 3, last: None })));
-    // The leader was rolled back together with its RAM, so it has not restarted.
+    // The boot count stays 1, as when a leader is rolled back together with its RAM. Only the log end shows the loss.
     assert!(dials(1, progress(2, 1), Some(progress(3, 100))));
     assert!(!dials(1, progress(2, 1), Some(progress(3, 99))));
 }

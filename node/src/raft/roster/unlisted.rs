@@ -1,4 +1,4 @@
-//! Members that are missing from the directory of a node in doubt.
+//! Lets a node in doubt (on a copied directory) find members that its stored membership does not list.
 //!
 //! A node in doubt stores nothing until it has asked the leader, so its log does not show which nodes joined later. The
 //! node learns about later members from the members that it knows. If all known members are gone, the node learns from
@@ -21,7 +21,7 @@ impl Roster {
         }
     }
 
-    /// Adds the unlisted nodes of this cluster that this node has met.
+    /// Adds as members the nodes of this cluster that this node has talked to, but that its membership does not list.
     pub(crate) fn learn_unlisted(&self) {
         let unlisted = std::mem::take(&mut *locked(&self.unlisted));
         for (id, member) in &unlisted {

@@ -1,4 +1,4 @@
-//! A snapshot as Raft passes it around: a state, and the location of the bodies that the state refers to.
+//! Defines `Image`, the snapshot type given to Raft: a state, and the location of its stored objects' bodies.
 //!
 //! An image shares its rows with the state that it was taken from, and does not copy bodies. The bodies of a local
 //! image stay in this node's store, which keeps them as long as the image exists. The bodies of an image from another
@@ -36,7 +36,7 @@ enum Bodies {
         /// The pin is never read. Holding it keeps the bodies from being deleted.
         _pin: Arc<Pin>,
     },
-    /// `None` once the image is installed.
+    /// The bodies received from another node. Installing the image takes them out and leaves `None`.
     Arrived(Arc<Mutex<Option<Building>>>),
 }
 

@@ -82,7 +82,7 @@ impl Log {
         cached.committed.max(cached.purged)
     }
 
-    /// The purged entries on both sides of each term change, as far as they are remembered.
+    /// Returns the ids of the purged entries just before and just after each term change that is still on record.
     pub(crate) fn purged_terms(&self) -> Vec<LogId> {
         let cached = locked(&self.cached);
         cached.purged.map_or(Vec::new(), |purged| cached.terms.up_to(purged.index).to_vec())
@@ -115,7 +115,7 @@ impl RaftLogReader<TypeConfig> for Log {
         self.entries(indexes(&range), u64::MAX).await
     }
 
-    /// Reads in parts, because apply may be far behind and the entries should not all be in memory at once.
+    /// Streams the entries a few at a time. The state machine may be far behind, and its backlog must not fill memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -225,7 +225,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let from = last.map_or(0, |last| last.index + 1);
         {
             let mut cached = locked(&self.cached);
-            // Truncating beyond the end does not move the end.
+            // If `from` lies beyond the last entry, nothing is removed, so the cached last log id stays unchanged.
             if cached.last.is_some_and(|present| present.index >= from) {
                 if cached.committed.is_some_and(|committed| committed.index >= from) {
                     return Err(io::Error::other(format!("refused to cut committed entry {from}")));
@@ -249,17 +249,17 @@ impl RaftLogStorage<TypeConfig> for Log {
             }
             cached.terms.purge(upto, committed)
         };
-        // Nothing waits for a purge. If entries are left over, they are purged again after a restart.
+        // Do not wait for the purge. If the node stops first, the leftover entries are purged after the restart.
         self.store.purge_to(upto.index, mark, Box::new(|_| ()));
         Ok(())
     }
 }
 
-/// Waits until the store calls `done`.
+/// Calls `start` with a completion callback, and waits until the store invokes that callback.
 async fn durable(start: impl FnOnce(Box<dyn FnOnce(io::Result<()>) + Send>)) -> io::Result<()> {
     let (done, wait) = oneshot::channel();
     start(Box::new(move |result| {
-        // The waiter is gone only if Raft has stopped.
+        // Ignore a failed send: the receiver is dropped only if Raft has stopped.
         let _ = done.send(result);
     }));
     wait.await.map_err(|_| io::Error::other("the log store has stopped"))?

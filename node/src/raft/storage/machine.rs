@@ -32,8 +32,8 @@ use crate::raft::types::{
 use crate::runtime::{self, locked, watch};
 use crate::store::{Building, Pin, Pins, Row, RowChange, StateStore};
 
-/// Maximum number of ready entries in one run. Answers are sent after the run, so this limits how long the first entry
-/// waits for the last.
+/// Maximum number of entries applied together, as one run. Replies are sent only after the whole run, so this limits
+/// how long the reply for the first entry is delayed.
 const APPLY_RUN_MAX: usize = 64;
 /// A run of entries also ends once it reaches this many changes, or the byte limit below. The store writes a whole run
 /// in one batch, and its batches must stay small.
@@ -41,7 +41,6 @@ const APPLY_CHANGES_MAX: usize = 2048;
 const APPLY_BYTES_MAX: usize = 1 << 20;
 /// Digests are recorded at log indexes that are multiples of this number, so all nodes use the same indexes.
 const DIGEST_EVERY: u64 = 256;
-/// How many digests are kept.
 const DIGESTS_MAX: usize = 64;
 
 /// The applied state as the rest of the node reads it.
@@ -79,7 +78,7 @@ impl Applied {
         self.index.subscribe()
     }
 
-    /// The state once `index` is applied, or `None` if the deadline passes first.
+    /// Waits until the log entry at `index` is applied, and returns the state; `None` if the deadline passes first.
     pub(crate) async fn reach(&self, index: u64, deadline: runtime::Instant) -> Option<State> {
         let mut applied = self.index.subscribe();
         runtime::until(deadline, applied.wait_for(|applied| *applied >= index)).await?.ok()?;
@@ -91,7 +90,7 @@ impl Applied {
         locked(&self.digests).clone()
     }
 
-    /// The recent changes and their watchers. No entry is applied while the returned guard is held.
+    /// Read-locks the recent changes and their watchers. No entry is applied while the returned guard is held.
     pub(crate) fn history(&self) -> RwLockReadGuard<'_, History> {
         self.history.read().expect("no code panics while it holds this lock")
     }
@@ -126,8 +125,8 @@ impl Applied {
         self.publish_behind_history(state, marked);
     }
 
-    /// Publishes an installed state, which has no history. Returns the replaced state instead of dropping it, because
-    /// the drop may have to free all of that state's rows.
+    /// Publishes a state installed from a snapshot, and restarts the watch history. Returns the replaced state instead
+    /// of dropping it, because the drop may have to free all of that state's rows.
     fn publish_installed(&self, state: State) -> State {
         let marked = self.history_mut().restart(state.header().revision);
         self.publish_behind_history(state, marked)
@@ -205,7 +204,7 @@ impl StateMachine {
         Arc::clone(&self.applied)
     }
 
-    /// Applies the first entries of a run, stores and publishes the result, and answers those entries.
+    /// Applies entries from `run` up to a size limit, stores and publishes the new state, and sends their replies.
     async fn apply_run(
         &self,
         run: &mut std::vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
@@ -240,8 +239,8 @@ impl StateMachine {
             is_new: change.is_new,
         };
         let rows = changes.iter().map(row).collect();
-        // This task is the only writer, so a store that is not full now will not block. Avoid `in_place` in that case,
-        // because moving this thread's other tasks to another thread costs more than most writes.
+        // A write blocks only if the store's queue is full, and no other task can fill that queue. Use `in_place` only
+        // then, because moving this thread's other tasks to another thread costs more than most writes.
         if self.store.is_full() {
             runtime::in_place(|| self.store.write(rows, bodies, header, index)).await?;
         } else {
@@ -256,7 +255,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// An image of the current state.
+    /// Takes a snapshot of the applied state, and pins its bodies so that they are not deleted.
     fn image(&self) -> Image {
         let (state, pin) = self.applied.pinned();
         Image::kept(state, self.store.clone(), pin)
@@ -332,14 +331,14 @@ pub(crate) fn apply_entry(
     applied.map_err(io::Error::other)
 }
 
-/// The leader's wall-clock time in an applied entry that changed rows.
+/// Returns the wall-clock time that the leader stamped on `entry`. Only for applied entries that changed rows.
 #[cfg(not(feature = "sim"))]
 fn wall_ms(entry: &Entry) -> u64 {
     let EntryPayload::Normal(batch) = &entry.payload else { return 0 };
     holdfast_machine::Entry::decode(&batch.0).expect("it was decoded before").wall_ms
 }
 
-/// Makes snapshots of the state as it was when openraft asked.
+/// Builds a snapshot of the state as it was when openraft requested this builder.
 pub(crate) struct SnapshotBuilder {
     image: Image,
     store: StateStore,
@@ -351,7 +350,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (done, synced) = oneshot::channel();
         self.store.sync(Box::new(move |result| {
-            // The waiter is gone only if Raft has stopped.
+            // Ignore a failed send: the receiver is dropped only if Raft has stopped.
             let _ = done.send(result);
         }));
         synced.await.map_err(|_| io::Error::other("the state store has stopped"))??;

@@ -1,4 +1,4 @@
-//! Opens the log at startup, and repairs damage in entries that the stored state already contains.
+//! Opens the log at startup. Repairs a damaged log if the damaged entries are already applied to the stored state.
 
 use holdfast_machine::State;
 

@@ -20,10 +20,10 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 /// timestamp.
 const DATED_WITHIN: u64 = 64;
 
-/// A state in memory that is ahead of the stored one.
+/// The in-memory result of applying further log entries to the stored state.
 pub(crate) struct Replayed {
     pub(crate) state: State,
-    /// The bodies that the store does not have.
+    /// Object bodies that the replayed entries added, and that the state store on disk does not have.
     pub(crate) bodies: BTreeMap<Hash, Arc<[u8]>>,
     /// The time of the last entry that has a timestamp, in milliseconds since 1970.
     pub(crate) unix_ms: Option<u64>,
@@ -50,7 +50,7 @@ impl Replayed {
         self.state.header().applied.map_or(0, |at| at.index + 1)
     }
 
-    /// Applies the whole log, because any entry may have been acknowledged.
+    /// Applies the whole log, even entries not known to be committed: a client may have been told that they succeeded.
     pub(crate) fn apply_log(&mut self, log: &LogStore, start: &LogStart) -> io::Result<()> {
         let end = start.last_index.map_or(0, |last| last + 1);
         let dated_from = end.saturating_sub(DATED_WITHIN);

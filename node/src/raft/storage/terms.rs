@@ -1,12 +1,12 @@
 //! The positions at which the term changes in a log, including its purged part.
 //!
-//! A snapshot carries only the log id of its last entry. With the entries on both sides of each term change, the
-//! receiver can tell whether the snapshot continues the receiver's own history (`committed`).
+//! A snapshot carries only the log id of its last entry. Given also the ids just before and after each term change, the
+//! receiver can check that the snapshot agrees with its own committed entries (see `committed`).
 //!
 //! Invariant: every remembered id belongs to an entry that is in this log, or was purged from it.
 //!
-//! Not covered: term changes before the last [`PURGED_MAX`] ids, and term changes inside a snapshot that this node
-//! received.
+//! Two kinds of term changes are not remembered: those older than the last [`PURGED_MAX`] purged ids, and those inside
+//! a snapshot that this node received.
 
 use std::io;
 
@@ -46,7 +46,7 @@ impl Terms {
         self.search(middle, to, id_at)
     }
 
-    /// Notes that `next` follows `previous`.
+    /// Takes the ids of two consecutive entries, and records both if the term changes between them.
     pub(super) fn append(&mut self, previous: LogId, next: LogId) {
         if previous.leader_id != next.leader_id {
             if self.0.last() != Some(&previous) {
@@ -61,7 +61,7 @@ impl Terms {
         self.0.retain(|id| id.index < from);
     }
 
-    /// Returns the record to store with a purge. A snapshot may also purge uncommitted entries; the record omits those.
+    /// Encodes the purge record: `upto` and the term changes up to it. Omits uncommitted entries purged by a snapshot.
     pub(super) fn purge(&mut self, upto: LogId, committed: Option<LogId>) -> Vec<u8> {
         self.0.retain(|id| id.index > upto.index || Some(id.index) <= committed.map(|at| at.index));
         self.0.drain(..self.up_to(upto.index).len().saturating_sub(PURGED_MAX));

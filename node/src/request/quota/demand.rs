@@ -2,7 +2,7 @@
 
 use holdfast_machine::{Command, Request, State, fenced, keyed, stm, values};
 
-/// The space that a request needs.
+/// An estimate of the quota and the disk space that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Demand {
     /// The maximum number of bytes that the request adds to the state.

@@ -1,16 +1,16 @@
 //! Limits the state's growth by the quota and by the free space on the voters' disks.
 //!
-//! The leader checks here before it proposes a request that grows the state. Only the leader refuses, and the refusal
-//! is not in any entry, so nodes with different settings still apply the same entries. Requests that do not grow the
-//! state (see [`State::growth`](holdfast_machine::State::growth)) are still accepted, because there is memory beyond
-//! the quota and disk space below the floor. `reserve` divides up the disk space below the floor.
+//! The leader checks here before it proposes a request that grows the state. Refusals never enter the log, so nodes
+//! with different settings still apply the same entries. The *floor* is the free disk space that growth must leave.
+//! Requests that do not grow the state (see [`State::growth`](holdfast_machine::State::growth)) are accepted even at
+//! the quota or the floor, because memory and disk are not yet exhausted. `reserve` rations the space below the floor.
 //!
 //! A disk can run out of inodes before it runs out of bytes, so there is also a floor for inodes. The inode floor is
 //! the number of files needed to fill the byte floor, using the smallest values that get their own file.
 //!
 //! Invariants:
 //! - An admitted request never takes the state beyond its quota, even if all requests in flight are applied first.
-//! - Each condition is set at one threshold and cleared at another, so that no condition flaps at a limit.
+//! - Each flag, such as "disk is low", is set at one threshold and cleared at another, so that it does not flap.
 
 mod demand;
 mod reserve;
@@ -71,13 +71,13 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    /// Number of bytes that overwrites must leave free: half of the reserve, kept for deletes and leases.
+    /// Disk bytes that overwrites must leave free for deletes and leases: half of `floor_bytes`.
     pub(crate) fn overwrite_floor(self) -> u64 {
         self.floor_bytes / 2
     }
 
-    /// The bytes that a new generation of the state must leave free. On a low disk, the generation may use half of the
-    /// remaining space, because it is the only way to shrink the state's files: deletes make sled grow.
+    /// Disk bytes that must stay free when the state is written to a new database (generation). On a low disk, that may
+    /// use half of the free space, because nothing else shrinks the state's files: even deletes make sled grow.
     pub(crate) fn spare_bytes(self) -> u64 {
         if self.is_low { self.free_bytes / 2 } else { self.floor_bytes }
     }
@@ -112,18 +112,18 @@ pub(crate) struct Quota {
 #[derive(Default)]
 struct Disks {
     own: Option<Space>,
-    /// The growth admitted since the last check.
+    /// Bytes of state growth admitted since the free disk space was last measured.
     admitted: u64,
-    /// Why growth is refused. Only set on the leader.
+    /// Why requests that grow the state are currently refused, if they are. Only set on the leader.
     no_room: Option<NoRoom>,
     reserve: Reserve,
 }
 
 #[derive(Debug, Default)]
 struct Sums {
-    /// Growth that was admitted but is not known to be applied.
+    /// Bytes that admitted requests may add to the state, summed over the requests not yet known to be applied.
     in_flight: AtomicU64,
-    /// The disk cost of all requests that were applied or abandoned.
+    /// Estimated bytes written to disk, summed over all admitted requests that were applied or abandoned.
     finished: AtomicU64,
 }
 
@@ -188,8 +188,8 @@ impl Quota {
             self.refused_disk.fetch_add(1, Ordering::Relaxed);
             return Err(no_room);
         }
-        // Order matters: a request applied between the two reads is counted twice instead of being missed. Only one
-        // task admits requests, so no request is added between the reads.
+        // Read `in_flight` before the state's size: a request applied in between is then counted twice, not missed.
+        // Only one task admits requests, so no request is added between the two reads.
         let in_flight = self.sums.in_flight.load(Ordering::Acquire);
         let actual = state_bytes().saturating_add(in_flight);
         let allowed = self.quota_bytes;
@@ -218,17 +218,17 @@ impl Quota {
         own
     }
 
-    /// The single permit for checking this node's disk. A check may hang.
+    /// Returns the semaphore that allows only one check of this node's disk at a time, because a check may hang.
     pub(crate) fn looking(&self) -> &Arc<Semaphore> {
         &self.looking
     }
 
-    /// Waits until the disks need an early check.
+    /// Waits until so many bytes were admitted that the free disk space must be measured ahead of schedule.
     pub(crate) async fn look_is_due(&self) {
         self.look_soon.notified().await;
     }
 
-    /// The disk cost of all requests that were applied or abandoned, for [`Quota::note_voters`].
+    /// Returns the estimated disk bytes of all applied or abandoned requests, to pass to [`Quota::note_voters`].
     pub(crate) fn finished(&self) -> u64 {
         self.sums.finished.load(Ordering::Acquire)
     }
@@ -241,8 +241,8 @@ impl Quota {
         let Some(own) = disks.own else { return };
         disks.no_room = voters.and_then(|(spaces, voters)| judge(own.node, spaces, voters));
         let (spaces, voters) = voters.unwrap_or_default();
-        // Once growth is refused, overwrites need space on all voters. Disks that fill up together still differ
-        // slightly, and overwrites must not stop the node with the fullest disk.
+        // Once growth is refused, overwrites need space on all voters, not just a majority. Disks that fill up together
+        // still differ slightly, and overwrites must not exhaust the fullest one, which would stop its node.
         let needed = if disks.no_room.is_some() { voters } else { voters / 2 + 1 };
         disks.reserve.note(own, spaces, needed, finished);
     }
@@ -295,7 +295,7 @@ fn is_low(was_low: bool, free: u64, floor: u64) -> bool {
     free < if was_low { floor.saturating_add(floor / 8) } else { floor }
 }
 
-/// Growth is refused while the leader's own disk is low, or while fewer than a quorum of voters have enough space.
+/// Returns a reason to refuse growth if the leader's disk is low, or fewer than a quorum of voters have enough space.
 fn judge(own: u64, spaces: &[Space], voters: usize) -> Option<NoRoom> {
     let low: Vec<Space> = spaces.iter().copied().filter(|space| space.is_low).collect();
     if let Some(space) = low.iter().find(|space| space.node == own) {
@@ -311,7 +311,7 @@ fn judge(own: u64, spaces: &[Space], voters: usize) -> Option<NoRoom> {
 pub(crate) struct QuotaLevel {
     /// Set when usage reaches 80 % of the quota, and cleared when usage falls below 75 %.
     pub(crate) is_near: bool,
-    /// Set when growth is refused. Cleared when nothing was refused between two checks and usage is below 95 %.
+    /// Set when the quota refuses a write. Cleared when usage is below 95 % and none was refused since the last check.
     pub(crate) is_full: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Decides which requests may use the reserve, the disk space below the floor.
+//! Decides which requests may use the reserve: the disk space left once free space is below the configured floor.
 //!
 //! Every request temporarily takes disk space in the log and in the state, even if it does not grow the state. The
 //! leader subtracts the admitted bytes from the last measured free space, and refuses a request that would leave too
@@ -26,16 +26,16 @@ const LOOK_BYTES_MIN: u64 = 1 << 20;
 /// The leader's estimate of the free space. Its totals count disk bytes since the node started.
 #[derive(Default)]
 pub(super) struct Reserve {
-    /// The disk that limits writes; `None` if no disk has a floor.
+    /// Of the disks that writes need, the one with the least room; `None` if no disk has a free-space floor.
     tightest: Option<Space>,
-    /// The cost of all admitted requests.
+    /// Estimated bytes written to disk, summed over all admitted requests.
     admitted: u64,
     /// The part of `admitted` that is already reflected in the free space of `tightest`.
     measured: u64,
 }
 
 impl Reserve {
-    /// Admits a request and returns its cost, or returns why there is no space.
+    /// Admits a request and returns the disk bytes that it is estimated to take, or returns why there is no space.
     pub(super) fn admit(&mut self, demand: Demand) -> Result<u64, NoRoom> {
         let cost = demand.bytes * COPIES;
         if let Some(disk) = self.tightest
@@ -63,8 +63,8 @@ impl Reserve {
         self.tightest.is_some_and(is_much)
     }
 
-    /// Records a measurement. `finished` is the cost of the requests that were applied or abandoned before the
-    /// measurement began.
+    /// Records newly measured free space. `finished` is the estimated disk bytes of all requests that were applied or
+    /// abandoned before the measurement began.
     ///
     /// The leader's own disk must have space. At least `needed` of the disks in `voters` must also have space. `voters`
     /// includes the leader's disk.
@@ -117,7 +117,7 @@ mod tests {
         reserve.admit(overwrite(400)).expect("it just fits");
         let refused = NoRoom::Disk { node: 1, actual: FLOOR / 2, allowed: FLOOR };
         assert_eq!(reserve.admit(overwrite(1)), Err(refused));
-        // The first request took no space, and the second is not applied yet.
+        // Measure again: the first request has finished without reducing the free space. The second still counts.
         reserve.note(own, &[own], 1, first);
         assert!(reserve.admit(overwrite(601)).is_err());
         assert!(reserve.admit(overwrite(600)).is_ok());

@@ -18,7 +18,7 @@ pub(crate) struct LogStore(Arc<OpenLog>);
 
 struct OpenLog {
     dir: DataDir,
-    /// The log as readers see it, including unsynced writes.
+    /// The log as readers see it, including writes that are not yet synced.
     image: Mutex<LogImage>,
     /// The callbacks waiting for the next sync.
     waiting: Mutex<Vec<Done>>,

@@ -6,7 +6,7 @@
 //! its first entries remain.
 //!
 //! Invariant, as in the real store: after a crash the log is a prefix of what was written, and contains everything that
-//! was acknowledged. Rows and bodies belong to one applied index.
+//! was acknowledged. The surviving rows and bodies all reflect the same applied log index.
 
 mod log;
 mod state;
@@ -50,7 +50,7 @@ pub(crate) type Hash = [u8; 32];
 pub(crate) type BodyChange = (Hash, Option<Arc<[u8]>>);
 /// A simulated store never fails to open.
 pub(crate) type StoreError = std::convert::Infallible;
-/// Recording a boot never fails either.
+/// Writing the boot record to a simulated data directory never fails.
 pub(crate) type DirError = std::convert::Infallible;
 
 /// Failed syncs are not simulated.
@@ -88,7 +88,7 @@ struct Platter {
 }
 
 impl DataDir {
-    /// An empty disk with this incarnation.
+    /// Creates an empty disk. `incarnation` is the number that distinguishes it from other disks of the same node.
     pub(crate) fn new(seed: u64, incarnation: u64) -> DataDir {
         DataDir(Arc::new(Mutex::new(Platter {
             random: SmallRng::seed_from_u64(seed),
@@ -107,13 +107,13 @@ impl DataDir {
         })))
     }
 
-    /// Marks this disk as the replacement for another one.
+    /// Marks this disk as a replacement, which may lack data that the machine's previous disk had.
     pub(super) fn in_place_of_another(self) -> DataDir {
         self.lock().may_lack = true;
         self
     }
 
-    /// Copies the data that would survive a crash now. The copy is meant for the same machine.
+    /// Returns a new disk with the data that would survive a crash now, to be put into the same machine later.
     pub(super) fn copy(&self) -> DataDir {
         let mut platter = self.lock();
         let seed = platter.random.random();
@@ -142,7 +142,7 @@ impl DataDir {
         self.lock().may_lack
     }
 
-    /// Reports in what form the disk durably holds the entry at this index.
+    /// Reports whether the log entry at `index` is durable here: in the log, only as part of the state, or not at all.
     pub(super) fn entry(&self, index: u64) -> Kept {
         let platter = self.lock();
         let is_purged = platter.log.purged.as_ref().is_some_and(|(purged, _)| *purged >= index);
@@ -173,12 +173,12 @@ impl DataDir {
         self.lock().incarnation
     }
 
-    /// Whether this is a copy that has not been accepted yet.
+    /// Whether this disk is a copy whose node has not yet verified that no data is missing.
     pub(crate) fn is_copy(&self) -> bool {
         self.lock().boot.is_copy
     }
 
-    /// Accepts a copy if `moved` is set; see `store`. Never refuses a copy: the startup code checks `is_copy`.
+    /// Clears `is_copy` if `moved` is set. Unlike in `store`, a copy is no error: the startup code checks `is_copy`.
     pub(crate) fn check_place(&self, moved: bool) -> Result<(), DirError> {
         self.lock().boot.is_copy &= !moved;
         Ok(())
@@ -190,17 +190,17 @@ impl DataDir {
         Ok(())
     }
 
-    /// Why this disk's node may never vote or acknowledge again.
+    /// Describes the data that this disk has lost, if any. If so, its node may never vote or acknowledge entries again.
     pub(crate) fn forgot(&self) -> Option<String> {
         self.lock().boot.forgot.clone()
     }
 
-    /// The latest information about another node.
+    /// Returns the latest boot and log end of `node` that are recorded on this disk.
     pub(crate) fn heard(&self, node: u64) -> Option<HeardOf> {
         self.lock().heard.of(node)
     }
 
-    /// Records information about another node, if it is new; see `store`.
+    /// Records the boot and log end of another node, if they are newer than the recorded ones; see `store`.
     pub(crate) fn hear(&self, node: u64, heard: HeardOf) -> io::Result<()> {
         let all = &mut self.lock().heard;
         if all.is_news(node, &heard) {
@@ -214,7 +214,7 @@ impl DataDir {
         "state".into()
     }
 
-    /// Records information about several nodes; see `store`.
+    /// Records the boots and log ends of several other nodes; see `store`.
     pub(crate) fn hear_all(&self, heard: &[(u64, HeardOf)]) -> std::io::Result<()> {
         heard.iter().try_for_each(|(node, heard)| self.hear(*node, *heard))
     }
@@ -285,12 +285,12 @@ impl Platter {
     }
 }
 
-/// The form in which a disk holds an entry.
+/// Whether a disk holds a log entry, and if so, whether in the log or only as part of the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kept {
     Nothing,
     Entry(Bytes),
-    /// The entry is gone, but its result is in the state.
+    /// The entry is no longer in the log, but the stored state includes its effect.
     InTheState,
 }
 

@@ -1,4 +1,4 @@
-//! The open rows and bodies of a simulated node, and their checkpoints.
+//! The state store of a simulated node: holds rows and object bodies, and writes them to its disk in checkpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,7 +17,7 @@ const CHECKPOINT_EVERY: Duration = Duration::from_millis(500);
 /// Removed bodies, each with the index at which it was removed.
 type Leaving = BTreeMap<Hash, (Arc<[u8]>, u64)>;
 
-/// The open rows of the state.
+/// The simulated state store, which holds the rows and object bodies of a running node.
 #[derive(Clone)]
 pub(crate) struct StateStore(Arc<OpenRows>);
 
@@ -75,17 +75,17 @@ impl StateStore {
         Ok(())
     }
 
-    /// Writes never wait for space in the simulation.
+    /// Always false: the simulated write queue is unbounded, so a write never blocks.
     pub(crate) fn is_full(&self) -> bool {
         false
     }
 
-    /// The pinned states; see `store`.
+    /// The pins with which readers keep the object bodies of older states from being deleted; see `store`.
     pub(crate) fn pins(&self) -> &Pins {
         &self.0.pins
     }
 
-    /// A body that a pinned state refers to.
+    /// Reads an object body by its hash. The caller must have pinned a state that refers to the body.
     pub(crate) fn body(&self, hash: &Hash) -> io::Result<Arc<[u8]>> {
         let bytes = self.0.body(hash).ok_or_else(|| io::Error::other("a body is not there"))?;
         assert_eq!(blake3::hash(&bytes).as_bytes(), hash, "a body has its hash");
@@ -121,7 +121,7 @@ impl StateStore {
         applied_index: u64,
     ) -> io::Result<()> {
         let rows = rows.chain([Ok(header_row)]).collect::<io::Result<_>>()?;
-        // Readers of the old state get all its bodies from memory.
+        // Keep all bodies of the old state in memory, because readers that pinned that state may still need them.
         self.0.leave_all(applied_index);
         *locked(&self.0.pending) = Pending::default();
         let mut platter = self.0.dir.lock();

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::{Host, since_start};
 
-/// A clock's initial reading in nanoseconds: one day, so that a timeout can be subtracted from it.
+/// A clock's initial reading in nanoseconds. It is one day, so that subtracting a timeout cannot underflow.
 const BEGIN_NANOS: u64 = 86_400 * 1_000_000_000;
-/// The rate of an accurate clock.
+/// The rate of a clock without drift, in microseconds per simulated second.
 pub(crate) const RIGHT: u64 = 1_000_000;
 
 /// A monotonic clock.
@@ -18,7 +18,7 @@ pub(crate) const RIGHT: u64 = 1_000_000;
 pub(crate) struct Clock {
     /// When the clock started, in nanoseconds since the start of the simulation.
     began: u64,
-    /// How many microseconds the clock counts per second.
+    /// Microseconds that the clock advances per simulated second; 1,000,000 means no drift.
     rate: u64,
 }
 

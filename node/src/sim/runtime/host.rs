@@ -1,10 +1,10 @@
 //! The simulated process of one node: a clock, and tasks that die with it.
 //!
 //! Invariants:
-//! - A task's host is the current host while the task is polled or dropped. So the task uses that host's clock, and
-//!   spawns onto that host.
+//! - While a task is polled or dropped, `Host::current` returns the task's host. So the task reads that host's clock,
+//!   and the tasks that it spawns belong to that host.
 //! - After [`Host::kill`], no code of the host runs again except destructors.
-//! - A panic ends its task and is recorded, because nothing in a node may panic.
+//! - A panic ends only its own task. It is recorded as a fault, because node code must never panic.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -40,14 +40,14 @@ struct Tasks {
 }
 
 impl Host {
-    /// Starts a process whose clock begins now and counts `clock_rate` microseconds a second.
+    /// Starts a process whose clock begins now and advances `clock_rate` microseconds per simulated second.
     pub(crate) fn start(clock_rate: u64, on_panic: Box<dyn Fn(&str) + Send + Sync>) -> Arc<Host> {
         Arc::new(Host { clock: Clock::start(clock_rate), on_panic, tasks: Mutex::default() })
     }
 
     /// The host of the task that is being polled.
     pub(crate) fn current() -> Option<Arc<Host>> {
-        // The thread-local is destroyed when the thread ends, along with every host.
+        // `try_with` fails only while the thread exits. All hosts are then being destroyed, so return `None`.
         CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
     }
 
@@ -104,7 +104,7 @@ type Body = Pin<Box<dyn Future<Output = ()> + Send>>;
 struct Slot {
     host: Option<Arc<Host>>,
     number: u64,
-    /// `None` while the task is being polled, and after it has ended.
+    /// The task's future; `None` while it is being polled, and after it has ended.
     body: Mutex<Option<Body>>,
     aborted: std::sync::atomic::AtomicBool,
     waker: Mutex<Option<Waker>>,
@@ -155,7 +155,7 @@ impl Future for Runner {
 
 impl Drop for Runner {
     fn drop(&mut self) {
-        // The simulation is ending, but destructors may still read the clock.
+        // The simulation is ending. Drop the future within its host, because destructors may read the host's clock.
         let body = locked(&self.0.body).take();
         if let Some(body) = body {
             self.0.drop_body(body);
@@ -178,7 +178,7 @@ where
             }
             JoinError::Panicked(text)
         });
-        // Most tasks are never awaited.
+        // Ignore a failed send: most tasks are detached, so nobody waits for their result.
         let _ = sender.send(result);
     };
     let mut number = 0;
@@ -186,7 +186,7 @@ where
         let mut tasks = locked(&host.tasks);
         if tasks.dead {
             drop(tasks);
-            // The sender is dropped with the body, so a waiter sees the task as aborted.
+            // The host is dead. Dropping the future drops `sender`, so the handle reports the task as aborted.
             return JoinHandle { result, slot: Weak::new() };
         }
         tasks.spawned += 1;

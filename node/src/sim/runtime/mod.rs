@@ -39,7 +39,7 @@ where
     host::spawn_in(Host::current(), future)
 }
 
-/// Spawns a task that belongs to no host, and so survives any kill.
+/// Spawns a task that belongs to no simulated process, so it keeps running when a node is killed.
 pub(crate) fn spawn_outside<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -69,7 +69,7 @@ pub(crate) async fn sleep(duration: Duration) {
     Base::sleep(duration).await;
 }
 
-/// Sleeps without aligning the task to other tasks' periods, so that simulation runs vary more.
+/// Sleeps for exactly `period`. Unlike the real runtime, does not align wake-ups, so that simulation runs vary more.
 pub(crate) async fn next_period(period: Duration) {
     sleep(period).await;
 }

@@ -1,6 +1,6 @@
-//! A channel like tokio's `watch`, except that receivers are woken in arrival order.
+//! A channel like tokio's `watch`, except that receivers are woken in the order in which they began to wait.
 //!
-//! tokio assigns the receivers to several lists at random, and wakes them list by list.
+//! tokio's order is not reproducible: it assigns the receivers to several lists at random, and wakes them list by list.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
@@ -18,7 +18,7 @@ impl<T> std::ops::Deref for Ref<'_, T> {
     }
 }
 
-/// The other side is gone.
+/// Error: the other end of the channel has been dropped.
 #[derive(Debug, thiserror::Error)]
 #[error("the other side is gone")]
 pub(crate) struct Closed;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A new cluster with the members of an old one.
+/// Describes a new cluster that runs on copies of an old cluster's data directories, with the same members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fork {
     /// The ids of the old cluster and of the new one.
@@ -34,8 +34,8 @@ impl Fork {
         self.guests.get(&node).is_some_and(|guest| guest.ticket == ticket)
     }
 
-    /// Whether the fork's initial state can replace a log with this term and commit index. A false result means that
-    /// the log's node has continued in the old cluster.
+    /// Whether the fork's initial state can replace a log with this term and commit index. False means that the log has
+    /// reached the fork's starting term or index, because its node kept running in the old cluster.
     pub(crate) fn follows(&self, term: u64, committed: u64) -> bool {
         term < self.term && committed < self.index
     }
@@ -65,7 +65,7 @@ impl Fork {
         uuid::Uuid::from_bytes(new)
     }
 
-    /// Whether two clusters have a common origin.
+    /// Whether two cluster ids end in the same four bytes, which shows a common origin through a fork or a recovery.
     pub(crate) fn are_kin(one: &str, other: &str) -> bool {
         let end = |id| uuid::Uuid::try_parse(id).ok().map(|id| id.as_u128() & u128::from(u32::MAX));
         end(one).is_some() && end(one) == end(other)

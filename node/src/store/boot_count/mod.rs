@@ -1,8 +1,8 @@
 //! What a data directory remembers about its own boots and the boots of other nodes.
 //!
-//! A *boot* lasts from one start of a directory to the next. If a node's peers have seen a later start than the node
-//! remembers, the node runs on an older copy of its directory. Other modules decide how to handle such a node. The
-//! store persists the records.
+//! A *boot* lasts from one start of a node on a directory to the next. If its peers have seen a later boot than the
+//! node remembers, it runs on an older copy of its directory. Other modules decide how to handle such a node. The store
+//! only persists the records that this module defines.
 //!
 //! Invariant: the boot count never decreases, and a directory that is marked as having lost data stays marked.
 
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use fork::{Fork, Guest};
 
-/// What this node knows about another node.
+/// The latest boot and log end of another node, as far as this node has heard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeardOf {
     /// The incarnation of the other node's data directory.
@@ -28,7 +28,7 @@ pub struct HeardOf {
 /// The end of the log that a node had on disk. A later log end compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Had {
-    /// The leader's term when the node had this log.
+    /// The term of the leader under which the node reported this log end.
     pub term: u64,
     /// The term and the index of the log's last entry.
     pub last: (u64, u64),
@@ -41,15 +41,15 @@ pub struct Had {
 pub(crate) struct BootRecord {
     /// The number of starts. The release of commit ea948bb does not count starts.
     pub(crate) starts: u64,
-    /// Whether the directory is a copy that has not been accepted yet.
+    /// Whether the directory is a copy whose node has not yet verified that no data is missing.
     pub(crate) is_copy: bool,
-    /// Why the node may never vote or acknowledge again.
+    /// Describes the data that the directory has lost. If set, the node may never vote or acknowledge entries again.
     pub(crate) forgot: Option<String>,
     /// A random number that is regenerated for every copy; 0 before the first copy.
     pub(crate) ticket: u64,
     /// The last fork that this node has decided to take part in.
     pub(crate) fork: Option<Fork>,
-    /// The term of the node's fork. The node stands for election only once its state has reached this term.
+    /// The first term of the fork that the node joined. It stands for election only once its state reaches this term.
     pub(crate) first_term: u64,
 }
 

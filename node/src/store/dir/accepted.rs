@@ -1,4 +1,4 @@
-//! The file INIT: an empty node that has a seed accepts only one founder, and records it here (decision 26).
+//! The file INIT records the one node that an empty, seeded node has accepted as its cluster's founder (decision 26).
 
 use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};
@@ -9,7 +9,7 @@ const FORMAT: u32 = 1;
 const NAME: &str = "INIT";
 
 impl DataDir {
-    /// The incarnation of the accepted founder's data directory; `None` if no init was accepted.
+    /// Returns the incarnation of the accepted founder's data directory; `None` if no `holdfast init` was accepted.
     pub(crate) fn accepted_founder(&self) -> Result<Option<u64>, DirError> {
         let file = self.path().join(NAME);
         let record = Record::read_up_to(&file, "init", FORMAT)?;

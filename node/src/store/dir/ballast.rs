@@ -27,7 +27,7 @@ pub(super) fn keep(dir: &Path) -> io::Result<bool> {
     allocate(dir, free_files(dir)?.saturating_sub(2 * START_FILES))
 }
 
-/// If the disk lacks the space for a start, releases enough ballast. The caller must hold the directory's lock.
+/// Deletes ballast files until the disk has room for the node to start. The caller must hold the directory's lock.
 pub(super) fn make_room(dir: &Path) -> io::Result<()> {
     let freed = release(dir, START_FILES.saturating_sub(free_files(dir)?))?;
     if freed > 0 {
@@ -41,7 +41,7 @@ pub(super) fn make_room(dir: &Path) -> io::Result<()> {
 /// How many more ballast files would fit on the disk.
 fn free_files(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
-    // Some file systems, such as btrfs, report no inodes.
+    // Some file systems, such as btrfs, report a total of 0 inodes. Treat that as unlimited.
     let inodes = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
     Ok(inodes.min(stat.f_bavail.saturating_mul(stat.f_frsize) / FILE_BYTES))
 }
@@ -54,7 +54,7 @@ fn allocate(dir: &Path, most: u64) -> io::Result<bool> {
             private::create_dir(&dir.join(NAME))?;
         }
         rustix::fs::fallocate(File::create(path)?, FallocateFlags::KEEP_SIZE, 0, FILE_BYTES)?;
-        // ZFS reports success and allocates nothing.
+        // Check the result, because on ZFS fallocate(2) reports success but allocates nothing.
         if !is_allocated(path) {
             return Err(io::ErrorKind::Unsupported.into());
         }

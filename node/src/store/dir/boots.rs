@@ -20,24 +20,24 @@ use super::record::{Record, RecordError};
 use crate::store::boot_count::{BootRecord, Fork, Had, Heard, HeardOf};
 use crate::store::locked;
 
-/// The current format of both files, dated 2026-12.
+/// The current format version of the files LIFE and HEARD, dated 2026-12.
 const FORMAT: u32 = 1;
 pub(super) const LIFE: &str = "LIFE";
 const HEARD: &str = "HEARD";
 
-/// The contents of both files.
+/// The contents of the files LIFE (this directory's boots) and HEARD (the boots of other nodes).
 pub(super) struct Boots {
     // Held while a file is written. The other locks are only held briefly.
     writing: Mutex<()>,
     own: Mutex<Own>,
-    /// `None` until the file exists.
+    /// The contents of the file HEARD; `None` until that file exists.
     heard: Mutex<Option<Heard>>,
 }
 
 #[derive(Clone)]
 struct Own {
     boot: BootRecord,
-    /// The `Place` recorded in LIFE; `None` until the file exists.
+    /// The file system location that the file LIFE records for itself, to detect copies; `None` until LIFE exists.
     file: Option<Place>,
     /// Whether HEARD has ever existed.
     had_heard: bool,
@@ -74,7 +74,7 @@ impl DataDir {
     /// The number that distinguishes this directory from all its copies. Never 0 after the first boot.
     pub(crate) fn ticket(&self) -> Result<u64, DirError> {
         let place = Place::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
-        // A btrfs snapshot keeps LIFE's inode and birth time, so only the volume distinguishes it from the original.
+        // Mix in the volume id. Nothing else reveals a btrfs snapshot, which keeps LIFE's inode and birth time.
         Ok(locked(&self.boots().own).boot.ticket ^ (place.volume << 1))
     }
 
@@ -96,7 +96,7 @@ impl DataDir {
         self.boots().change(self.path(), |boot| boot.first_term = term)
     }
 
-    /// Empties HEARD.
+    /// Empties the file HEARD, which forgets the boots and log ends of all other nodes.
     pub(crate) fn forget_others(&self) -> Result<(), DirError> {
         let _one_at_a_time = locked(&self.boots().writing);
         let written = self.boots().write_heard(self.path(), Heard::default());
@@ -112,18 +112,18 @@ impl DataDir {
         self.boots().change(self.path(), |boot| boot.forget(why))
     }
 
-    /// Why this directory's node may never vote or acknowledge again; `None` if the node is not barred.
+    /// Describes the data loss that permanently bars this node from voting and acknowledging entries, if there is one.
     pub fn forgot(&self) -> Option<String> {
         locked(&self.boots().own).boot.forgot.clone()
     }
 
-    /// The latest information about another node, if any.
+    /// Returns the latest recorded boot and log end of another node, if any.
     pub fn heard(&self, node: u64) -> Option<HeardOf> {
         locked(&self.boots().heard).as_ref()?.of(node)
     }
 
-    /// Records information about another node, unless the information is already known or belongs to an earlier boot.
-    /// Blocks for two syncs if there is something to record.
+    /// Records the boot and log end of another node, unless they are already known or belong to an earlier boot. Blocks
+    /// for two syncs if there is something to record.
     ///
     /// # Errors
     /// If the record cannot be written, which is a [`Fault`](crate::store::Fault) of this directory.
@@ -131,8 +131,8 @@ impl DataDir {
         self.hear_all(&[(node, heard)]).map_err(|error| self.fault().fail("write HEARD", &error))
     }
 
-    /// Like [`DataDir::hear`], but for several nodes. Nothing relies on this information, so a failed write is not a
-    /// fault.
+    /// Like [`DataDir::hear`], but for several nodes. A failed write does not stop the node, because nothing relies on
+    /// these updates being durable.
     pub(crate) fn hear_all(&self, heard: &[(u64, HeardOf)]) -> io::Result<()> {
         self.boots().hear(self.path(), heard)
     }
@@ -151,13 +151,13 @@ impl Boots {
         Ok(Boots { writing: Mutex::new(()), own: Mutex::new(own), heard: Mutex::new(heard) })
     }
 
-    /// Whether LIFE is a copy that has not been accepted yet.
+    /// Whether the file LIFE was copied into `dir`, or is still marked as a copy. `accept` clears both conditions.
     pub(super) fn is_copy(&self, dir: &Path) -> io::Result<bool> {
         let own = locked(&self.own).clone();
         Ok(own.boot.is_copy || !is_in_place(own.file, &dir.join(LIFE))?)
     }
 
-    /// Accepts a LIFE that was copied here.
+    /// Rewrites a copied LIFE file so that it counts as the original from now on.
     pub(super) fn accept(&self, dir: &Path) -> Result<(), DirError> {
         self.change(dir, |boot| boot.is_copy = false)
     }
@@ -171,8 +171,8 @@ impl Boots {
         let Own { mut boot, file, had_heard } = locked(&self.own).clone();
         let is_here =
             is_in_place(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
-        // Remember that the old file was a copy, because the new file will record its actual place and so look
-        // original.
+        // Carry over that the old LIFE file was a copy. The rewritten file records its own location on disk, so without
+        // this flag it would look like an original.
         boot.is_copy |= !is_here;
         if !is_here || boot.ticket == 0 {
             boot.ticket = new_ticket();

@@ -7,9 +7,9 @@
 //!   unfinished work, and is removed at the next open.
 //! - Holdfast never cleans up a directory that it did not create. Nor does it clean up a used directory whose IDENTITY
 //!   is missing.
-//! - Copies are detected: IDENTITY records the [`Place`] of the directory, and the files IDENTITY and LIFE each record
-//!   their own `Place`. Copies are dangerous, because two nodes with one identity could vote twice, and an older copy
-//!   has forgotten votes.
+//! - Copies are detected by their [`Place`], their identity in the file system. IDENTITY records the directory's, and
+//!   the files IDENTITY and LIFE each record their own. Copies are dangerous, because two nodes with one identity could
+//!   vote twice, and an older copy has forgotten votes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -86,7 +86,7 @@ impl DataDir {
         locked(&self.0.written).map(|written| written.identity)
     }
 
-    /// Durably assigns the directory to `identity`, filling in the format and place.
+    /// Durably writes `identity` to IDENTITY, with the current format version and the directory's location on disk.
     ///
     /// # Errors
     /// If IDENTITY cannot be written, or the directory has been used but has no identity.
@@ -94,7 +94,7 @@ impl DataDir {
         self.write(identity, false)
     }
 
-    /// Like [`DataDir::write_identity`], but for the first node of a cluster that has not begun yet.
+    /// Like [`DataDir::write_identity`], but also marks the node as the founder of a cluster that has never run.
     ///
     /// # Errors
     /// The same as [`DataDir::write_identity`].
@@ -114,7 +114,7 @@ impl DataDir {
         self.write_unchecked(identity, false)
     }
 
-    /// Resets a directory whose stores never got an identity.
+    /// Deletes the log and the state from a directory in which IDENTITY was never written.
     pub(crate) fn remove_stores(&self) -> io::Result<()> {
         assert!(self.identity().is_none(), "the stores of a node are never removed");
         for name in names(&self.0.path)?.into_iter().filter(|name| is_database(name)) {
@@ -126,7 +126,7 @@ impl DataDir {
         fs::remove_file(self.0.path.join(CURRENT))
     }
 
-    /// Whether this node was created by [`DataDir::write_founder`] and has not begun its cluster yet.
+    /// Whether this node was created by [`DataDir::write_founder`] and has yet to start its cluster for the first time.
     pub fn founds(&self) -> bool {
         locked(&self.0.written).is_some_and(|written| written.founds)
     }
@@ -145,7 +145,7 @@ impl DataDir {
     /// Checks that the directory and its files are the originals, not copies. If the directory has no identity, checks
     /// that no node has used it.
     ///
-    /// If `moved` is set, accepts a copy and records its new place.
+    /// If `moved` is set, a copy passes the check, and is recorded as the original from now on.
     ///
     /// # Errors
     /// If the directory is a copy, or cannot be inspected.
@@ -168,7 +168,7 @@ impl DataDir {
                 self.0.boots.accept(&self.0.path)?;
                 self.write(written.identity, written.founds)
             }
-            // Either the device number has changed, or the release of commit ea948bb wrote the file.
+            // Refresh IDENTITY: the device number has changed, or an old release (commit ea948bb) wrote the file.
             None if place != found || written.file.is_none() => {
                 self.write(written.identity, written.founds)
             }
@@ -187,8 +187,8 @@ impl DataDir {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
-    /// Allocates the missing ballast files, but leaves enough free space for two starts. Returns whether the ballast is
-    /// complete. Blocks for disk IO.
+    /// Allocates the missing ballast files, which reserve space for starting on a full disk. Leaves enough space free
+    /// for two starts. Returns whether the ballast is complete. Blocks for disk IO.
     ///
     /// # Errors
     /// `Unsupported` if the file system cannot allocate space without writing it.
@@ -198,7 +198,7 @@ impl DataDir {
 
     /// Removes all permissions for other users. Older releases and copying tools may have left such permissions.
     pub(crate) fn make_private(&self) {
-        // If the directory has no identity, files with these names may not belong to Holdfast.
+        // Skip a directory without IDENTITY: files there may have Holdfast's file names but belong to someone else.
         if self.identity().is_some()
             && let Err(error) = private::tighten_node(self.path())
         {
@@ -219,7 +219,7 @@ impl DataDir {
         self.0.path.join(LOG)
     }
 
-    /// The path of the first release's log.
+    /// The path at which the first Holdfast release stored its Raft log.
     pub(crate) fn old_log_path(&self) -> PathBuf {
         self.0.path.join(OLD_LOG)
     }
@@ -271,7 +271,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Finds a file that was copied here, if there is one.
+    /// Returns the name of IDENTITY or LIFE if that file was copied into this directory instead of written here.
     fn foreign_file(&self, written: &Written) -> io::Result<Option<&'static str>> {
         let path = &self.0.path;
         if !place::is_in_place(written.file, &path.join(identity::NAME))? {

@@ -37,9 +37,9 @@ pub enum DirError {
         path: PathBuf,
         /// The node that owns the original directory.
         node_id: u64,
-        /// The place recorded in IDENTITY.
+        /// The directory's file system location, as recorded in IDENTITY.
         written: Place,
-        /// The directory's actual place.
+        /// The directory's actual file system location.
         found: Place,
     },
     /// The directory itself is the original, but its files were copied into it.
@@ -82,7 +82,7 @@ pub enum DirError {
         /// The newest format this release knows.
         supported: u32,
     },
-    /// The directory contains a foreign file or subdirectory whose name Holdfast reserves.
+    /// The directory has a file or subdirectory that Holdfast did not create, under a name that Holdfast needs.
     #[error("{} is not a data directory, but contains `{name}`", path.display())]
     Foreign {
         /// The directory.

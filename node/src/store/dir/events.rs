@@ -1,4 +1,4 @@
-//! EVENTS: this node's copy of the recent events. The file preserves the events when all nodes stop.
+//! The file EVENTS stores this node's list of recent cluster events, so that they survive even if all nodes stop.
 //!
 //! Nothing depends on this file, so it is never synced, and a failed write is not a fault.
 

@@ -8,8 +8,8 @@
 //! founds yes                                               `holdfast form` wrote it; the cluster has not begun
 //! ```
 //!
-//! Commit ea948bb also uses version 1. That release reads only the fields in the first two lines, and refuses a
-//! directory whose place does not match. To keep that release working, the place is rewritten whenever it has changed.
+//! The release of commit ea948bb also uses format version 1. It reads only the fields in the first two lines, and
+//! refuses a directory whose recorded `Place` differs. To keep it working, the `Place` is rewritten after any change.
 
 use std::io;
 use std::path::Path;
@@ -40,7 +40,7 @@ pub struct Identity {
 impl Identity {
     /// The identity of a new directory, with a random incarnation.
     pub(crate) fn new(cluster_id: Option<[u8; 16]>, node_id: u64) -> Identity {
-        // On the wire, 0 means that there is no incarnation.
+        // Set the lowest bit so that the number is never 0, which on the wire means "no incarnation".
         let incarnation = rand::random::<u64>() | 1;
         Identity { format: 0, cluster_id, node_id, incarnation, place: Place::default() }
     }
@@ -50,9 +50,9 @@ impl Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Written {
     pub(crate) identity: Identity,
-    /// The place of the file; `None` if commit ea948bb wrote it.
+    /// The file system location of IDENTITY itself; `None` if the release of commit ea948bb wrote the file.
     pub(crate) file: Option<Place>,
-    /// Whether the node has formed a cluster that has not begun yet.
+    /// Whether this node is the founder of a new cluster, and has yet to start that cluster for the first time.
     pub(crate) founds: bool,
 }
 

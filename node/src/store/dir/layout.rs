@@ -1,4 +1,4 @@
-//! CURRENT: which log and which generation of the state are in use.
+//! The file CURRENT records which Raft log and which state database (generation) are in use.
 //!
 //! Invariant: a database is valid only once CURRENT names it. Any other database is unfinished or retired.
 
@@ -11,7 +11,7 @@ use crate::store::sync;
 
 /// The current format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
 const FORMAT: u32 = 3;
-/// The format of CURRENT as long as nothing is stored. Every release can use a directory in this format.
+/// The format version of CURRENT until a log or a state is created. Every release can use such a directory.
 const FIRST_FORMAT: u32 = 1;
 pub(super) const CURRENT: &str = "CURRENT";
 pub(super) const LOG: &str = "raft-log";
@@ -87,7 +87,7 @@ pub(super) fn create(path: &Path, has_identity: bool) -> Result<Layout, DirError
     }
     for name in names(path).map_err(unwritable(path, "list the directory"))? {
         if is_database(&name) {
-            // sled has a file of this name in each database.
+            // Recognise a sled database by its `conf` file.
             let is_database = |path: &Path| path.join("conf").is_file();
             let found = path.join(&name);
             let is_ours = name == LOG || is_database(&found) || is_database(&found.join("bodies"));
