@@ -15,28 +15,28 @@
 //!
 //! - Apply reads nothing but the state and the entry. It uses no system clock, randomness, IO, floats or hash-map
 //!   order.
-//! - Replaying all changes on an empty map gives all rows. These rows and the header row restore the state. Bodies of
-//!   stored objects are not in rows. Replaying all body changes gives the bodies that the rows refer to.
+//! - Replaying all changes on an empty map rebuilds the rows, which with the header row are the whole state. The
+//!   contents (bodies) of stored objects are kept outside the rows; replaying all body changes rebuilds them.
 //! - A request is applied completely or not at all. A [`Refusal`] changes only the rows of the request's session.
 //! - The revision rises by one with each step that changed rows, such as a request, a grant or an ended lease.
 //! - Time is [`Header::clock_ms`], the cluster clock, which only entries advance. Once the clock reaches a lease's
 //!   deadline, the lease is never treated as held, even if its row still exists.
 //! - A refusal is deterministic and part of the reply. Any other error is a [`Fault`] and stops the node.
-//! - Apply checks the [`limits`] itself, so the limits are part of the function. Changing a limit needs a new feature
-//!   [`level`].
+//! - `apply` enforces the [`limits`], so all nodes must use the same limits to compute the same state. Changing a limit
+//!   therefore needs a new feature [`level`].
 //!
 //! # Rooms
 //!
 //! The crate has three layers, called rooms. Each room imports only the rooms below it, and
 //! `cluster-tests/tests/imports.rs` checks this rule.
 //!
-//! 1. `apply`: [`Entry`] and the list of connectors, apply, sessions, and what the leader decides before it proposes
+//! 1. `apply`: [`Entry`], the list of connectors, applying entries, sessions, and the leader's checks before a proposal
 //! 2. `connectors`: what requests do to object state, leases, change sources, locks, objects and variables
 //! 3. `ground`: typed tables over the one map, their encoding, the header, limits, refusals and faults
 //!
 //! # What it leaves out
 //!
-//! The node handles the API's protocol buffers, the log, the disk, watches and quotas.
+//! The `node` crate, not this one, handles the API's protocol buffers, the log, the disk, watches and quotas.
 
 #![forbid(unsafe_code)]
 // Float rounding is not deterministic across machines. clippy.toml bans everything else that apply must not depend on.

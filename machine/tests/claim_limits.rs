@@ -108,7 +108,7 @@ fn one_lease_waits_for_at_most_4_096_and_gets_them_in_bounded_steps() {
     let full = Refusal::TooManyPlaces { lease: waiter, actual, allowed };
     assert_eq!(cluster.wait(one_more, waiter), Err(full));
 
-    // One step frees all the change sources, and each entry then grants some of them to the waiters.
+    // Closing the lease frees all its change sources at once. Each log entry then grants only some to the waiters.
     cluster.close(owner);
     let mut entries = 1;
     while cluster.state.next_deadline_ms() == Some(0) {
@@ -160,7 +160,7 @@ fn groups_are_granted_whole_and_one_entry_grants_no_more_than_one_full_group() {
     for nth in 0..GROUPS {
         let members = cluster.group(nth * GROUP_MEMBERS_MAX);
         assert!(matches!(cluster.wait(members[1], owner), Ok(Claimed::Granted { .. })));
-        // A lease that waits for any member waits for the whole group, and takes only one place in the queue.
+        // Waiting for any change source of a group means waiting for the whole group, so the lease is queued only once.
         for member in members {
             assert_eq!(cluster.wait(member, waiter), Ok(Claimed::Waiting { ahead: 0 }));
         }

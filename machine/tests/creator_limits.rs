@@ -1,5 +1,5 @@
-//! S5, G9: tests the size limit of the queue for creating a value. Also tests that writing the value empties the queue
-//! in one step. Places that expire together are removed in bounded steps, and are ignored until they are removed.
+//! S5, G9: tests the size limit of the queue for creating a value, and that writing the value empties the queue at
+//! once. Waiters that expire together are removed over several log entries, and are ignored in the meantime.
 
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};
@@ -37,7 +37,7 @@ impl Cluster {
         self.run(Command::State(create))
     }
 
-    /// Queues a creator followed by waiters, and returns the tokens of all these callers.
+    /// Lets `callers` callers ask to create the value, and returns their tokens. All but the first have to wait.
     fn line_up(&mut self, name: &str, callers: u64) -> Vec<u64> {
         let mut tokens = Vec::new();
         for nth in 0..callers {
@@ -68,7 +68,7 @@ fn at_most_1_000_stand_in_line_and_a_value_sends_all_away() {
     let created = cluster.create("key", tokens[0]);
     assert!(matches!(created, Ok(Reply::State(values::Reply::Created { created: true, .. }))));
     assert_eq!(cluster.line("key"), []);
-    // The write removed two rows per place and one row for the creator, and added the value's row.
+    // The write removed two rows per queued caller and one row for the creator, and added the value's row.
     assert_eq!(cluster.state.len(), rows - 2 * 1000 - 1 + 1);
     assert!(matches!(cluster.ask("key"), Ok(Told::Exists { .. })));
     cluster.is_sound();
@@ -81,7 +81,7 @@ fn places_that_are_over_together_go_in_bounded_steps_and_count_for_nothing() {
     let mut cluster = Cluster::with_object();
     let lines = names.map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
-    // Each queue is half as long as the per-entry limit, so this entry removes only two of the four queues.
+    // One log entry removes a limited number of expired waiters, which here covers only two of the four queues.
     cluster.apply(vec![]);
     cluster.is_sound();
     assert_eq!(cluster.state.next_deadline_ms(), Some(TTL_MS), "there is more to clear away");

@@ -19,7 +19,7 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the lease got a slot, and false if it waits.
+    /// Requests the lock. Returns true if the lease got a slot, and false if it was queued.
     fn acquire(&mut self, lease: u64, name: &str, slots: Slots) -> Result<bool, Refusal> {
         let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
         let acquire =

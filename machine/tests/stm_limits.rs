@@ -1,4 +1,4 @@
-//! Tests transactions at their size limits, and with one key or byte too many. // G9
+//! G9: tests transactions at their size limits, and with one key or byte too many.
 
 use holdfast_machine::limits::{
     CONFLICTS_NAMED_MAX, ENTRY_BYTES_MAX, NAME_BYTES_MAX, OUTCOME_BYTES_MAX, TRANSACTION_BYTES_MAX,
@@ -10,7 +10,7 @@ use holdfast_machine::{
     State, sessions,
 };
 
-/// A state that has one session, and the seq of that session's next write.
+/// A state with one open session, and the sequence number of that session's next write.
 struct Fixture {
     state: State,
     next: u64,
@@ -86,7 +86,7 @@ fn as_many_keys_as_there_may_be_and_one_more() {
     assert_eq!(fixture.commit(vec![], written(0..keys + 1)), refusal);
     assert_eq!(fixture.commit(compared(1..keys + 1), written(0..keys)), refusal);
 
-    // Now all these comparisons fail. The session's stored outcome lists as many failures as its size limit allows.
+    // Now all these comparisons fail. The reply counts them all, but lists only the first `CONFLICTS_NAMED_MAX`.
     let conflict = fixture.commit(compared(0..keys), vec![]).expect("a conflict is no refusal");
     let stm::Reply::Conflict { failed, total } = &conflict else { panic!("{conflict:?}") };
     assert_eq!(*total as usize, keys);
@@ -103,7 +103,7 @@ fn as_many_keys_as_there_may_be_and_one_more() {
 #[test]
 fn as_many_bytes_as_there_may_be_and_one_more() {
     let mut fixture = Fixture::new();
-    // Seven values of maximum size, and an eighth that fills the space left after the keys.
+    // Seven values of maximum size, and an eighth that brings the transaction, keys included, to its size limit.
     let bytes_of_keys = 2 * 8 * key(0).len();
     let left = TRANSACTION_BYTES_MAX - 7 * VALUE_BYTES_MAX - bytes_of_keys;
     let commit = |fixture: &mut Fixture, last: usize| {

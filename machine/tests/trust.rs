@@ -1,5 +1,5 @@
-//! Tests the limits of credentials, invitations and the seed. Also tests that owner rows are removed together with
-//! their resources. // A2 A5 A6 G9
+//! A2, A5, A6, G9: tests the limits on credentials, invitations and the seed. Also tests that the row that records the
+//! owner of a session, lease or other resource is removed together with that resource.
 
 use std::ops::Range;
 
@@ -34,7 +34,7 @@ fn secured() -> Cluster {
     cluster
 }
 
-/// Runs a command twice, because every trust command must be safe to repeat.
+/// Runs a command twice and asserts that the replies are equal, because `Trust` commands must be idempotent.
 fn run(cluster: &mut Cluster, command: Trust) -> trust::Reply {
     let first = cluster.run(Command::Trust(command.clone()));
     assert_eq!(cluster.run(Command::Trust(command)), first);
@@ -165,8 +165,8 @@ fn owners_are_inherited_and_end_with_what_they_own() {
     assert_eq!(later.audit(), Ok(Vec::new()));
 }
 
-/// Regression test: an idle leader did not advance the cluster clock, so a join line's full lifetime restarted with
-/// each new leader.
+/// Regression test: an idle leader did not advance the cluster clock. After each change of leader, an invitation to
+/// join was therefore valid for its full lifetime again.
 #[test]
 fn the_clock_runs_until_the_last_invitation_expires() {
     let mut cluster = secured();

@@ -48,9 +48,9 @@ pub(crate) struct Parts {
     pub(crate) peers: Peers,
     /// If set, the node forms a cluster with only this member, unless the cluster is already formed.
     pub(crate) forms: Option<Member>,
-    /// This node does not stand for election until its state has reached this term.
+    /// This node does not stand for election until it has applied an entry of this Raft term or a later one.
     pub(crate) first_term: u64,
-    /// Set once, when the node decides to stop itself.
+    /// Receives the reason when the node decides to stop itself. It is set only once.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
 }
 
@@ -184,7 +184,7 @@ async fn check_rejoin(
     let meta = snapshot_meta(&applied.state()).map_err(Unusable::damaged)?;
     let members = meta.last_membership.membership();
     peers.roster().set_members(members.nodes());
-    // A received snapshot becomes durable before the log records it, so the state may be ahead of the log.
+    // A snapshot from the leader is saved in the state store first. After a crash, the log may lag behind it.
     let mut began_at = log.progress();
     if let Some(applied) = meta.last_log_id
         && began_at.last.is_none_or(|last| last.index < applied.index)
@@ -217,7 +217,7 @@ async fn start_raft(
     Ok(raft)
 }
 
-/// Builds openraft's configuration. If `elects` is false, elections stay disabled until later.
+/// Builds openraft's configuration. If `elects` is false, the node starts with elections disabled.
 fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, Unusable> {
     let raft = openraft::Config {
         cluster_name: "holdfast".to_owned(),
@@ -230,7 +230,7 @@ fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, U
         // only after it has applied the first entry of a new term.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every_entries),
-        // Leave purging to `log_purge`, which also knows the log's size and the snapshots in transit.
+        // Disable openraft's log purging. `log_purge` does it, considering the log's size and snapshots being sent.
         max_in_snapshot_log_to_keep: u64::MAX,
         // A follower gets a snapshot only if the entries that it needs were purged.
         replication_lag_threshold: u64::MAX,
@@ -279,7 +279,7 @@ fn background(node: &Arc<Node>) {
         Arc::clone(&node.quota),
         keep,
     ));
-    // Each task holds an `Arc` of the node. This cycle does not leak, because the node aborts its tasks.
+    // The node owns its tasks, and each task holds an `Arc` of the node. Aborting the tasks breaks this cycle.
     node.tasks.spawn(members::complete(Arc::clone(node), node.lead.clone()));
     node.tasks.spawn(health::run(Arc::clone(node)));
     node.tasks.spawn(rejoin::remember(Arc::clone(node.peers.roster())));

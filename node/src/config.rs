@@ -11,19 +11,19 @@ pub const CLIENT_PORT: u16 = 7480;
 /// The default port for other nodes.
 pub const PEER_PORT: u16 = 7481;
 
-/// Minimum quota in bytes. One value of maximum length nearly fills it.
+/// Smallest allowed `quota_bytes`. One value of maximum length nearly fills such a quota.
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
 
-/// Minimum disk floor in bytes. The store's files grow by 8 MiB at a time.
+/// Smallest allowed nonzero `disk_floor_bytes` (free disk space to keep). The store's files grow 8 MiB at a time.
 const DISK_FLOOR_BYTES_MIN: u64 = 64 << 20;
 
 /// Maximum number of hosts in `allow_host`. They all go into the certificate, which must fit in a 64 KiB TLS message.
 const ALLOWED_HOSTS_MAX: usize = 64;
 
-/// How a node finds its cluster on the first start. Ignored once the data directory belongs to a cluster.
+/// How a node finds its cluster on the first start. Ignored once the node has formed or joined a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Resume in the existing cluster. An empty directory is refused.
+    /// Resume as a member of the cluster recorded in the data directory. The start fails if the directory is empty.
     Existing,
     /// Form a new single-node cluster.
     Form,
@@ -74,10 +74,10 @@ pub struct Config {
     pub node_id: Option<u64>,
     /// How the node finds its cluster.
     pub start: Start,
-    /// The seed file. If a seed is set, [`Start::Join`] lists all nodes. An empty node then waits until it is
-    /// initialized or finds a cluster.
+    /// The seed file, which has the cluster's CA and a shared secret for joining. With a seed, [`Start::Join`] lists
+    /// all nodes, and a node without data waits until it is initialized or finds a cluster.
     pub seed: Option<PathBuf>,
-    /// Accept a data directory that was moved since its identity was written.
+    /// Start even if the data directory was moved since the node's identity was recorded in it.
     pub moved: bool,
     /// Heartbeat interval in milliseconds.
     pub heartbeat_ms: u64,
@@ -87,13 +87,13 @@ pub struct Config {
     pub election_max_ms: u64,
     /// Number of log entries between snapshots. After a snapshot, the older entries are purged.
     pub snapshot_every_entries: u64,
-    /// Number of entries kept before the snapshot, for followers that were briefly offline.
+    /// Number of log entries kept from before the last snapshot, so that a briefly offline follower can catch up.
     pub log_keep_entries: u64,
     /// Maximum total size of the state's keys and values, in bytes. Writes that would exceed it are refused.
     pub quota_bytes: u64,
-    /// Minimum free space on the data directory's disk, in bytes; 0 disables this floor. The state may not grow while
-    /// less space is free. The space below the floor is a reserve. Overwrites may use half of the reserve. Deletes and
-    /// leases may use the whole reserve.
+    /// Free space to keep on the data directory's disk, in bytes; 0 disables the check. With less free space, writes
+    /// that grow the state are refused. Overwrites are accepted until half of this reserve is used up. Deletes and
+    /// lease operations may use all of it.
     pub disk_floor_bytes: u64,
     /// The log format for the program that runs the node. The node itself only emits `tracing` events.
     pub log_format: LogFormat,
@@ -105,7 +105,7 @@ pub struct Config {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{field} is {value}: {rule}")]
 pub struct Invalid {
-    /// The setting.
+    /// The name of the setting.
     pub field: &'static str,
     /// The value of the setting.
     pub value: String,
@@ -141,7 +141,7 @@ impl Config {
         }
     }
 
-    /// Checks every setting that has a rule.
+    /// Validates the settings, and returns an error for the first invalid one.
     pub fn validate(&self) -> Result<(), Invalid> {
         let invalid = |field, value: String, rule| Err(Invalid { field, value, rule });
         if self.node_id == Some(0) {
@@ -220,7 +220,7 @@ pub(crate) fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
         let ip: Ipv6Addr = inner.strip_suffix(']')?.split('%').next()?.parse().ok()?;
         return Some((ip.to_string(), port));
     }
-    // The length limits are from RFC 1035, section 2.3.4. Container names often contain underscores.
+    // Length limits are from RFC 1035, section 2.3.4. Allow underscores, as container names often have them.
     let is_label = |label: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)

@@ -5,7 +5,7 @@
 //! A room is a top-level module. Each room imports only the rooms below it in this list, and
 //! `cluster-tests/tests/imports.rs` checks that rule.
 //!
-//! 1. `recovery`, `sim`: work on the directory of a stopped node; whole clusters in one process, driven from a seed
+//! 1. `recovery`: reads the data directory of a stopped node; `sim`: simulates whole clusters from a random seed
 //! 2. `serve`: starting and stopping a node, and its two ports
 //! 3. `web`: the HTTP interface, the status page and the metrics
 //! 4. `grpc`: the services for clients and for other nodes, and who may call them
@@ -54,13 +54,13 @@ mod tasks;
 #[cfg(not(feature = "sim"))]
 mod web;
 
-/// Includes only the peer service, because simulated clients call the node directly.
+/// In simulation, `grpc` has only the peer service, because simulated clients call the node directly.
 #[cfg(feature = "sim")]
 mod grpc {
     pub(crate) mod peer;
 }
 
-/// The audit log, and a stub in place of keys and TLS.
+/// In simulation, `security` has the real audit log, and a stub in place of keys and TLS.
 #[cfg(feature = "sim")]
 mod security {
     pub(crate) mod audit;

@@ -1,10 +1,10 @@
 //! Records which credential opened each session, lease, upload or other numbered resource.
 //!
-//! A session is opened for a credential, and every resource that is opened in the session has that credential as its
-//! owner. A cluster without credentials has no owner rows.
+//! The credential that opens a session owns that session, and every resource that is opened in it. A cluster without
+//! credentials has no owner rows.
 //!
 //! Invariant: an owner row is added and removed together with its resource, and never changes. So a node that has the
-//! row can check a call without asking the leader.
+//! row can check whether a caller is the owner without asking the leader.
 
 use crate::ground::fault::Fault;
 use crate::ground::rows::State;
@@ -51,7 +51,7 @@ impl Owned {
     }
 }
 
-/// Describes a row of this file's table.
+/// Formats a row of the owner table as readable text.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     OWNERS.describe(key, value)
 }

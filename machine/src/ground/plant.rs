@@ -1,4 +1,4 @@
-//! Defects that the simulation injects on purpose, to check that each defect is detected. This module is only compiled
+//! Deliberate bugs that the simulation can enable, to check that it detects each of them. This module is only compiled
 //! with the feature `plant`, and no program is built with that feature.
 #![expect(clippy::disallowed_types, reason = "which defect is planted is no part of any state")]
 
@@ -7,7 +7,7 @@ use std::cell::Cell;
 use crate::ground::digest::Digest;
 use crate::ground::header::Header;
 
-/// A defect.
+/// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plant {
     /// The log reports a write as durable before it has been synced.
@@ -16,11 +16,11 @@ pub enum Plant {
     ReadWithoutQuorum,
     /// Some revisions never reach watchers.
     SkipEvent,
-    /// A write under any fence is accepted.
+    /// A write is accepted even if its fencing token is stale.
     FenceNotChecked,
-    /// A release under any token frees the change source.
+    /// A release frees the change source even if it carries the wrong token.
     ReleaseUnchecked,
-    /// The revision increases only once per entry.
+    /// The revision increases once per log entry, instead of once per request.
     RevisionPerEntry,
     /// A lease ends when its row is removed, instead of at its deadline.
     ExpireByPresence,
@@ -34,13 +34,13 @@ pub enum Plant {
     StagedIsSeen,
     /// Only a transaction's first comparison is checked.
     OnlyFirstCompared,
-    /// A lock has one more slot than was requested.
+    /// A lock admits one more holder than its capacity allows.
     OneSlotMore,
     /// A lock that has one free unit accepts a holder of any weight.
     WeightIgnored,
     /// A lease whose weight fits the lock's free units overtakes an earlier waiter with a larger weight.
     LightOvertakes,
-    /// A write under any lock is accepted.
+    /// A write that is guarded by a lock is accepted even if the writer does not hold the lock.
     LockNotChecked,
     /// Nodes accept every call regardless of its target, and every answer regardless of its sender.
     TargetNotChecked,
@@ -54,12 +54,12 @@ thread_local! {
     static ENTRY_BEGAN: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Plants a defect in everything that runs on this thread. `None` removes the defect.
+/// Enables a deliberate bug for all code that runs on this thread. `None` disables it.
 pub fn set(plant: Option<Plant>) {
     PLANTED.set(plant);
 }
 
-/// Whether this defect is planted.
+/// Whether this bug is enabled on the current thread.
 #[must_use]
 pub fn is(plant: Plant) -> bool {
     PLANTED.get() == Some(plant)
@@ -69,27 +69,27 @@ pub(crate) fn begin_entry(revision: u64) {
     ENTRY_BEGAN.set(revision);
 }
 
-/// Whether a step raises the revision.
+/// Whether the next change increments the revision. With `RevisionPerEntry`, only the first change of an entry does.
 pub(crate) fn raises(revision: u64) -> bool {
     !is(Plant::RevisionPerEntry) || revision == ENTRY_BEGAN.get()
 }
 
-/// Whether a snapshot omits this row because it is a session's outcome.
+/// Whether snapshots omit this row. With `SnapshotWithoutOutcomes`, they omit the stored outcomes of writes.
 pub(crate) fn leaves_out(key: &[u8]) -> bool {
     is(Plant::SnapshotWithoutOutcomes) && key.first() == Some(&0x12)
 }
 
-/// Returns the header with a replaced digest, so that the header matches a state that is missing some rows.
+/// With `SnapshotWithoutOutcomes`, overwrites the header's digest so that the omitted rows cause no mismatch.
 pub(crate) fn with_digest(header: Header, computed: Digest) -> Header {
     if is(Plant::SnapshotWithoutOutcomes) { Header { digest: computed, ..header } } else { header }
 }
 
-/// When a lease with this deadline is removed from the state.
+/// Returns the time at which an expired lease is removed. `ExpireByPresence` delays it past the deadline.
 pub(crate) fn cleared_at(deadline_ms: u64) -> u64 {
     if is(Plant::ExpireByPresence) { deadline_ms + 1500 } else { deadline_ms }
 }
 
-/// The token of a grant at this revision.
+/// Returns the fencing token for a grant at `revision`. `FenceKept` rounds it down, so that grants share a token.
 pub(crate) fn token(revision: u64) -> u64 {
     if is(Plant::FenceKept) { revision - revision % 100 } else { revision }
 }

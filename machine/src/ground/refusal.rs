@@ -39,7 +39,7 @@ macro_rules! refusals {
                 match self { $(Refusal::$name { .. } => RefusalKind::$kind,)* }
             }
 
-            /// What the refusal implies for other copies of the same write.
+            /// What the refusal of one attempt implies for the other attempts of the same write.
             pub fn reach(&self) -> Reach {
                 match self { $(Refusal::$name { .. } => Reach::$reach,)* }
             }
@@ -70,7 +70,7 @@ refusals! {
          {first_incomplete} on"
     )]
     StaleSeq { seq: u64, first_incomplete: u64 } => STALE_SEQ, FailedPrecondition, Forgotten;
-    /// The session has reached its limit of stored outcomes.
+    /// The session already stores the maximum number of write outcomes for answering retries.
     #[error(
         "session {session} has {actual} undecided writes (limit {allowed}); \
          raise first_incomplete as answers arrive"
@@ -97,10 +97,10 @@ refusals! {
     /// An id is zero or negative.
     #[error("{field} is {value}; it must be positive")]
     BadId { field: Field, value: i64 } => BAD_ID, InvalidArgument, Request;
-    /// A lease is too short or too long.
+    /// A lease's TTL is too short or too long.
     #[error("ttl_ms of the lease is {actual}; it must be {min} to {max}")]
     BadTtl { actual: u64, min: u64, max: u64 } of "ttl_ms" => BAD_TTL, InvalidArgument, Request;
-    /// A session's idle time is too short or too long.
+    /// A session's idle timeout is too short or too long.
     #[error("idle_ms of the session is {actual}; it must be {min} to {max}")]
     BadIdle { actual: u64, min: u64, max: u64 } of "idle_ms" => BAD_IDLE, InvalidArgument, Request;
     /// There is no object with this id in the namespace.
@@ -119,8 +119,8 @@ refusals! {
     #[error("token {token} no longer holds change source {changesource}; claim it again")]
     StaleFence { changesource: i64 as changesource_id, token: u64 }
         => STALE_FENCE, FailedPrecondition, Outcome;
-    /// The master has reached its limit of change sources, or would exceed the limit if it were granted the whole
-    /// group.
+    /// The master already owns the maximum number of change sources, or would exceed that limit if it were granted all
+    /// change sources of the group.
     #[error(
         "master {master} would own {} change sources; the limit is {}",
         grouped(.actual), grouped(.allowed)
@@ -149,7 +149,7 @@ refusals! {
     )]
     ChangeSourceInUse { changesource: i64 as changesource_id }
         => CHANGE_SOURCE_IN_USE, FailedPrecondition, Outcome;
-    /// The group has reached its size limit.
+    /// The group of change sources has reached its size limit.
     #[error(
         "with change source {changesource} the group would have {actual} members; the limit is \
          {allowed}"
@@ -160,7 +160,7 @@ refusals! {
     #[error("{field} is {actual}; it must be {min} to {max}")]
     OutOfBounds { field: Field, actual: u64, min: u64, max: u64 }
         => OUT_OF_BOUNDS, InvalidArgument, Request;
-    /// The queue to create the value is full.
+    /// Too many callers are already waiting for the right to create the value.
     #[error(
         "the value already has {} callers in line to create it; the limit is {}",
         grouped(.actual), grouped(.allowed)
@@ -218,7 +218,7 @@ refusals! {
     )]
     TransactionTooLarge { field: Field, actual: u64, allowed: u64 }
         => TRANSACTION_TOO_LARGE, ResourceExhausted, Request;
-    /// A comparison expects a state that the compared variable never had.
+    /// A transaction's comparison expects a version or revision that the variable never had.
     #[error(
         "comparison {nth} expects {field} {actual}, which its variable never had (it has \
          {found}); read it again"
@@ -234,7 +234,7 @@ refusals! {
     /// The request adds to a stored value that is not a number.
     #[error("the value is not a whole number of 64 bits; only such a number can be added to")]
     NotANumber => NOT_A_NUMBER, FailedPrecondition, Outcome;
-    /// A sum is out of range.
+    /// Adding to the stored number would overflow an `i64`.
     #[error("adding {added} to {number} exceeds the range of 64-bit numbers")]
     NumberTooLarge { number: i64, added: i64 } => NUMBER_TOO_LARGE, FailedPrecondition, Outcome;
     /// The lock has reached its limit of waiters.
@@ -258,10 +258,10 @@ refusals! {
     /// Two slots of a lock have the same name.
     #[error("two slots of the lock have the same name; give each another one")]
     RepeatedSlot => REPEATED_SLOT, InvalidArgument, Request;
-    /// The grant that the writer relied on no longer holds the lock.
+    /// The write is guarded by a lock, but its fencing token belongs to no current holder of that lock.
     #[error("token {token} no longer holds lock {lock}; acquire it again")]
     LockLost { lock: String, token: u64 } => LOCK_LOST, FailedPrecondition, Outcome;
-    /// Only a master can own change sources.
+    /// The lease belongs to no master, so it can hold locks but cannot claim change sources.
     #[error("lease {lease} is for locks only; claim change sources under the lease of a master")]
     LeaseWithoutMaster { lease: u64 as lease_id }
         => LEASE_WITHOUT_MASTER, FailedPrecondition, Outcome;
@@ -286,16 +286,16 @@ refusals! {
     CredentialRemoved => CREDENTIAL_REMOVED, FailedPrecondition, Copy;
 }
 
-/// What the refusal of one copy (transmission) of a write implies for other copies, whose answers may have been lost.
+/// What the refusal of one attempt of a write implies for its other attempts, whose answers may have been lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// The refusal depends only on the request, so every copy is refused.
+    /// The refusal depends only on the request, so every attempt is refused.
     Request,
-    /// The session stores the refusal as the write's outcome, so every copy that goes through the log is refused.
+    /// The session stores the refusal as the write's outcome, so every attempt that reaches the Raft log is refused.
     Outcome,
-    /// The cluster has forgotten the session or the write's number, so no copy will be answered again.
+    /// The cluster has forgotten the session or the write's sequence number, so no attempt can learn the outcome.
     Forgotten,
-    /// The refusal applies only to this copy. Another copy may be applied.
+    /// The refusal applies only to this attempt. Another attempt may be applied.
     Copy,
 }
 
@@ -329,9 +329,9 @@ pub enum Field {
     ChangeSourceId,
     /// The name of a group of change sources.
     Group,
-    /// How long something lasts without a renewal.
+    /// The time to live, for example of a lease: how long it lasts without a renewal.
     TtlMs,
-    /// How long a caller waits.
+    /// How long a caller is willing to wait in a queue.
     WaitMs,
     /// The grace period of a lease after a broken connection.
     GraceMs,
@@ -339,7 +339,7 @@ pub enum Field {
     Rows,
     /// How many bytes the rows of an import take.
     RowsBytes,
-    /// How many ids are leased.
+    /// How many ids a client reserves for new stored objects.
     Count,
     /// How many ids a request lists.
     Ids,
@@ -357,7 +357,7 @@ pub enum Field {
     Chunks,
     /// The size of a chunk, or of a body that is a single chunk.
     ChunkBytes,
-    /// How long an upload stays open without any staging.
+    /// How long an upload stays open while its client sends no data.
     IdleMs,
     /// The key of a variable.
     Key,
@@ -365,9 +365,9 @@ pub enum Field {
     Keys,
     /// How many bytes the keys and values of a transaction take.
     Bytes,
-    /// What a transaction compares.
+    /// The list of comparisons (preconditions) in a transaction.
     Comparisons,
-    /// What a transaction writes.
+    /// The list of writes in a transaction.
     Writes,
     /// How many times a variable has been written since it was created.
     Version,
@@ -375,7 +375,7 @@ pub enum Field {
     ModRevision,
     /// The feature level of the state.
     Level,
-    /// The base of the session ids.
+    /// The number from which session ids are counted.
     SessionsFrom,
     /// How many slots a lock has.
     Slots,
@@ -383,9 +383,9 @@ pub enum Field {
     SlotName,
     /// The name of the lock that a write depends on.
     Lock,
-    /// How many units a lock has.
+    /// A lock's capacity: the maximum total weight of its holders.
     Capacity,
-    /// How many of a lock's units a lease takes.
+    /// How much of a lock's capacity one holder takes.
     Weight,
     /// The host name of a lock's requester.
     Host,
@@ -461,7 +461,7 @@ pub(crate) fn check_name(field: Field, name: &(impl AsRef<[u8]> + ?Sized)) -> Re
     }
 }
 
-/// Refuses an id that no counter could issue.
+/// Refuses an id that is zero or negative. Issued ids are always positive.
 pub(crate) fn check_id(field: Field, value: i64) -> Result<(), Refusal> {
     if value > 0 { Ok(()) } else { Err(Refusal::BadId { field, value }) }
 }

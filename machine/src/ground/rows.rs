@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - After every step, the header's digest and the size match the rows.
-//! - A step is atomic. It raises the revision by one if it changed rows, unless it is only bookkeeping.
+//! - A step, such as applying one request, is atomic. It raises the revision by one if it changed rows, unless it is
+//!   only bookkeeping.
 //! - The header row is not listed among the changes. A caller that stores the changes must also store
 //!   [`State::header_row`].
 
@@ -27,7 +28,7 @@ pub struct State {
 /// One row that an entry changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The revision that changed the row. A bookkeeping change has the revision that was current at the time.
+    /// The revision of the change. Bookkeeping does not raise the revision, so its changes carry the current one.
     pub revision: u64,
     /// The row's key.
     pub key: Bytes,
@@ -37,7 +38,7 @@ pub struct Change {
     pub is_new: bool,
 }
 
-/// The changes that the steps of an entry have made so far.
+/// Collects the changes to rows and object bodies while one log entry is applied.
 pub(crate) struct Made<'a> {
     pub(crate) changes: &'a mut Vec<Change>,
     pub(crate) bodies: &'a mut Vec<BodyChange>,
@@ -46,7 +47,6 @@ pub(crate) struct Made<'a> {
 /// Whether a step that changed rows raises the revision.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The step raises the revision.
     Write,
     /// The step does not raise the revision, because only bookkeeping rows changed.
     Bookkeeping,
@@ -59,15 +59,15 @@ impl Default for State {
 }
 
 impl State {
-    /// The state before the first entry.
+    /// Creates the empty state, to which no log entry has been applied.
     pub fn new() -> State {
         State { rows: Rows::new(), size: Size::default(), header: Header::first() }
     }
 
     /// Builds a state from all its rows, including the header row.
     ///
-    /// Recomputes the digest. Faults if there is no header, if the digest differs from the header's digest, or if this
-    /// build does not support the header's level.
+    /// Recomputes the digest. Returns a `Fault` if there is no header, if the digest differs from the header's digest,
+    /// or if this build does not support the header's feature level.
     pub fn from_rows(rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<State, Fault> {
         let mut stored = None;
         let mut state = State::new();
@@ -100,7 +100,7 @@ impl State {
         &self.header
     }
 
-    /// The row that holds the header. Store this row together with the changes that produced the header.
+    /// Encodes the header as a row. Persist it together with the changes of the entries applied so far.
     pub fn header_row(&self) -> (Bytes, Bytes) {
         (header::KEY.as_slice().into(), self.header.encode())
     }
@@ -125,7 +125,7 @@ impl State {
         self.size.rows + self.size.bodies
     }
 
-    /// The total size of the bodies that rows refer to.
+    /// The total size of the contents of stored objects, which are kept on disk and not in the rows.
     pub fn body_bytes(&self) -> u64 {
         self.size.bodies
     }
@@ -134,7 +134,7 @@ impl State {
         View { rows: &self.rows, clock_ms: self.header.clock_ms }
     }
 
-    /// Runs one step that cannot be refused.
+    /// Runs `run` atomically, like `step`, for work that never returns a refusal.
     pub(crate) fn unrefused_step(
         &mut self,
         wall_ms: u64,
@@ -146,7 +146,7 @@ impl State {
         self.step(wall_ms, kind, made, |txn| Ok(run(txn)?)).map(|_| ())
     }
 
-    /// Runs one step atomically.
+    /// Runs `run` as one atomic step: its writes are either all kept or all undone.
     pub(crate) fn step<T>(
         &mut self,
         wall_ms: u64,

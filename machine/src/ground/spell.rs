@@ -5,7 +5,7 @@
 /// never change.
 pub(crate) struct Clash(pub(crate) String);
 
-/// A human-readable prefix of a value.
+/// Formats a value for display, showing at most its first 40 bytes.
 pub(crate) fn spell_value(value: &[u8]) -> String {
     const SHOWN_BYTES: usize = 40;
     match value.get(..SHOWN_BYTES) {
@@ -14,7 +14,7 @@ pub(crate) fn spell_value(value: &[u8]) -> String {
     }
 }
 
-/// Describes something that has an id and a name.
+/// Formats an item as `kind id name`, truncating a long name.
 pub(crate) fn spell_named(kind: &str, id: i64, name: &str) -> String {
     format!("{kind} {id} {}", shorten(name))
 }
@@ -35,7 +35,7 @@ pub(crate) fn spell_item(object: i64, name: &str, value: &[u8]) -> String {
     format!("{} of object {object} = {}", shorten(name), spell_value(value))
 }
 
-/// Truncates a text, so that a refusal with several such texts fits in an outcome.
+/// Truncates a text, so that a refusal that quotes several texts is small enough to be stored in the session.
 fn shorten(text: &str) -> String {
     const SHOWN_CHARS: usize = 60;
     match text.char_indices().nth(SHOWN_CHARS) {

@@ -1,4 +1,4 @@
-//! Typed tables on top of the single ordered byte map, and the writes of one step.
+//! Typed tables on top of the single ordered byte map, and the transactions that write to them.
 //!
 //! # Model
 //!
@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //!
-//! - A row that ends up with its previous value is not a change.
+//! - If a transaction leaves a row with its original value, the row is not reported as changed.
 //! - Changes are returned in key order.
 //! - A prefix is never reused for another table. `docs/formats.md` lists the prefixes.
 
@@ -67,12 +67,12 @@ pub(crate) struct View<'a> {
     pub(crate) clock_ms: u64,
 }
 
-/// The writes of one step, which are kept or undone together.
+/// A transaction on the rows. It covers one step, such as a request; its writes are kept or undone together.
 pub(crate) struct Txn<'a> {
     rows: &'a mut Rows,
     /// The previous and current value of each touched row.
     touched: BTreeMap<Bytes, Touched>,
-    /// The bytes of the chunks that arrived with this step, including chunks that are already stored.
+    /// The contents of the object chunks in the current request, including chunks that are already stored.
     bodies: BTreeMap<Hash, Bytes>,
     /// The cluster clock, in milliseconds.
     pub(crate) clock_ms: u64,
@@ -93,7 +93,6 @@ pub(crate) struct Touched {
 }
 
 impl<'a> Txn<'a> {
-    /// Begins a step.
     pub(crate) fn new(rows: &'a mut Rows, clock_ms: u64, wall_ms: u64, revision: u64) -> Self {
         let (touched, bodies) = (BTreeMap::new(), BTreeMap::new());
         Txn { rows, touched, bodies, clock_ms, wall_ms, revision, session: 0 }
@@ -104,12 +103,12 @@ impl<'a> Txn<'a> {
         View { rows: self.rows, clock_ms: self.clock_ms }
     }
 
-    /// Remembers a chunk's bytes, which are needed if the chunk's row turns out to be new.
+    /// Keeps a chunk's bytes until the step ends, so that the node can store them if the chunk is new.
     pub(crate) fn keep_body(&mut self, hash: Hash, bytes: &Bytes) {
         self.bodies.insert(hash, Bytes::clone(bytes));
     }
 
-    /// Ends the step, and returns the changed rows in key order and the chunks that arrived.
+    /// Commits the step. Returns the changed rows in key order, and the chunks that were passed to `keep_body`.
     pub(crate) fn finish(self) -> (impl Iterator<Item = (Bytes, Touched)>, BTreeMap<Hash, Bytes>) {
         let changed = self.touched.into_iter().filter(|(_, row)| row.before != row.after);
         (changed, self.bodies)
@@ -153,7 +152,7 @@ impl<'a> Txn<'a> {
 /// Maximum overhead of a row beyond its names and value, in bytes: prefix, version, numbers and lengths.
 const ROW_EXTRA_BYTES: usize = 64;
 
-/// The growth of the state from adding `rows` rows whose names and values total `text_bytes` bytes.
+/// Estimates the bytes that `rows` new rows add to the state, if their names and values total `text_bytes`.
 pub(crate) fn of_rows(rows: usize, text_bytes: usize) -> u64 {
     (rows * ROW_EXTRA_BYTES + text_bytes) as u64
 }
@@ -175,7 +174,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         Table { name, prefix, types: PhantomData }
     }
 
-    /// Encodes a complete key.
+    /// Encodes a key as it is stored in the map, including the table's prefix byte.
     pub(crate) fn key(&self, key: impl EncodeKey<Owned = K>) -> Vec<u8> {
         self.bytes(&key)
     }
@@ -367,7 +366,7 @@ fn corrupt(key: &[u8], source: CodecError) -> Fault {
 /// Counters: increasing ids, the numbers of sessions and uploads, and the base of the session ids.
 const COUNTERS: Table<u8, u64> = Table::new(0x01, "counter");
 
-/// Describes a row of this file's table.
+/// Formats a row of the counter table as readable text.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     COUNTERS.describe(key, value)
 }
@@ -387,11 +386,11 @@ pub(crate) enum Counter {
     StoredObjects = 5,
     /// How many uploads there are.
     Uploads = 6,
-    /// The base of the session ids. Below feature level 2 the counter is absent, and reads as 0.
+    /// The number from which session ids are counted. Below feature level 2 the counter is absent, and reads as 0.
     SessionsFrom = 7,
     /// The wall-clock time of the last backup, in milliseconds since 1970.
     BackupWallMs = 8,
-    /// The latest deadline of any invitation, by the cluster clock.
+    /// The time on the cluster clock at which the last invitation to join the cluster expires.
     InvitedUntilMs = 9,
     /// The first revision after the last restore, recovery or fork.
     FirstRevision = 10,
@@ -504,8 +503,8 @@ mod tests {
     fn differences_are_net_and_in_order() {
         let mut rows = rows(&[("a", 1, 10), ("a", 2, 20), ("a", 3, 30)]);
         let mut txn = Txn::new(&mut rows, 0, 0, 1);
-        // Three cases that are not changes: a reverted write, a write of the same value, and a put followed by a
-        // delete.
+        // Three writes that must not be reported as changes: a reverted write, a write of the same value, and a put
+        // followed by a delete.
         NUMBERS.put(&mut txn, ("a", 1u64), &99).expect("it is short");
         NUMBERS.put(&mut txn, ("a", 1u64), &10).expect("it is short");
         NUMBERS.put(&mut txn, ("a", 2u64), &20).expect("it is short");

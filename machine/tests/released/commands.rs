@@ -1,4 +1,4 @@
-//! Frozen commands: one of each variant, including nested variants.
+//! A sample of each command variant, including nested variants, with its released encoding, which must never change.
 
 use holdfast_machine::changesources::{self, Fence};
 use holdfast_machine::objects::{self, Body, Record, Small, Staged};
@@ -205,13 +205,13 @@ fn stm() -> Frozen {
     )]
 }
 
-/// Since feature level 2.
+/// Samples of the command that raises the feature level, which was added at level 2.
 fn level() -> Frozen {
     let raise = level::Command::Raise { level: 2, sessions_from: 1 << 40 };
     vec![(Command::Level(raise), "080002fd0000000000010000")]
 }
 
-/// Since feature level 3.
+/// Samples of the lock commands, which were added at feature level 3.
 fn locks() -> Frozen {
     use locks::{Command as C, Requester, Slots, Want};
     let (name, lease) = ("l".to_owned(), 300);
@@ -240,7 +240,7 @@ fn locks() -> Frozen {
     all.into_iter().map(|(command, bytes)| (Command::Locks(command), bytes)).collect()
 }
 
-/// Since feature level 3.
+/// Samples of writes that are guarded by a lock, which were added at feature level 3.
 fn fenced() -> Frozen {
     use fenced::Write;
     let delete =

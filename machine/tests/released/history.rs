@@ -8,7 +8,7 @@ use holdfast_machine::{
 
 use crate::replay::random::Random;
 
-/// The result that this test gives with the state machine of commit 1cde42b.
+/// The hash that this test computes when it runs against the state machine of commit 1cde42b.
 const FROZEN: &str = "311fd96f502faa3edc7bda9a9d1ec6f23249f6609117fc4ff2350ab893c7f48a";
 
 const HISTORIES: u64 = 40;
@@ -44,7 +44,7 @@ impl History {
         for index in 0..ENTRIES {
             let entry = Entry { clock_ms, wall_ms: clock_ms + 7, requests };
             self.apply(index, &entry, hasher);
-            // After a long pause, more leases have lapsed than one entry can end.
+            // Sometimes jump far ahead, so that more leases expire than one log entry can remove.
             clock_ms += self.random.below(50) + if self.random.one_in(25) { 1500 } else { 0 };
             requests = Vec::new();
             for _ in 0..self.random.below(40) {

@@ -1,4 +1,4 @@
-//! Writes without a session, and their replies. Since feature level 4.
+//! The released encodings of sessionless writes and of their replies. Both were added at feature level 4.
 
 use holdfast_machine::keyed::{
     self, Conditions, Key, Lock, LockOutcome, LockWrite, Outcome, Revisions, Value, ValueOutcome,

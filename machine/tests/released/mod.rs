@@ -43,7 +43,7 @@ fn replies_keep_their_bytes() {
     }
 }
 
-/// A field is encoded as its position in this list.
+/// Each variant of `Field` must keep its encoding, which is its index in the list below.
 #[test]
 fn fields_of_refusals_keep_their_numbers() {
     let fields = [

@@ -1,4 +1,4 @@
-//! Frozen replies: one of each variant.
+//! A sample of each reply variant with its released encoding, which must never change.
 
 use holdfast_machine::changesources::{self, Claimant};
 use holdfast_machine::{
@@ -139,13 +139,13 @@ fn stm() -> Frozen {
     all.into_iter().map(|(reply, bytes)| (Reply::Stm(reply), bytes)).collect()
 }
 
-/// Since feature level 2.
+/// A sample reply to raising the feature level. The reply was added at level 2.
 fn level() -> Frozen {
     let raised = level::Reply::Raised { level: 2, sessions_from: 1 << 40 };
     vec![(Reply::Level(raised), "080002fd0000000000010000")]
 }
 
-/// Since feature level 3.
+/// Sample replies to the lock commands, which were added at feature level 3.
 fn locks() -> Frozen {
     use locks::Reply as R;
     let all = vec![
@@ -159,7 +159,7 @@ fn locks() -> Frozen {
     all.into_iter().map(|(reply, bytes)| (Reply::Locks(reply), bytes)).collect()
 }
 
-/// Since feature level 3.
+/// Sample replies to writes that are guarded by a lock, which were added at feature level 3.
 fn fenced() -> Frozen {
     vec![
         (Reply::Fenced(fenced::Reply::State(values::Reply::Deleted(true))), "0a000301"),

@@ -18,7 +18,7 @@ pub(crate) enum Made {
     Batch(Entry),
 }
 
-/// A client's own state.
+/// What a simulated client remembers between requests.
 #[derive(Clone, Default)]
 struct Client {
     session: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Generator {
     clients: Vec<Client>,
     clock_ms: u64,
     leases: Vec<u64>,
-    /// Leases, and the numbers of their renewals.
+    /// Pairs of a lease id and the number of one renewal of that lease.
     renewals: Vec<(u64, u64)>,
     tokens: Vec<u64>,
     /// The change sources that clients have waited for, each with the waiting lease.
@@ -43,9 +43,9 @@ pub(crate) struct Generator {
     revisions: Vec<u64>,
     stored: Clients,
     locks: locks::Clients,
-    /// Variables as clients have read them, for later comparisons.
+    /// The variable versions that clients have read. Later transactions use them as preconditions.
     read: Vec<(String, stm::Comparison)>,
-    /// Whether so many leases lapse together that one entry cannot end them all.
+    /// Whether this history lets more leases expire at once than one log entry can remove.
     has_many_leases: bool,
 }
 
@@ -220,7 +220,7 @@ impl Generator {
         let origin = (!is_of_nodes && !self.random.one_in(200)).then_some(origin);
         let mut request = Request { origin, command };
         if self.random.one_in(2) {
-            // Half of all requests go through the leader's admission, which may record a revision in the request.
+            // Half of all requests pass through `State::admit`, as on a leader, which may record a revision in them.
             let _ = state.admit(&mut request);
         }
         let client = self.client(slot);
@@ -260,7 +260,7 @@ impl Generator {
         }
     }
 
-    /// A write under a lock, in the lock's namespace.
+    /// Generates a write that is guarded by a lock's fencing token, in the lock's namespace.
     fn fenced(&mut self, state: &State) -> fenced::Command {
         let stray = (self.namespace(), "lock-0".to_owned());
         let ((namespace, lock), token) = self.locks.grant(&mut self.random, stray);
@@ -302,7 +302,7 @@ impl Generator {
                 values::Command::Edit { namespace, object, name, edit, fence }
             }
             6 => {
-                // Use separate names for additions, because other values are rarely numbers.
+                // `Edit::Add` mostly gets separate keys, because the values of the other keys are rarely numbers.
                 let kind = if self.random.one_in(6) { "key" } else { "number" };
                 let (name, edit) = (self.name(kind, 2), Edit::Add(1));
                 values::Command::Edit { namespace, object, name, edit, fence }
@@ -364,7 +364,7 @@ impl Generator {
         }
     }
 
-    /// An import of rows whose names and ids often exist already. Such rows usually match, and sometimes conflict.
+    /// Generates an import of rows that often exist already. Most match the existing row, and some conflict with it.
     fn import_command(&mut self) -> import::Command {
         let (namespace, count) = (self.namespace(), 1 + self.random.below(3));
         let rows = (0..count).map(|_| {
@@ -392,8 +392,8 @@ impl Generator {
         import::Command { namespace, rows }
     }
 
-    /// Generates a transaction that compares variables and writes some of them. The compared versions were read now or
-    /// earlier.
+    /// Generates a transaction that checks the versions of some variables and writes some of them. The expected
+    /// versions may come from an earlier read, and so be stale.
     fn transaction(&mut self, state: &State) -> stm::Command {
         let namespace = self.namespace();
         for _ in 0..2 {
@@ -547,7 +547,7 @@ impl Generator {
         self.random.one_in(8).then_some(fence)
     }
 
-    /// A lease, usually a recent one.
+    /// Picks a lease id, usually of a recently opened lease.
     fn lease(&mut self) -> u64 {
         let late = self.leases.len().saturating_sub(6);
         let from = if self.random.one_in(5) { &self.leases } else { &self.leases[late..] };

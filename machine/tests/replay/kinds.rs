@@ -1,4 +1,4 @@
-//! The kinds of answers that the random histories must produce for the test to be useful.
+//! Coverage check: the kinds of replies and refusals that the random histories must produce at least once.
 
 use holdfast_machine::{
     Reply, Response, changesources, creators, import, level, locks, masters, objects, sessions,
@@ -108,7 +108,7 @@ pub(crate) const ALL: [&str; 99] = [
     "LEASE_WITHOUT_MASTER",
 ];
 
-/// The kind of a response.
+/// Classifies a response as one of the names in `ALL`.
 pub(crate) fn kind(response: &Response) -> &'static str {
     match &response.outcome {
         Err(refusal) => refusal.reason(),

@@ -14,7 +14,7 @@ pub(crate) fn raise(random: &mut Random, present: u32) -> Request {
     Request::raise(asked, random.next())
 }
 
-/// The expected feature level and the expected base of the session ids.
+/// The expected feature level, and the expected number from which session ids are counted.
 pub(crate) struct Model {
     level: u32,
     sessions_from: u64,
@@ -27,7 +27,7 @@ impl Default for Model {
 }
 
 impl Model {
-    /// Checks the reply to a raise. A repeated raise to the same level must change nothing.
+    /// Checks the reply to raising the feature level. Requesting the current level again must change nothing.
     pub(crate) fn check(&mut self, command: &Command, reply: &Reply) {
         let Command::Raise { level, sessions_from } = *command;
         if level != self.level {

@@ -26,7 +26,7 @@ impl Clients {
         namespace: String,
         lease: u64,
     ) -> Command {
-        // Favour lock 0. That lock is shared by weights, so testing it takes more requests.
+        // Favour lock 0. Its holders have weights, so covering its cases takes more requests.
         let which = random.below(7).saturating_sub(3);
         let name = format!("lock-{which}");
         match random.below(9) {
@@ -75,7 +75,7 @@ impl Clients {
         }
     }
 
-    /// One of the recent grants, to use or release.
+    /// Picks the lock and token of a recent grant, to use or release. Falls back to `lock` if there was no grant yet.
     pub(crate) fn grant(&self, random: &mut Random, lock: Lock) -> (Lock, u64) {
         let late = self.grants.len().saturating_sub(4);
         random.pick(&self.grants[late..]).cloned().unwrap_or((lock, 1))
@@ -96,12 +96,12 @@ impl Clients {
     }
 }
 
-/// A model of the expected behaviour. The model does not use rows.
+/// A reference model of locks, independent of how the state machine stores them.
 #[derive(Default)]
 pub(crate) struct Model {
     /// The holders after the last entry: the lease for each lock and token.
     held: BTreeMap<(Lock, u64), u64>,
-    /// Grants that were seen and have since ended.
+    /// The lock and token of each grant that was once held and has since ended.
     ended: BTreeSet<(Lock, u64)>,
     /// The highest token of each lock.
     tokens: BTreeMap<Lock, u64>,
@@ -109,7 +109,7 @@ pub(crate) struct Model {
     units: BTreeMap<(Lock, u64), Option<(u64, u64)>>,
     /// The queues after the last entry.
     queues: BTreeMap<Lock, Vec<u64>>,
-    /// The leases that have stopped waiting since the last entry. They may have rejoined at another place.
+    /// The leases that left a queue since the last entry. They may have rejoined it at another position.
     moved: BTreeSet<u64>,
 }
 
@@ -130,8 +130,8 @@ impl Model {
         }
     }
 
-    /// L4: the holders fit into the capacity, and leave no room for the first waiter. Every party has what it asked
-    /// for.
+    /// L4: checks that the holders' total weight fits the capacity, and that the first waiter would not fit. Also
+    /// checks that each holder and waiter has the weight that it requested.
     fn check_weights(&self, id: &Lock, lock: &locks::Held) {
         let units = |lease: u64| self.units[&(id.clone(), lease)];
         let holders = lock.holders.iter().map(|holder| (holder.lease, &holder.party));

@@ -60,7 +60,6 @@ struct History {
     /// The rows that result from all changes so far, as a store would keep them.
     stored: BTreeMap<Bytes, Bytes>,
     term: u64,
-    /// The kinds of answers seen so far.
     seen: BTreeSet<&'static str>,
 }
 
@@ -180,7 +179,7 @@ impl History {
     }
 }
 
-/// Checks that client data has not grown by more than the request's estimate. // G9
+/// G9: checks that a request added no more client data than `State::growth` estimated for the quota check.
 fn check_growth(before: &State, request: &Request, applied: &Applied) {
     let old: BTreeMap<&Bytes, &Bytes> = before.rows().collect();
     let mut new: BTreeMap<&Bytes, usize> = BTreeMap::new();
@@ -199,7 +198,7 @@ fn check_growth(before: &State, request: &Request, applied: &Applied) {
     let is_counted = |key: &Bytes| matches!(key[0], 0x20..=0x22 | 0x50 | 0x60..=0x66);
     for (key, bytes) in new.into_iter().filter(|(key, _)| is_counted(key)) {
         added += bytes as u64;
-        // The numbers stored with a replaced value may now have a longer encoding.
+        // Allow for the three variable-length integers in the row, which may get longer when a value is replaced.
         numbers += 3 * 9;
         removed += old.get(key).map_or(0, |value| key.len() + value.len()) as u64;
     }

@@ -1,4 +1,4 @@
-//! A model of the expected answers. The model does not use rows.
+//! A reference model that predicts the state machine's answers, independent of how the machine stores its state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,7 @@ pub(crate) struct Model {
     outcomes: BTreeMap<(u64, u64), Response>,
     /// The highest token of each change source.
     tokens: BTreeMap<Source, u64>,
-    /// Tokens that were seen and have since ended.
+    /// The change source and token of each claim that was once held and has since ended.
     ended: BTreeSet<(Source, u64)>,
     /// The current claims, as seen after the last entry.
     claims: BTreeMap<Source, (i64, u64)>,
@@ -144,7 +144,7 @@ impl Model {
         }
     }
 
-    /// G4: returns whether the request ran now. A request that ran earlier must get its original answer.
+    /// G4: returns whether this is the request's first execution. Asserts that a retry gets the original answer.
     fn is_first_outcome(&mut self, request: &Request, response: &Response) -> bool {
         match (&request.origin, &response.outcome) {
             (None, _) => true,
@@ -339,7 +339,7 @@ impl Model {
         }
     }
 
-    /// The expected result of an edit on an item. Also checks the reported sum.
+    /// Returns the value that `item` should have after `edit`. For an addition, also checks the `sum` in the reply.
     fn edited(&self, item: &Item, edit: &Edit, sum: Option<i64>) -> Vec<u8> {
         let present = self.items.get(item).map(|present| present.value.to_vec());
         match edit {
@@ -353,8 +353,8 @@ impl Model {
         }
     }
 
-    /// Whether a `Set` must be skipped. A `Set` with an expected revision is skipped if the item's revision differs.
-    /// Any other `Set` is skipped if another session has written the item since the noted revision.
+    /// Whether a `Set` must be skipped. With `expected`, it is skipped if the item has a different revision. Otherwise
+    /// it is skipped if another session wrote the item after `noted`, the revision at which the leader admitted it.
     fn loses(&self, item: &Item, session: u64, expected: Option<u64>, noted: Option<u64>) -> bool {
         let writes = self.items.get(item).map_or(&[][..], |value| &value.writes);
         match (expected, noted) {
@@ -381,7 +381,7 @@ impl Model {
         self.creators.remove(item);
     }
 
-    /// S5: expired callers are removed, and the next caller has the right to create from now on.
+    /// S5: removes expired callers from the creation queues. The first remaining caller gets the right to create.
     fn end_creations(&mut self, clock_ms: u64) {
         for callers in self.creators.values_mut() {
             let before = callers.first().map(|first| first.token);
@@ -451,7 +451,7 @@ impl Model {
         }
     }
 
-    /// S5: only a caller without the right to create is refused.
+    /// S5: checks that `CreationLost` is only returned to a caller that has no right to create the value.
     fn check_creation_lost(&self, request: &Request, refusal: &Refusal) {
         let Refusal::CreationLost { token } = refusal else { return };
         let (may_wait, item) =
@@ -477,7 +477,7 @@ impl Model {
         assert!(may_wait || !waits, "{refusal}");
     }
 
-    /// S5: the queues match the model.
+    /// S5: checks that the state and the model have the same queues of callers that want to create a value.
     fn check_creators(&mut self, state: &State) {
         self.creators.retain(|_, callers| !callers.is_empty());
         for ((namespace, object, name), callers) in &self.creators {
@@ -547,7 +547,8 @@ impl Model {
             let mut owned: BTreeMap<i64, u32> = BTreeMap::new();
             for changesource in &sources {
                 let Some(claimant) = &changesource.claimant else {
-                    // C6: once all due work is done, no free change source has waiters.
+                    // C6: a free change source may have waiters only while the state machine still has overdue work,
+                    // such as grants.
                     let waiting = changesources::waiting(state, namespace, changesource.id);
                     let waiting = waiting.expect("no fault");
                     assert!(waiting.is_empty() || is_due, "{waiting:?} wait for {changesource:?}");

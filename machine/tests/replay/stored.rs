@@ -1,4 +1,4 @@
-//! Stored objects in random histories: the clients' commands, and a model of the answers. The model uses no rows.
+//! Generates random commands for stored objects, and checks the answers against an independent reference model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::replay::random::Random;
 
 const NAMESPACES: [&str; 2] = ["default", "other"];
 
-/// What clients know about ids and uploads.
+/// The object ids and uploads that the simulated clients have learned of from replies.
 #[derive(Default)]
 pub(crate) struct Clients {
     ids: Vec<u64>,
@@ -44,7 +44,7 @@ impl Clients {
         }
     }
 
-    /// A client's next command.
+    /// Generates a random command for stored objects.
     pub(crate) fn command(&mut self, random: &mut Random) -> Command {
         let other = random.one_in(10);
         let namespace = NAMESPACES[usize::from(other)].to_owned();
@@ -84,7 +84,7 @@ impl Clients {
         }
     }
 
-    /// One of the recent ids, or occasionally one that was never issued.
+    /// Picks a recently issued object id, or occasionally an id that was never issued.
     fn id(&self, random: &mut Random) -> u64 {
         let late = self.ids.len().saturating_sub(8);
         let known = random.pick(&self.ids[late..]).copied();
@@ -98,7 +98,7 @@ fn record(id: u64, random: &mut Random) -> Record {
     Record { id, class_name, metadata }
 }
 
-/// One of a few byte strings, so that bodies share chunks.
+/// Picks one of only four byte strings, so that different objects often have identical chunks.
 fn bytes(random: &mut Random) -> Bytes {
     vec![b'a'; 1 + usize::try_from(random.below(4)).expect("small")].into()
 }
@@ -132,7 +132,7 @@ pub(crate) struct Model {
     ids_given: u64,
     objects: BTreeMap<(String, u64), Object>,
     uploads: BTreeMap<u64, Open>,
-    /// The bodies that result from all body changes so far, as a store would keep them.
+    /// The chunks that a node would have on disk after all body changes so far, keyed by hash.
     bodies: BTreeMap<Hash, Bytes>,
 }
 
@@ -215,7 +215,7 @@ impl Model {
         Some(open)
     }
 
-    /// Checks that a refusal is justified.
+    /// Checks that the reason for a refusal also holds in the model.
     pub(crate) fn check_refusal(&self, command: &Command, refusal: &Refusal) {
         let is_issued = |id: &u64| {
             (limits::OBJECT_ID_FIRST..limits::OBJECT_ID_FIRST + self.ids_given).contains(id)

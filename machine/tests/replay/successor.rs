@@ -1,9 +1,9 @@
-//! N6: after any history, the successor state keeps the data and ends everything that has a deadline.
+//! N6: checks the first state of a restored cluster. It keeps the data, and drops all that can expire, like leases.
 
 use holdfast_machine::{Bytes, State, Succession, level, masters, objects, sessions};
 
 const FLOOR: u64 = 1 << 50;
-/// The tables of objects, values, variables, and the names of masters and change sources.
+/// The prefixes of tables that a restore keeps: objects, values, variables, and names of masters and change sources.
 const KEPT: [u8; 6] = [0x20, 0x21, 0x22, 0x31, 0x41, 0x50];
 
 pub(crate) fn check(old: &State) {

@@ -63,7 +63,7 @@ impl Model {
         }
     }
 
-    /// T2: `VersionFromFuture` is returned only if the variable never had the expected state.
+    /// T2: checks that `VersionFromFuture` is returned only for a version or revision that the variable never had.
     pub(crate) fn check_from_future(&self, request: &Request, refusal: &Refusal, revision: u64) {
         let Refusal::VersionFromFuture { nth, found, .. } = refusal else { return };
         let (Command::Stm(command)

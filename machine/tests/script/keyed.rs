@@ -1,7 +1,7 @@
-//! `keyed KEY VERB …`: writes without a session.
+//! The script command `keyed KEY VERB …`, which makes a write with an idempotency key instead of a session.
 //!
-//! KEY is either a number, for a named key, or `SENDER/SEQ`. `request=N` makes a different request under the same named
-//! key. `owner=N` names the credential. The verbs are:
+//! KEY is either a number, which stands for a key that the caller chose, or `SENDER/SEQ`. `request=N` reuses a caller's
+//! key for a different request. `owner=N` is the id of the caller's credential. The verbs are:
 //!
 //! - `put OBJECT NAME VALUE` and `del OBJECT NAME`, with the options `one_of=any`, `none_of=4/5` and `under=LOCK/TOKEN`
 //! - `take LOCK TTL`, with the options `waits=true` and `slots=2`

@@ -23,7 +23,7 @@ struct Client {
     seq: u64,
 }
 
-/// One state, the clients that write to it, and the time.
+/// Runs one script. Holds the state under test, the script's clients, and the simulated clock.
 pub(crate) struct Runner {
     state: State,
     clients: BTreeMap<String, Client>,
@@ -142,7 +142,7 @@ impl Runner {
         })
     }
 
-    /// Shows what the leader would do with a request. Does not apply the request or use up a write number.
+    /// Shows the result of the leader's check of a request, without applying it or consuming a sequence number.
     fn admit(&self, request: &mut Request) -> String {
         match self.state.admit(request) {
             Admission::Propose => format!("propose{}", show::note(request)),

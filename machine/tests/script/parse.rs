@@ -15,7 +15,7 @@ use holdfast_machine::{
 
 use super::Result;
 
-/// The arguments of a command, as used in the command's nth repetition.
+/// The arguments of a script command. If `times=N` repeats the command, each repetition has its own `Args`.
 pub(super) struct Args {
     words: Vec<String>,
     keys: Vec<(String, String)>,
@@ -61,7 +61,7 @@ impl Args {
         Ok(self.at(place)?.parse()?)
     }
 
-    /// The word `none` stands for `None`.
+    /// Parses the argument at index `place`. The word `none` gives `None`.
     fn optional<T: FromStr<Err: Error + 'static>>(&self, place: usize) -> Result<Option<T>> {
         if self.at(place)? == "none" { Ok(None) } else { self.parse(place).map(Some) }
     }
@@ -77,7 +77,7 @@ impl Args {
     }
 }
 
-/// Expands `x.5` to a string of five letters, and `_n` to the number of the repetition.
+/// Expands script shorthand: `x.5` becomes `xxxxx`, and `_n` becomes `nth`, the repetition count of the command.
 fn expand(word: &str, nth: u64) -> String {
     match word.strip_prefix("x.").and_then(|len| len.parse().ok()) {
         Some(len) => "x".repeat(len),
@@ -371,7 +371,7 @@ pub(super) fn metadata(args: &Args) -> BTreeMap<String, String> {
     parts.chunks(2).map(|pair| (pair[0].to_owned(), pair[1..].concat())).collect()
 }
 
-/// Scripts write ids as offsets from the first id.
+/// Parses the id of a stored object, which scripts write as an offset from `OBJECT_ID_FIRST`.
 pub(super) fn id(number: &str) -> Result<u64> {
     Ok(limits::OBJECT_ID_FIRST.checked_add_signed(number.parse()?).ok_or("an id is a number")?)
 }
@@ -385,7 +385,7 @@ fn hash(text: &str) -> Hash {
     Hash::of(expand(text, 1).as_bytes())
 }
 
-/// The hash of an instance's secret. The cluster sees only this hash.
+/// Hashes the secret that identifies one running instance of a master. The cluster sees only this hash.
 fn instance(name: &str) -> [u8; 32] {
     *blake3::hash(name.as_bytes()).as_bytes()
 }

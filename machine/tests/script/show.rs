@@ -15,7 +15,7 @@ pub(super) fn is_bookkeeping(change: &Change) -> bool {
     matches!(change.key.first(), Some(0x10..=0x1f)) || *change.key == [0x01, 4]
 }
 
-/// The added and removed bodies.
+/// Formats the object bodies that an entry added or removed.
 pub(super) fn bodies(bodies: &[BodyChange]) -> Result<String> {
     let mut out = String::new();
     for BodyChange { hash, bytes } in bodies {
@@ -45,7 +45,7 @@ pub(super) fn changes(changes: &[&Change]) -> Result<String> {
     Ok(out)
 }
 
-/// The watch events for the changes.
+/// Formats the events that a watcher would receive for `changes`.
 pub(super) fn events(changes: &[Change]) -> Result<String> {
     let mut out = String::new();
     for change in changes {
@@ -58,7 +58,7 @@ pub(super) fn events(changes: &[Change]) -> Result<String> {
     Ok(out)
 }
 
-/// Abbreviates long runs of the letter x, as scripts do.
+/// Replaces long runs of the letter x with the script shorthand `x.LENGTH`.
 fn shorten(row: &str) -> String {
     let is_run = |piece: &str| piece.len() > 50 && piece.bytes().all(|byte| byte == b'x');
     row.split('"')
@@ -94,7 +94,7 @@ pub(super) fn response(response: &Response) -> String {
     format!("{} {outcome}", response.revision)
 }
 
-/// Formats the revision that admission has recorded in a `Set`.
+/// Formats the revision that `State::admit` has recorded in a `Set` to detect concurrent writes.
 pub(super) fn note(request: &Request) -> String {
     if let Command::State(values::Command::Set { noted_revision: Some(note), .. }) =
         &request.command
@@ -121,7 +121,7 @@ fn state_reply(reply: &values::Reply) -> String {
     }
 }
 
-/// Shows a conflict's failed comparisons by position. If there are very many, shows only the first few.
+/// Formats a transaction's reply. A conflict lists the indices of the failed comparisons, truncated if many.
 fn stm_reply(reply: &stm::Reply) -> String {
     match reply {
         stm::Reply::Conflict { failed, total } if failed.len() > 20 => {

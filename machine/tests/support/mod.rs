@@ -9,7 +9,7 @@ pub(crate) const NAMESPACE: &str = "default";
 /// A state that has one session. All writes are made in that session.
 pub(crate) struct Cluster {
     pub(crate) state: State,
-    /// The cluster clock of the next entry.
+    /// The time with which the next log entry is stamped.
     pub(crate) clock_ms: u64,
     index: u64,
     seq: u64,

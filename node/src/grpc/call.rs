@@ -1,4 +1,4 @@
-//! One call of a client, and the steps that all services share: its deadline, its reads and its writes.
+//! The context of a client's call, with the helpers that all services use for deadlines, reads and writes.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::runtime::Instant;
 
 /// The default namespace.
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
-/// Maximum response size of a call in a pipeline, in bytes. Several values of maximum length fit.
+/// Maximum response size of a call in a `Pipeline` stream, in bytes. It allows several values of maximum length.
 const PIPED_RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
@@ -27,11 +27,11 @@ pub(crate) type Header = Option<v1::ResponseHeader>;
 pub(crate) struct Call {
     pub(crate) node: Arc<Node>,
     pub(super) metadata: MetadataMap,
-    /// `None` if the node was not secured when the call arrived.
+    /// The authenticated caller; `None` if the node did not require authentication when the call arrived.
     pub(super) caller: Option<Arc<Caller>>,
     /// The connection, if the call arrived as an HTTP/2 request.
     pub(super) link: Option<Arc<Link>>,
-    /// Whether the call arrived inside a pipeline.
+    /// Whether the call arrived as a message in a `Pipeline` stream, rather than as a separate gRPC request.
     pub(super) is_piped: bool,
 }
 
@@ -42,7 +42,7 @@ impl Call {
         Call { node, metadata, caller: None, link: None, is_piped: false }
     }
 
-    /// Splits a gRPC request into its call and its message.
+    /// Splits a tonic request into the call's context and the request message.
     pub(crate) fn of<Q>(node: &Arc<Node>, request: tonic::Request<Q>) -> (Call, Q) {
         let (metadata, mut extensions, message) = request.into_parts();
         let (caller, link) = (extensions.remove(), extensions.remove());
@@ -54,7 +54,7 @@ impl Call {
         self
     }
 
-    /// The deadline of a step that starts now.
+    /// Returns the deadline for a read or write that starts now, based on the call's timeout.
     pub(super) fn deadline(&self) -> Instant {
         header::deadline(&self.metadata)
     }
@@ -64,12 +64,12 @@ impl Call {
         Some(self.node.header_of(state))
     }
 
-    /// The header of a response at the revision that this node has applied.
+    /// Builds a response header with the latest revision that this node has applied.
     pub(super) fn header_now(&self) -> Header {
         self.header(&self.node.applied.state())
     }
 
-    /// Returns a state that is recent enough for a read with these options.
+    /// Returns the state to read from. Unless `options` asks for a local read, first catches up with the leader.
     pub(super) async fn read(&self, options: Option<v1::ReadOptions>) -> Result<State> {
         let read = self.node.read(options.unwrap_or_default().local, self.deadline()).await;
         read.map_err(|failed| self.node.read_failed(failed))
@@ -93,7 +93,7 @@ impl Call {
         self.typed(self.carry_out(None, command.wrap()).await?)
     }
 
-    /// Executes a write. If the write's fence refers to a lock, the write runs under that lock.
+    /// Executes a write. If `fence` names a lock, the write is applied only while the fence's token holds that lock.
     pub(super) async fn write_fenced<R: ConnectorReply>(
         &self,
         context: Option<v1::WriteContext>,
@@ -122,7 +122,7 @@ impl Call {
         self.typed((reply, revision))
     }
 
-    /// Changes the CA, a credential, an invitation or the seed. A denial is an error.
+    /// Changes the CA, a credential, an invitation or the seed. Converts a `Denial` reply into a gRPC error.
     pub(crate) async fn change_trust(&self, command: trust::Command) -> Result<Header> {
         let (reply, header) = self.write_without_session(command).await?;
         reply.map(|()| header).map_err(|denial| self.node.denied(&denial))
@@ -139,7 +139,7 @@ impl Call {
         submit(&self.node, request, deadline).await
     }
 
-    /// Refuses a call that older releases cannot execute, as long as any node may still run such a release.
+    /// Refuses the call if the cluster's feature level is below `level`: some node might not be able to execute it.
     pub(super) async fn check_level(&self, level: u32) -> Result<()> {
         // This node's state may be lagging, so check an up-to-date state before refusing.
         if level == level::FIRST
@@ -179,7 +179,7 @@ impl Call {
     }
 }
 
-/// Submits a write without checking its feature level. Returns the reply and the revision.
+/// Submits a write without checking that the cluster's feature level allows it. Returns the reply and the revision.
 pub(super) async fn submit(
     node: &Node,
     request: Request,

@@ -1,4 +1,4 @@
-//! Pairs each connector's command with its reply, so that a service handles only the types of its connector.
+//! Maps each connector's command type to its reply type, so that services need not match on all kinds of replies.
 
 use holdfast_machine::{
     Command, Reply, backups, changesources, creators, import, keyed, locks, masters, objects,
@@ -21,7 +21,7 @@ pub(crate) trait ConnectorReply: Sized {
     fn unwrap_from(reply: Reply) -> Result<Self, Status>;
 }
 
-/// The status for a reply that does not fit the command.
+/// Returns the gRPC error for a reply variant that the command should never produce.
 pub(super) fn unexpected(reply: impl ConnectorReply) -> Status {
     mismatch(&reply.wrap())
 }

@@ -10,11 +10,11 @@ use crate::raft::types::Member;
 use crate::request::leadership::Leader;
 use crate::tasks::members;
 
-/// Marks a call that another node has forwarded. Such a call is not forwarded again.
+/// The metadata key that marks a call as forwarded by another node. Such a call is not forwarded again.
 const FORWARDED: &str = "holdfast-forwarded";
 
 impl Call {
-    /// Returns the leader, unless this node is the leader or the call was already forwarded.
+    /// Returns the leader to forward to; `None` if no other node is known to lead, or the call was already forwarded.
     pub(super) fn leader_elsewhere(&self) -> Option<Member> {
         let Leader::Other(id) = self.node.lead.borrow().leader else {
             return None;

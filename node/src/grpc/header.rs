@@ -25,7 +25,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The node's deadline for a call.
+/// Computes when the node gives up on a call: shortly before the caller's `grpc-timeout` expires.
 pub(crate) fn deadline(metadata: &MetadataMap) -> Instant {
     let named = metadata
         .get("grpc-timeout")

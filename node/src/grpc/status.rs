@@ -32,11 +32,11 @@ enum Applied {
 
 /// Why the node ended a watch.
 pub(super) enum WatchEnded {
-    /// The watch would start with changes that were compacted. History is available from `oldest`.
+    /// This node no longer has the changes from the requested revision. Its history starts at revision `oldest`.
     Compacted {
         oldest: u64,
     },
-    /// The reader did not keep up; everything up to `last` was sent.
+    /// The client read too slowly. All events up to revision `last` were sent.
     SlowReader {
         last: u64,
     },
@@ -58,7 +58,7 @@ struct Failure {
 }
 
 impl Failure {
-    /// The failure of a call that was not carried out. No session is involved, so no outcome is stored.
+    /// Creates the error for a call that was rejected before execution, so no session has recorded an outcome.
     fn new(code: Code, reason: &'static str, message: impl Into<String>) -> Failure {
         let reach = if code == Code::InvalidArgument { Reach::Request } else { Reach::Copy };
         let applied = if code == Code::Unavailable { Applied::NotHere } else { Applied::No(reach) };
@@ -93,7 +93,7 @@ impl Node {
         self.status(failure, revision)
     }
 
-    /// Like `refused`, but uses the revision that this node has applied.
+    /// Like `refused`, but reports the latest revision that this node has applied.
     pub(super) fn refused_now(&self, refusal: &Refusal) -> Status {
         self.refused(refusal, self.applied.state().header().revision)
     }
@@ -333,7 +333,7 @@ fn overloaded(message: impl Into<String>) -> Failure {
     Failure { applied: Applied::NotHere, ..failure }
 }
 
-/// The failure of a write that does not fit in the quota or on a disk. Includes the measured numbers.
+/// Creates the error for a write that exceeds the quota or the free disk space. Its fields give the byte counts.
 fn full(no_room: &NoRoom, message: String) -> Failure {
     let (reason, numbers) = match *no_room {
         NoRoom::Quota { actual, asked, allowed } => {

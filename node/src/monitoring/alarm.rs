@@ -1,4 +1,4 @@
-//! This node's alarms, used for its status and for admitting writes.
+//! Alarms: problems that this node reports in its status. An alarm can also make the node refuse writes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ pub(crate) struct Alarms {
 pub(crate) const COPY_DAMAGED: &str = "copy-damaged";
 /// The states of two nodes differ, and no majority shows which is right.
 pub(crate) const DIVERGED: &str = "diverged";
-/// Free space on this node's disk is below the floor.
+/// Free space on this node's disk is below the setting `disk_floor_bytes`.
 pub(crate) const DISK_LOW: &str = "disk-low";
 /// A write has waited for this node's disk for a second or more.
 pub(crate) const DISK_SLOW: &str = "disk-slow";

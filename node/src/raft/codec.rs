@@ -1,4 +1,4 @@
-//! Encodes Raft's own values for disk and wire.
+//! Encodes log entries, votes, log ids and memberships for the disk and the network.
 //!
 //! A log record is `version, kind, term` followed by the unchanged payload. The record's index is its storage key.
 //! Everything else is a version byte followed by bincode. Records are written in the newest version, and all older
@@ -17,7 +17,7 @@ use super::types::{Batch, Entry, LogId, Membership};
 const VERSION: u8 = 1;
 /// The size of a log record's header: version, kind and term.
 const RECORD_HEADER_BYTES: usize = 10;
-/// A size limit far above any real value. Keeps a corrupt length from exhausting memory.
+/// Maximum size of a decoded value. It only keeps a corrupt length prefix from exhausting memory.
 const VALUE_BYTES_MAX: usize = 16 << 20;
 
 const BLANK: u8 = 0;

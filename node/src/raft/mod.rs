@@ -10,5 +10,5 @@ pub(crate) mod roster;
 pub(crate) mod storage;
 pub(crate) mod types;
 
-/// The running consensus of one node.
+/// The handle to this node's running openraft instance.
 pub(crate) type Raft = openraft::Raft<types::TypeConfig, storage::machine::StateMachine>;

@@ -14,13 +14,13 @@ pub(crate) struct Own {
     pub(crate) incarnation: u64,
     /// A random number, chosen anew at each start.
     pub(crate) nonce: u64,
-    /// The boot count of the data directory, starting at 1.
+    /// How many times a node has started on this data directory, including this start.
     pub(crate) starts: u64,
     /// Where other nodes reach this node, as host:port.
     pub(crate) peer_endpoint: String,
     /// Distinguishes the data directory from all its copies.
     pub(crate) ticket: u64,
-    /// The fork that created this node's cluster.
+    /// Set if this cluster is a fork, that is, was created from copies of another cluster's data directories.
     pub(crate) fork: Option<Fork>,
 }
 

@@ -20,13 +20,13 @@ use crate::runtime;
 use crate::security::audit;
 use crate::security::tokens;
 
-/// The only call that nodes make on the client port with their own identity.
+/// The only call on the client port for which the caller authenticates as a node rather than as a client.
 const JOIN: &str = "/holdfast.v1.Cluster/Join";
 
 /// An authenticated caller. Its requests have an `Arc<Caller>` in their extensions.
 pub(crate) struct Caller {
     pub(crate) who: Who,
-    /// The id of the token that the caller presented. A rotation can retire that token.
+    /// The id of the token that the caller presented. Rotating the credential can invalidate that token later.
     token: Option<u64>,
     link: Arc<Link>,
 }
@@ -118,7 +118,7 @@ async fn admit(
     let mut found = node.checked(find(node, secret, key))?;
     if let (None, Some(token)) = (&found, &secret) {
         link.cut_if_retired(&node.applied.state(), trust::id_of(token));
-        // This node may not have applied the token's entry yet, so catch up before refusing the token.
+        // The token may be so new that this node has not applied it yet. Catch up with the leader and look again.
         let message = "this node does not know the token, and has no leader to ask";
         let read = node.read(false, runtime::now() + node.reads.round_max()).await;
         read.map_err(|_| to_stranger(Code::Unavailable, "NO_LEADER", message))?;
@@ -185,6 +185,6 @@ fn refusal(headers: &HeaderMap, status: Status) -> Response {
         StatusCode::UNAUTHORIZED
     };
     let text = format!("{}\n", status.message());
-    // Attach the gRPC status to the refusal, so that `/v1` can build its own response from the status.
+    // Attach the gRPC status as an extension, so that the HTTP API (`/v1`) can render the error in its own format.
     (code, [(header::WWW_AUTHENTICATE, "Bearer")], axum::Extension(status), text).into_response()
 }

@@ -52,7 +52,7 @@ pub(crate) fn may_read(node: &Node, caller: Option<&Caller>, request: &impl Rule
     has_role(needs, caller).0 && caller.credential().is_some_and(is_within)
 }
 
-/// Checks the caller's role. This part of the access check does not need the request.
+/// Checks that the caller has the role that the call needs. This can run before the request is decoded.
 pub(crate) fn admit_role(
     node: &Node,
     name: &str,
@@ -126,7 +126,7 @@ impl Check {
         })
     }
 
-    /// Writes the audit line before the call runs, so that a caller cannot avoid the line by disconnecting.
+    /// Records the call in the audit log before it runs, so that disconnecting cannot keep it out of the log.
     pub(crate) fn audit(&self) {
         if let (Some(caller), Some(about)) = (&self.caller, &self.rule.audit) {
             let place = self.rule.namespace.as_ref().map(|name| format!(" in {}", quoted(name)));
@@ -144,11 +144,12 @@ impl Check {
         let Some(credential) = caller.credential() else { return Ok(()) };
         let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
         if rule.needs == Needs::Admin && !rule.is_local {
-            // This node may lag behind a credential's removal, and these calls have no session for the leader to check.
+            // The leader detects a removed credential through the call's session, but these calls have none. This node
+            // may not have applied the removal yet, so catch up and check again.
             state = self.newest().await?;
         }
         self.check_present(&state)?;
-        // An admin may move claims between other callers' leases, but uses only its own sessions.
+        // An admin may act on other callers' leases, to move claims. Even an admin may only use its own sessions.
         let is_bound = credential.role != Role::Admin;
         if let Some(namespace) = &rule.namespace
             && !has_access(credential, namespace)

@@ -1,11 +1,11 @@
 //! Access control for a secured cluster.
 //!
-//! A call passes three checks: `link` records what its connection has proved, `caller` identifies the caller, and
+//! A call passes three stages: `link` records the result of the TLS handshake, `caller` authenticates the caller, and
 //! `guard` checks the caller against the call's entry in `rules`. In addition, `screen` asks `guard` to check the role
 //! before the request is decoded. In an unsecured cluster, every call passes.
 //!
 //! Invariants:
-//! - A call without a rule does not compile. Every path needs a credential unless it is listed as open.
+//! - An RPC without an access rule does not compile. Every URL path needs a credential unless explicitly exempted.
 //! - A connection is closed when a credential or member that used the connection is removed.
 
 pub(crate) mod caller;

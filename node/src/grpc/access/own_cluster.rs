@@ -4,7 +4,7 @@
 //! reach a new cluster at the same address and use the old numbers there. To prevent this mix-up, a call may name the
 //! intended cluster in its metadata. Calls without that metadata are accepted, because older clients do not send it.
 //!
-//! The check runs before any service sees a call. Calls inside a `Pipeline` are covered by the check of their stream.
+//! The check runs before any service sees a call. A `Pipeline` stream is checked once, for all calls that it carries.
 
 use axum::http::HeaderMap;
 use tonic::Status;

@@ -33,8 +33,8 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
     let holder = link.key().and_then(|key| gate.peers()?.roster().holder(key));
     let is_hello = request.uri().path() == HELLO;
     if holder.is_some() && holder == claimed {
-        // A member uses TLS only after the cluster has committed the switch to TLS. Switch now, because this node may
-        // need that member's vote before the commit can reach this node.
+        // The caller uses TLS, which proves that the cluster has committed the switch to TLS. Switch this node too,
+        // without waiting for the log entry: a leader that could send it may first need an election over TLS.
         gate.security().trust(|trust| trust.network = Network::Secured);
         link.passed(Pass::Member);
     } else if !gate.security().is_secured() {
@@ -67,7 +67,7 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
 }
 
 impl Stranger {
-    /// Strips an answer down to two facts: whether the caller was removed, and whether its cluster was replaced.
+    /// Limits the `Hello` response to a non-member: it learns only whether it was removed or its cluster replaced.
     pub(crate) fn answer(
         &self,
         greeting: &peer::HelloRequest,

@@ -1,6 +1,6 @@
 //! The access rules: for each call, the required role, and the namespace and ids that must belong to the caller.
 //!
-//! `guard` requires a rule for the request type of every call in the proto files.
+//! Every request type in the proto files must have a rule here, because `guard` needs it to check the call.
 
 use holdfast_machine::owners::Owned::{self, Creation, Lease, Upload};
 use holdfast_proto::v1::*;
@@ -25,7 +25,7 @@ pub(crate) struct Rule {
     pub(super) needs: Needs,
     /// The minimum role that the call requires, regardless of the request's content.
     least: Needs,
-    /// Whether an admin's call has to work without a quorum.
+    /// Whether this admin call must work without a quorum. If so, its credential is checked against local state only.
     pub(super) is_local: bool,
     pub(super) namespace: Option<String>,
     /// The request's session; 0 if the request has none.
@@ -37,11 +37,11 @@ pub(crate) struct Rule {
     pub(super) audit: Option<String>,
 }
 
-/// A request that has a rule.
+/// A request type that has an access rule.
 pub(crate) trait Ruled {
     fn rule(&self) -> Rule;
 
-    /// The minimum role, regardless of the request's content.
+    /// The minimum role for any request of this type. It can be checked before the request is decoded.
     fn least() -> Needs;
 }
 
@@ -75,7 +75,7 @@ macro_rules! streams {
     )*};
 }
 
-// Each message of these streams has its own rule.
+// These roles allow opening the stream. Each message in the stream is then checked against its own rule.
 streams! {
     ExchangeRequest => AnyCredential;
     AttachLeaseRequest => Writer;
@@ -107,7 +107,7 @@ rules! { r:
     ClaimRequest, AwaitClaimRequest => write(&r.namespace, r.context)
         .own(Lease, r.lease_id)
         .audit(format!(" for change source {}", r.changesource_id));
-    // Buildbot's contract lets any master free a change source, or make another master inactive.
+    // No ownership check: Buildbot lets any master free a change source, or make another master inactive.
     SetChangeSourceMasterRequest, ReleaseRequest => write(&r.namespace, r.context)
         .audit(format!(" for change source {}", r.changesource_id));
     SetMasterStateRequest => Rule {
@@ -179,7 +179,7 @@ fn about(name: &str) -> String {
     format!(" for {}", quoted(name))
 }
 
-/// Shortens a caller's text to one line, for a log message or a refusal.
+/// Quotes caller-supplied text for a log line or a refusal. Keeps 100 characters, and redacts secrets.
 pub(crate) fn quoted(text: &str) -> String {
     format!("{:?}", holdfast_proto::secrets::redacted(&format!("{text:.100}")))
 }

@@ -5,8 +5,8 @@
 //! leader and stands for election. A leader that only lost a connection answers the probe. A leader that is partitioned
 //! or whose machine is down does not respond, and the election timeout applies.
 //!
-//! All voters notice the exit at the same time, so they take turns to stand for election. Pre-vote makes a failed
-//! attempt harmless.
+//! All voters notice the exit at the same time. To avoid a split vote, they stand for election one after another.
+//! Thanks to Raft's pre-vote, a failed attempt does not raise the term.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,12 +21,12 @@ use crate::request::leadership::{Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime;
 
-/// How long to wait for the probe of a nearby leader to be refused. If the probe times out, the leader may be alive.
+/// Timeout for probing a nearby leader's address. A timeout does not prove that the leader has exited.
 const ANSWER_MAX: Duration = Duration::from_millis(50);
 /// Maximum extra wait for a distant leader. The wait stays below the one-second connect timeout, so that a timeout is
 /// not mistaken for a refused connection.
 const FAR_MAX: Duration = Duration::from_millis(700);
-/// The delay between the voters' turns. An election within one site takes less time than this.
+/// The delay between one voter's candidacy and the next voter's. An election within one site takes less time.
 const TURN: Duration = Duration::from_millis(20);
 /// How many times a voter stands for election before it falls back to the election timeout.
 const TRIES: u32 = 4;
@@ -53,7 +53,7 @@ impl Failover {
 async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     let mut lead = node.lead.clone();
     let (term, leader) = (led.term, led.voted_for);
-    // Ignore an earlier leader. If its machine died, its streams end long after a new leader was elected.
+    // Ignore a stream from a former leader. If its machine died, the stream ends long after the next election.
     let leads = |lead: &Lead| matches!(lead.leader, Leader::Other(id) if id == leader);
     if lead.borrow().term != term || !leads(&lead.borrow()) {
         return;

@@ -1,4 +1,4 @@
-//! The gate of the peer port. The gate answers calls from the moment the port opens.
+//! The `Gate` holds the state that the peer port needs to answer calls, even before the node has finished starting.
 //!
 //! A node can be called before it belongs to a cluster. Such a node only tells callers its identity, so that a cluster
 //! can verify that it has dialled the node that asked to join. All other calls are refused and recorded, because their
@@ -22,17 +22,17 @@ use crate::runtime::{self, Instant, locked};
 use crate::security::Security;
 use crate::tasks::rejoin;
 
-/// How long a node listens for an existing cluster before it forms a new one. A leader redials a member 100 ms after a
-/// refused connection, so the leader's next connection arrives within 100 ms plus two round trips.
+/// Before forming a new cluster, a node waits this long in case an existing cluster calls it. A leader redials a member
+/// 100 ms after a refused connection, so its call would arrive within 100 ms plus two round trips.
 pub(crate) const LISTEN: Duration = Duration::from_secs(1);
 
-/// The state behind the peer port. Clones share it.
+/// The state that the peer port's handlers use, filled in as the node starts. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Gate(Arc<Inner>, Arc<Security>);
 
 #[derive(Default)]
 struct Inner {
-    /// For a node without a cluster: the incarnation of its data directory and the nonce of its process.
+    /// The node's identity until it has a cluster: the ids of its data directory (incarnation) and process (nonce).
     newcomer: Mutex<(u64, u64)>,
     peers: OnceLock<Peers>,
     node: OnceLock<Arc<Node>>,
@@ -57,7 +57,7 @@ impl Gate {
         *locked(&self.0.newcomer) = (incarnation, nonce);
     }
 
-    /// Makes the node report its cluster and its known peers from now on.
+    /// Records that the node belongs to a cluster. From now on, `Hello` responses name the cluster and known peers.
     pub(crate) fn belongs(&self, peers: Peers) {
         // The peers are set only once, because a process runs only one node.
         let _ = self.0.peers.set(peers);
@@ -68,7 +68,7 @@ impl Gate {
         let _ = self.0.node.set(Arc::clone(node));
     }
 
-    /// Records a connection, whose caller may not have identified itself yet.
+    /// Records that a connection has arrived on the peer port, even if the caller has not identified itself yet.
     pub(crate) fn knock(&self) {
         self.0.was_knocked.store(true, Ordering::Relaxed);
     }
@@ -102,7 +102,7 @@ impl Gate {
         self.0.node.get().ok_or_else(|| Status::unavailable("this node is starting"))
     }
 
-    /// Answers a greeting. The answer gains more detail as the node's startup proceeds.
+    /// Answers a peer's `Hello` call. The further the node's startup has got, the more fields are filled in.
     pub(crate) fn answer(&self, greeting: &peer::HelloRequest) -> peer::HelloResponse {
         if let Some(peers) = self.0.peers.get() {
             let answer = peers.roster().answer(greeting);
@@ -126,7 +126,7 @@ impl Gate {
         response
     }
 
-    /// Records a call to a node that has no cluster yet.
+    /// Remembers `caller` if it addressed this node as a member although this node has no cluster yet.
     pub(crate) fn note(&self, caller: Caller) {
         let takes_us_for_a_member =
             !caller.cluster_id.is_empty() && caller.to.is_none_or(|to| to.0 != 0);

@@ -1,4 +1,4 @@
-//! Repairs damaged bodies with copies from other members. Contains both ends of `Peer.Body`.
+//! Repairs corrupt bodies of stored objects with copies from other members. Both makes and serves `Peer.Body` calls.
 //!
 //! The store reports a damaged body when that body is read. The alarm `copy-damaged` stays raised until every damaged
 //! body is repaired or no longer referenced by a row.
@@ -24,7 +24,7 @@ const FETCH_MAX: Duration = Duration::from_secs(2);
 /// The pause before asking again for bodies that no member has sent.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Starts repairing any damage that the store reports from now on.
+/// Starts a background task that repairs each body that the store reports as damaged.
 pub(crate) fn start(node: &Arc<Node>) {
     let (met, mut damage) = watch::channel(String::new());
     node.store.on_damage(Box::new(move |text| {
@@ -59,7 +59,8 @@ impl Node {
     }
 }
 
-/// Reads a body of a pinned state. If the local copy is damaged, fetches the body from another member. Blocks.
+/// Reads a body, blocking the thread. If the local copy is damaged, fetches the body from another member. The caller
+/// must hold a pin, which keeps the body from being deleted.
 pub(crate) fn body(node: &Arc<Node>, hash: Hash) -> io::Result<Arc<[u8]>> {
     match node.store.body(&hash.0) {
         Err(damage) if damage.kind() == io::ErrorKind::InvalidData => {
@@ -93,7 +94,7 @@ fn help(node: &Node) -> &'static str {
     }
 }
 
-/// The damaged bodies that are still needed.
+/// Returns the hashes of the damaged bodies that the state still refers to.
 fn damaged(node: &Node) -> Vec<Hash> {
     let (state, known) = (node.applied.state(), node.store.damaged().into_iter().map(Hash));
     known.filter(|hash| is_named(node, &state, *hash)).collect()
@@ -130,7 +131,7 @@ async fn mend_all(node: &Node) -> bool {
     is_mended
 }
 
-/// Rewrites a body and reads it back.
+/// Overwrites a damaged body with an intact copy, and reads it back to verify the repair.
 async fn store(node: &Node, hash: Hash, body: Arc<[u8]>) -> io::Result<()> {
     let (done, written) = oneshot::channel();
     // The receiver is gone only when the node stops.

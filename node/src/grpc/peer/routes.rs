@@ -1,4 +1,4 @@
-//! Serves the peer service on a real port, and checks each caller's key first.
+//! Serves the peer service over the network (not in simulation), and checks each caller's TLS key first.
 
 use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Response;

@@ -2,8 +2,8 @@
 //!
 //! Every call except `Hello` is checked first. A call that is meant for another node is refused. A call is also refused
 //! if its sender belongs to another cluster, uses a known id with a different data directory, or runs on a rolled-back
-//! or copied directory. A copy is detected because its nonce differs from the nonce of the process at the member's
-//! registered address.
+//! or copied directory. To detect a copy, this node calls the member's registered address, and compares that process's
+//! nonce (its random id) with the sender's.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -35,12 +35,12 @@ use crate::request::node::Node;
 use crate::runtime::{self, locked};
 use crate::tasks::rejoin;
 
-/// Timeout for the process at a nearby member's address to identify itself.
+/// Timeout for the `Hello` call that checks which process runs at a nearby member's address.
 const HELLO_MAX: Duration = Duration::from_millis(300);
 /// Maximum number of answers that may wait to be sent on a stream of forwarded writes.
 const ANSWERS_AHEAD: usize = 1024;
 
-/// The service for the node behind a gate.
+/// Creates the gRPC server for the peer service. Its handlers reach the node through `gate`.
 pub(crate) fn new(gate: &Gate) -> PeerServer<PeerCalls> {
     let failover = Failover::default();
     PeerServer::new(PeerCalls { gate: gate.clone(), known: Arc::default(), failover })
@@ -48,11 +48,11 @@ pub(crate) fn new(gate: &Gate) -> PeerServer<PeerCalls> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// The handlers of all calls.
+/// Implements the RPCs of the peer service.
 #[derive(Clone)]
 pub(crate) struct PeerCalls {
     gate: Gate,
-    /// For each member, the most recent process start that this node has verified.
+    /// By node id, the member's latest process that `make_sure` has accepted, so that it is not checked again.
     known: Arc<Mutex<BTreeMap<u64, Start>>>,
     failover: Failover,
 }
@@ -93,7 +93,7 @@ impl PeerCalls {
         Ok(node)
     }
 
-    /// Verifies that a member's new process is not a copy running alongside the original. Then records the process.
+    /// Refuses a caller that runs on a copy of a running member's data directory. Caches a passed check in `known`.
     async fn make_sure(&self, peers: &Peers, caller: &Caller) -> Result<(), Unwelcome> {
         let id = caller.node_id;
         if locked(&self.known).get(&id) == Some(&caller.start) {
@@ -264,7 +264,7 @@ impl Peer for PeerCalls {
                 }
                 (Some(Frame::Body(bytes)), Some(_)) => {
                     let mut taking = received.take().expect("matched above");
-                    // Do not use background priority: on a busy machine, each body would wait to be scheduled.
+                    // Store the body at normal priority. On a busy machine, a background thread would delay each body.
                     let taken = runtime::blocking(move || taking.body(&bytes).map(|()| taking));
                     received = Some(taken.await.map_err(failed)?);
                 }
@@ -291,12 +291,11 @@ impl Peer for PeerCalls {
         let (answers, ready) = mpsc::channel(ANSWERS_AHEAD);
         let node = Arc::clone(node);
         runtime::spawn(async move {
-            // The stream ends when the follower closes it, or its connection breaks.
             while let Ok(Some(request)) = requests.message().await {
                 let (node, answers) = (Arc::clone(&node), answers.clone());
                 runtime::spawn(async move {
                     let response = node.take_forwarded(request).await;
-                    // If the follower is gone, it has already told its callers that the outcome is unknown.
+                    // Ignore a failed send. A disconnected follower tells its clients that the outcome is unknown.
                     let _ = answers.send(Ok(response)).await;
                 });
             }

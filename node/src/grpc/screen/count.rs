@@ -34,7 +34,7 @@ pub(super) struct Excess<'a> {
 
 struct Field {
     number: u32,
-    /// `None` for a singular message field.
+    /// The list's item kind and length limit; `None` if the field is a single nested message.
     list: Option<(Items, Limit)>,
     inner: Shape,
 }
@@ -50,13 +50,13 @@ enum Items {
     Fixed(usize),
 }
 
-/// The running count for one field. Borrows from the shape and from the request.
+/// The number of list items seen so far in one field. `'s` borrows from the `Shape`, and `'r` from the request.
 #[derive(Default)]
 struct Tally<'s, 'r> {
     items: u64,
-    /// The first keys of a map. Only enough keys are kept to tell whether the map is too large.
+    /// The distinct keys seen in a map field. No more are added once the map exceeds its limit.
     keys: BTreeSet<&'r [u8]>,
-    /// The counts for the fields of a singular message, summed over all occurrences of the message.
+    /// For a non-repeated nested message: its fields' counts, summed if the message occurs repeatedly on the wire.
     inner: Vec<Tally<'s, 'r>>,
     /// The first overlong list found inside an item.
     nested: Option<Excess<'s>>,
@@ -78,7 +78,7 @@ pub(super) fn types(set: &FileDescriptorSet) -> Types<'_> {
 }
 
 impl Shape {
-    /// The shape of the message type with this full name. The type must not be recursive.
+    /// Finds the list fields of the message type `name`, including nested ones. The type must not be recursive.
     pub(super) fn of(name: &str, types: &Types<'_>) -> Shape {
         let field = |field: &FieldDescriptorProto| {
             let is_message = field.r#type() == Type::Message;
@@ -96,7 +96,7 @@ impl Shape {
         !self.0.is_empty()
     }
 
-    /// Finds a list in this request that is too long. Prefers outer lists to inner lists, and then longer to shorter.
+    /// Finds a list that exceeds its limit. If there are several, reports the outermost, and among those the longest.
     pub(super) fn excess(&self, request: &[u8]) -> Result<Option<Excess<'_>>, DecodeError> {
         self.excess_in(request, request.len())
     }
@@ -170,7 +170,7 @@ impl Items {
 }
 
 impl<'r> Tally<'_, 'r> {
-    /// Counts one occurrence of a list's field.
+    /// Adds the items in one encoded field to the count. A packed field can hold many items.
     fn add(
         &mut self,
         items: Items,
@@ -186,7 +186,7 @@ impl<'r> Tally<'_, 'r> {
             Items::Delimited => 1,
             Items::Varints => value.iter().filter(|byte| **byte < 0x80).count() as u64,
             Items::Fixed(bytes) => (value.len() / bytes) as u64,
-            // The map is refused anyway, so there is no need to compare more keys.
+            // The map is already over its limit, so stop checking for duplicate keys.
             Items::MapEntries if self.items > allowed => 1,
             Items::MapEntries => u64::from(self.keys.insert(key_of(value)?)),
         };

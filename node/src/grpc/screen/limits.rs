@@ -21,8 +21,8 @@ const IDS_PER_LOAD_MAX: u64 = 65_536;
 const FILTERS_MAX: u64 = 64;
 /// A list that is not in [`LIMITS`] may always have this many items.
 const OTHER_ITEMS: u64 = 4096;
-/// If a list has no specific limit, it may have one item per `OTHER_ITEM_BYTES` bytes of the request. A pipeline's list
-/// of calls always passes, because each call is longer than this.
+/// A large request may exceed `OTHER_ITEMS`: a list may have one item per this many bytes of the request. A pipeline's
+/// list of calls always passes, because each encoded call is longer than this.
 const OTHER_ITEM_BYTES: u64 = 24;
 
 /// The lists in `holdfast.v1` that have a specific limit.
@@ -45,20 +45,20 @@ const LIMITS: [(&str, u64, Refuse); 15] = [
 ];
 const METADATA: Refuse = OutOfBounds(Field::MetadataEntries, 0);
 
-/// The limit of one list.
+/// The maximum length of one list field, and the error for exceeding it.
 pub(super) struct Limit {
     /// The name of the list's field.
     pub(super) name: String,
-    /// `None` if the limit depends on the size of the request.
+    /// The maximum number of items; `None` if it depends on the size of the request.
     items_max: Option<u64>,
     refuse: Refuse,
 }
 
-/// How a list that is too long is refused.
+/// Which error the caller gets for a list that is too long.
 #[derive(Clone, Copy)]
 enum Refuse {
     BadRequest,
-    /// The refusal also states the minimum number of items.
+    /// `Refusal::OutOfBounds` for this field. The number is the minimum list length, which the error also states.
     OutOfBounds(Field, u64),
     TooManyKeys,
     Namespaces,

@@ -1,4 +1,4 @@
-//! Passes on each message of a request body, once the message is complete and its lists are counted.
+//! Splits a request body into gRPC messages, and hands each to tonic only after checking its list lengths.
 //!
 //! A message consists of a compression flag, a four-byte length, and the content (gRPC over HTTP/2,
 //! "Length-Prefixed-Message"). Nodes do not accept compression, and tonic refuses a message with that flag.
@@ -16,7 +16,7 @@ const PREFIX_BYTES: usize = 5;
 /// Maximum size of a buffer that a stream reuses, in bytes. Large enough for an upload message.
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
-/// Wraps a body so that it fails at the first refused message.
+/// Wraps a request body so that reading it fails at the first message that exceeds a limit.
 pub(super) fn counted(
     body: Body,
     screen: &'static Screen,
@@ -43,12 +43,12 @@ struct Messages {
     bytes_max: usize,
     /// The unprocessed bytes of the most recent frame.
     arrived: Bytes,
-    /// The first part of a message that spans frames.
+    /// The bytes received so far of a message that spans several HTTP/2 frames.
     begun: BytesMut,
 }
 
 impl Messages {
-    /// The next message, with its prefix. A message that arrives in a single frame is not copied.
+    /// Reads the next message, including its five-byte prefix. A message within a single frame is not copied.
     async fn next(&mut self) -> Result<Option<Bytes>, BoxError> {
         loop {
             if self.begun.is_empty() {
@@ -87,7 +87,7 @@ impl Messages {
         };
         let (length, limit) = (u32::from_be_bytes(length) as usize, self.bytes_max);
         if length > limit {
-            // Use tonic's own status, so that requests with and without lists get the same error.
+            // Match tonic's error text, so that the error is the same whether tonic or this code checks the size.
             return Err(Status::out_of_range(format!(
                 "Error, decoded message length too large: found {length} bytes, the limit is: {limit} bytes"
             )));

@@ -35,13 +35,13 @@ use crate::request::node::Node;
 use crate::runtime;
 use count::{Excess, Shape};
 
-/// Maximum request size of the service `Stm`, in bytes. This size exceeds the transaction limit, so that the refusal of
-/// an oversized transaction can state the transaction's size and the limit.
+/// Maximum request size of the service `Stm`, in bytes. It is above the limit for a transaction, so that an oversized
+/// transaction is still decoded, and gets a refusal that states its size and the limit.
 pub(super) const STM_BYTES_MAX: usize = DECODE_BYTES_MAX;
 /// Maximum request size of the other client services, in bytes. This is gRPC's default.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Maximum size of a request whose lists are counted on a runtime thread, in bytes. Counting such a request takes a few
-/// milliseconds at most. Counting the largest possible request on a runtime thread could delay heartbeats.
+/// Requests up to this many bytes are scanned on an async worker thread, which takes a few milliseconds at most. Larger
+/// requests are scanned on a blocking thread, so that they cannot delay Raft heartbeats.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
 /// The checks for each call on either port, keyed by the call's path.
@@ -73,7 +73,7 @@ pub(super) fn peer_call(request: Request) -> Request {
     screen.counted(request, |excess| Status::invalid_argument(excess.to_string()))
 }
 
-/// Checks a call inside a pipeline.
+/// Checks the caller's role and the list lengths for one call that arrived in a `Pipeline` stream.
 pub(super) async fn piped_call(call: &Call, path: &str, message: &Bytes) -> Result<(), Status> {
     let Some(screen) = SCREENS.get(path) else { return Ok(()) };
     screen.check_role(&call.node, call.caller.as_ref())?;
@@ -82,7 +82,7 @@ pub(super) async fn piped_call(call: &Call, path: &str, message: &Bytes) -> Resu
 
 impl Screen {
     fn check_role(&self, node: &Node, caller: Option<&Arc<Caller>>) -> Result<(), Status> {
-        // Only the calls of a secured node have a caller.
+        // An unsecured node does not authenticate callers, so there is no role to check.
         let (Some((name, needs)), Some(caller)) = (self.role, caller) else { return Ok(()) };
         guard::admit_role(node, name, needs, caller)
     }
@@ -119,7 +119,7 @@ impl Screen {
             // Boxed because this path is rare, and would otherwise enlarge the future of every call.
             Box::pin(runtime::blocking(move || self.shape.excess(&message))).await
         };
-        // The code that tonic uses for a request that it cannot decode.
+        // Use `INTERNAL`, the status code that tonic returns for a request that it cannot decode.
         let excess = found.map_err(|error| Status::internal(error.to_string()))?;
         excess.map_or(Ok(()), |excess| Err(refuse(&excess)))
     }

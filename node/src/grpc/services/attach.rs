@@ -2,15 +2,15 @@
 //!
 //! # Model
 //!
-//! The holder repeatedly reports the latest renewal of its lease on a stream, and the node answers each message. When
-//! the stream breaks or goes silent, the node proposes to shrink the lease to its grace period, citing the last
-//! reported renewal. The state machine refuses if there is a newer renewal, so a holder that has reconnected elsewhere
-//! keeps its lease.
+//! The holder repeatedly sends the number of its lease's latest renewal on a stream, and the node answers each message.
+//! When the stream breaks or goes silent, the node proposes to *shrink* the lease: to cut its remaining time to its
+//! grace period. The state machine refuses if the lease was renewed after the last reported renewal, so a holder that
+//! has reconnected elsewhere keeps its lease.
 //!
 //! # Invariants
 //!
 //! - A lease is shrunk only after its stream has broken, so every answered message was sent before the shrink. The
-//!   holder can therefore measure its remaining time from when it sent an answered message.
+//!   holder can therefore safely count the grace period from when it sent the last message that was answered.
 //! - If the holder or this node ends a stream cleanly, the lease is not shrunk. A node notifies holders before it
 //!   closes its connections.
 //!
@@ -35,11 +35,11 @@ use crate::request::node::Node;
 use crate::request::propose::{NotProposed, WriteFailed};
 use crate::runtime::{self, watch};
 
-/// How long to keep trying to shrink a lease. After this time, the lease will probably expire on its own first.
+/// How long to keep trying to shorten a disconnected holder's lease. After that, it will probably expire anyway.
 const SHRINK_MAX: Duration = Duration::from_secs(10);
 /// Minimum silence after which a stream may be treated as broken, in milliseconds.
 const SILENCE_MS_MIN: u32 = 100;
-/// How long an answer may wait for the holder to read the earlier answers.
+/// Timeout for sending an answer. Sending blocks if the holder has not read the earlier answers.
 const SEND_MAX: Duration = Duration::from_secs(1);
 /// Timeout for the first message of a stream.
 const FIRST_MESSAGE_MAX: Duration = Duration::from_secs(10);
@@ -131,7 +131,7 @@ impl Stream {
         let (node, closing) = (Arc::clone(&self.node), self.closing.clone());
         // End the stream now, in case the holder is still listening.
         drop(self);
-        // If this node is closing its connections, it may have caused the break itself.
+        // Leave the lease alone if this node is closing its connections, since that may be what broke the stream.
         if !*closing.borrow() {
             attached.shrink(&node, &cause).await;
         }

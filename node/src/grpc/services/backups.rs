@@ -26,7 +26,7 @@ pub(super) async fn take_backup(
     call.read(request.read).await?;
     let permit =
         AT_ONCE.try_acquire().map_err(|_| call.node.read_failed(ReadFailed::Overloaded))?;
-    // The pinned state is at least as new as the state that the preceding read confirmed.
+    // The read above caught up with the leader. This state is at least as new; the pin keeps its bodies on disk.
     let (state, pin) = call.node.applied.pinned();
     Ok(feed::stream(call.node, "backup", |feed| async move {
         let _held = (permit, pin);
@@ -51,7 +51,7 @@ pub(super) async fn get_last_backup(
     Ok(v1::GetLastBackupResponse { header: call.header(&state), unix_ms })
 }
 
-/// Returns only after the writing thread has ended, so that the caller's pin outlives the thread.
+/// Streams a backup of `state`. Waits for the thread that writes it, because that thread relies on the caller's pin.
 async fn send(feed: &Feed<v1::TakeBackupResponse>, state: State) -> Result<()> {
     let node = &feed.node;
     let head = Head::of(&node.peers.own().cluster_id, &state, runtime::wall_ms());

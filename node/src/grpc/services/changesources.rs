@@ -11,7 +11,7 @@ pub(super) async fn find_change_source_id(
     request: v1::FindChangeSourceIdRequest,
 ) -> Result<v1::FindChangeSourceIdResponse> {
     let (namespace, name) = (namespace(request.namespace), request.name);
-    // The id of a change source never changes, so any node that knows the id may answer.
+    // The id of a change source never changes, so a locally known id can be returned without asking the leader.
     let here = call.node.applied.state();
     let known = call.node.checked(changesources::find(&here, &namespace, &name))?;
     if let Some(changesource_id) = known {

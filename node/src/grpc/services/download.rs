@@ -1,8 +1,8 @@
 //! Streams stored objects to clients: `Objects.LoadObjects` and `Objects.ListStoredObjects`.
 //!
-//! Both calls read a single state in parts; see [`super::feed`]. Bodies are read from disk one chunk at a time, and the
-//! load's pin keeps them from being deleted. A load that finds a damaged body ends with an error that makes the client
-//! try another node. Later loads of that body fail before their first response.
+//! Each call streams from one snapshot of the state; see [`super::feed`]. Bodies are read from disk one chunk at a
+//! time, while a pin keeps them from being deleted. A load that finds a damaged body ends with an error that makes the
+//! client try another node. Later loads of that body fail before their first response.
 
 use std::io;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use crate::monitoring::alarm;
 use crate::request::node::Node;
 use crate::runtime;
 
-/// Maximum concurrent body reads across all loads. Each read may need a file descriptor, and more reads would not be
-/// faster. The descriptors come from the node's reserve (see `serve::accept`).
+/// Maximum concurrent body reads across all loads. More would not be faster. Each read may use one of the file
+/// descriptors that the node holds back from connections (see `serve::accept`).
 const READS_MAX: usize = 64;
 static READS: Semaphore = Semaphore::const_new(READS_MAX);
 
@@ -33,7 +33,7 @@ pub(super) async fn load_objects(
     request: v1::LoadObjectsRequest,
 ) -> Result<LoadObjectsStream> {
     call.read(request.read).await?;
-    // The pinned state is at least as new as the state that the preceding read confirmed.
+    // The read above caught up with the leader. This state is at least as new; the pin keeps its bodies on disk.
     let (state, pin) = call.node.applied.pinned();
     Ok(feed::stream(call.node, "load", |feed| async move {
         let _pin = pin;
@@ -49,7 +49,7 @@ pub(super) async fn list_stored_objects(
     Ok(feed::stream(call.node, "listing", |feed| list(feed, state, request)))
 }
 
-/// Streams objects as they are in this state. The caller has pinned their bodies.
+/// Streams the requested objects from `state`. The caller must hold a pin, so that their bodies stay on disk.
 async fn load(
     feed: Feed<v1::LoadObjectsResponse>,
     state: State,
@@ -115,7 +115,7 @@ async fn list(
     let filter = Filter { class_name, metadata: request.metadata.into_iter().collect() };
     let search = Arc::new((state, namespace(request.namespace), filter));
     while let Some(after) = next {
-        // A page may take long, because the search also reads the objects that the filter rejects.
+        // Use a blocking thread, because filling one page may mean scanning many objects that the filter rejects.
         let search = Arc::clone(&search);
         let page = runtime::blocking(move || {
             let (state, namespace, filter) = &*search;

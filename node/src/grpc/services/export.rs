@@ -1,6 +1,6 @@
 //! Moves rows from one cluster to another: `State.Export` and `State.Import`.
 //!
-//! An export reads one state page by page; see [`super::feed`].
+//! An export streams one snapshot of the state, page by page; see [`super::feed`].
 
 use holdfast_machine::import::{self, Row};
 use holdfast_machine::{State, changesources, masters, values};
@@ -79,7 +79,7 @@ fn to_wire(row: Row) -> v1::Row {
     v1::Row { row: Some(row) }
 }
 
-/// Returns `None` for an empty row.
+/// Converts a protobuf row to the state machine's type. Returns `None` if the message's `oneof` is not set.
 fn from_wire(row: v1::Row) -> Option<Row> {
     use v1::row::Row as Wire;
     Some(match row.row? {

@@ -1,9 +1,9 @@
 //! Response streams that a task produces: exports, listings, loads, backups and watches.
 //!
-//! The task hands the connection one response at a time. If the reader leaves a response unread for too long, the task
-//! gives up, so that no reader can keep an old state in memory. The reader gets the final status after the responses in
-//! flight. The HTTP/2 windows and the buffers of both ends hold at most a few MiB of responses. If a whole stream fits
-//! into these buffers, a slow reader is never cut off.
+//! The task hands the connection one response at a time. If the client leaves a response unread for too long, the task
+//! ends the stream, so that no client can keep an old snapshot in memory. The client then gets the responses already
+//! sent, followed by the error. The HTTP/2 windows and the buffers of both ends hold at most a few MiB of responses. If
+//! a whole stream fits into these buffers, a slow client is never cut off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +22,13 @@ const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// Target size of a response in bytes, large enough to use frames efficiently.
 const RESPONSE_BYTES: usize = 256 << 10;
 
-/// The responses of one stream.
+/// The receiving end of a response stream, which a service returns to tonic.
 pub(super) type Responses<T> = ReceiverStream<Result<T>>;
 
 /// The sending end of a stream.
 pub(super) struct Feed<T> {
     pub(super) node: Arc<Node>,
-    /// What the stream is called in the error status that a slow reader gets.
+    /// The kind of stream, such as "backup". It appears in the error for a client that reads too slowly.
     what: &'static str,
     responses: mpsc::Sender<Result<T>>,
 }
@@ -45,13 +45,13 @@ pub(super) struct Batches<'a, T, I> {
 /// Builds a response from a header, the items, and a flag that marks the last response.
 type Pack<T, I> = fn(Header, Vec<I>, bool) -> T;
 
-/// Spawns a task in which `run` feeds a stream. An error of `run` becomes the final status.
+/// Spawns `run` to produce a stream's responses. If `run` fails, the stream ends with that error.
 pub(super) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 'static>(
     node: Arc<Node>,
     what: &'static str,
     run: impl FnOnce(Feed<T>) -> F,
 ) -> Responses<T> {
-    // The second slot is kept free for the final status.
+    // The channel holds one response, and always has room left for the error that ends the stream.
     let (responses, taken) = mpsc::channel(2);
     let fed = run(Feed { node, what, responses: responses.clone() });
     runtime::spawn(async move {
@@ -69,7 +69,7 @@ impl<T> Feed<T> {
         self.send_or(response, || self.node.cut_off(self.what)).await
     }
 
-    /// Like `send`, but `slow` supplies the status for a slow reader.
+    /// Like `send`, but returns the error from `slow` if the client does not read in time.
     pub(super) async fn send_or(&self, response: T, slow: impl FnOnce() -> Status) -> Result<()> {
         let slots =
             runtime::until(runtime::now() + UNREAD_MAX, self.responses.reserve_many(2)).await;
@@ -78,7 +78,7 @@ impl<T> Feed<T> {
         Ok(())
     }
 
-    /// Returns when the reader has gone.
+    /// Waits until the client has cancelled the call or disconnected.
     pub(super) async fn closed(&self) -> Status {
         self.responses.closed().await;
         reader_gone()
@@ -96,7 +96,7 @@ impl<T, I: prost::Message> Batches<'_, T, I> {
         self.add_counted(item.encoded_len(), item).await
     }
 
-    /// Adds an item, and adds `bytes` to the size of the current response.
+    /// Adds an item of size `bytes` to the current response, and sends the response once it is full.
     pub(super) async fn add_counted(&mut self, bytes: usize, item: I) -> Result<()> {
         self.items.push(item);
         self.bytes += bytes;

@@ -1,8 +1,8 @@
 //! `Cluster.Join`: adds a new node, or updates a member's address.
 //!
-//! In a secured cluster, the TLS handshake proves the new node's key. The node that receives the call redeems the
-//! invitation for that key, and passes the key to the leader. The leader itself checks the secret of a seed. The
-//! response metadata tells the new node which keys to trust.
+//! In a secured cluster, the TLS handshake proves that the new node owns its key. The node that receives the call
+//! redeems the invitation for that key, and passes the key to the leader. If the new node presents a seed file's secret
+//! instead, the leader checks it. The response metadata tells the new node which keys to trust.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::tasks::members::Joiner;
 
 /// Metadata in which a forwarded call carries the joining node's key. Accepted only from a member.
 const KEY: &str = "holdfast-key";
-/// Request metadata: the joining node listens on a non-loopback address, so it will not start in a loopback cluster.
+/// Request metadata, set if the joining node listens beyond loopback. It cannot run in a loopback-only cluster.
 pub(crate) const EXPOSED: &str = "holdfast-exposed";
 /// Response metadata that holds the leader's [`Network`]. Older releases do not send it.
 const NETWORK: &str = "holdfast-network";
@@ -83,7 +83,7 @@ pub(super) async fn join(
     Ok(response)
 }
 
-/// Refuses a node that joins with the seed under a listed host name, but is unreachable at that name.
+/// Refuses a node that claims one of the host names that the seed admits, but cannot be reached at that name.
 async fn check_name(call: &Call, secret: Option<trust::SecretHash>, joiner: &Member) -> Result<()> {
     let seed = call.node.checked(trust::seed(&call.node.applied.state()))?;
     let name = &joiner.client_endpoint;
@@ -116,7 +116,7 @@ async fn redeem(call: &Call, hash: trust::SecretHash, key: &str) -> Result<()> {
     if call.node.checked(trust::seed(&state))?.hash == Some(hash) {
         return Ok(());
     }
-    // Avoid a log entry for a join line that is known to be used up.
+    // Check the invitation locally first, so that an unusable one is refused without a write to the Raft log.
     if let Some(invitation) = call.node.checked(trust::invitation(&state, &hash))? {
         invitation
             .admits(key, state.header().clock_ms)

@@ -86,7 +86,7 @@ pub(super) async fn list_locks(
     Ok(v1::ListLocksResponse { header: call.header(&state), locks, more })
 }
 
-/// The command for a request, in the newest form that all nodes can read.
+/// Builds the command for an `Acquire` request, in the newest form that the cluster's feature level allows.
 fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Command> {
     let want = want(&mut request).map_err(|message| node.bad_request(message))?;
     let v1::AcquireRequest { name, lease_id: lease, first_lease_id: first_lease, .. } = request;
@@ -112,7 +112,7 @@ fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Comma
 fn want(request: &mut v1::AcquireRequest) -> Result<Want, String> {
     let names = std::mem::take(&mut request.slot_names);
     match (request.capacity, request.slots, names.len()) {
-        // Clients send 0 slots along with a capacity, so that releases without capacities refuse the request.
+        // Clients send `slots: 0` with a capacity, so that an old node refuses instead of ignoring the capacity.
         (Some(capacity), None | Some(0), 0) => {
             Ok(Want::Units { capacity, weight: request.weight.unwrap_or(1) })
         }
@@ -198,7 +198,7 @@ mod tests {
         }
     }
 
-    /// The state machine ends a page after the lock that brings the page's size to `PAGE_BYTES_MAX` or more.
+    /// A page of locks can exceed `PAGE_BYTES_MAX` by one lock. Even then it must fit into one gRPC message.
     // L5
     #[test]
     fn a_page_that_ends_with_the_largest_lock_fits_into_a_message() {

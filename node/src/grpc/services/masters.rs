@@ -7,7 +7,7 @@ pub(super) use super::attach::{AttachLeaseStream, attach_lease};
 use crate::grpc::call::{Call, Result, namespace};
 use crate::grpc::connector::unexpected;
 
-/// The length of an instance secret in bytes: long enough not to be guessed, short enough to store.
+/// Allowed lengths in bytes of the secret that identifies a master's instance: unguessable, but cheap to store.
 const INSTANCE_BYTES: std::ops::RangeInclusive<usize> = 16..=64;
 
 pub(super) async fn find_master_id(
@@ -15,7 +15,7 @@ pub(super) async fn find_master_id(
     request: v1::FindMasterIdRequest,
 ) -> Result<v1::FindMasterIdResponse> {
     let (namespace, name) = (namespace(request.namespace), request.name);
-    // The id of a master never changes, so any node that knows the id may answer.
+    // The id of a master never changes, so a locally known id can be returned without asking the leader.
     let here = call.node.applied.state();
     if let Some(master_id) = call.node.checked(masters::find(&here, &namespace, &name))? {
         return Ok(v1::FindMasterIdResponse { header: call.header(&here), master_id });

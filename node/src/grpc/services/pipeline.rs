@@ -2,8 +2,8 @@
 //!
 //! # Model
 //!
-//! The response stream drives all the work. When the connection can take a message, the stream reads calls, runs them,
-//! and batches the answers that are ready.
+//! All work happens while the response stream is polled. When the connection is ready to send, the stream reads calls,
+//! runs them, and batches the answers that are ready.
 //!
 //! # Invariants
 //!
@@ -29,7 +29,7 @@ use crate::grpc::screen;
 
 /// Maximum number of concurrent calls per stream. Equal to the limit per connection.
 const CALLS_MAX: usize = 256;
-/// A message takes no more answers once it reaches this size, in bytes. The last answer may exceed the size.
+/// Answers are batched into one message until it reaches this many bytes. The last answer may take it past that size.
 const ANSWERS_BYTES: usize = 64 << 10;
 
 pub(super) type ExchangeStream = BoxStream<'static, Result<v1::ExchangeResponse>>;
@@ -56,7 +56,7 @@ pub(super) async fn exchange(
 
 /// The state of one pipeline stream.
 struct Exchange {
-    /// The call that opened the stream. Every call on the stream runs with the opener's identity.
+    /// The call that opened the stream. Every call on the stream is authorized with that call's credential.
     opener: Call,
     requests: Streaming<v1::ExchangeRequest>,
     /// Calls that were read but not started.
@@ -64,7 +64,7 @@ struct Exchange {
     running: FuturesUnordered<BoxFuture<'static, v1::PipedAnswer>>,
     /// Whether more calls may arrive.
     is_open: bool,
-    /// Why the last message was refused.
+    /// The error from reading the last message. The stream ends with it once all earlier calls are answered.
     refusal: Option<Status>,
     /// Resolves when the node closes its connections. Only polled while the stream is open.
     closing: BoxFuture<'static, ()>,
@@ -85,7 +85,7 @@ impl Exchange {
                     Ok(Some(message)) => self.waiting.extend(message.calls),
                     // A client that has only closed its side still gets the answers of running calls.
                     Ok(None) => self.is_open = false,
-                    // End without an error, because the calls in an oversized message may succeed when resent.
+                    // The message is too large. End without an error, because its calls may succeed when resent.
                     Err(status) if status.code() == Code::OutOfRange => self.is_open = false,
                     Err(status) => (self.is_open, self.refusal) = (false, Some(status)),
                 },
@@ -106,7 +106,7 @@ impl Exchange {
         }
     }
 
-    /// Batches this answer with any others that are ready.
+    /// Collects `first` and any other answers that are ready, up to about `ANSWERS_BYTES`.
     fn pack(&mut self, first: v1::PipedAnswer) -> Vec<v1::PipedAnswer> {
         let mut bytes = first.message.len();
         let mut answers = vec![first];

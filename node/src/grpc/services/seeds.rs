@@ -1,4 +1,4 @@
-//! The service `Seeds` on a running member. See `waiting` for the same service on an empty node.
+//! The service `Seeds` on a cluster member. `waiting` implements it for a node that has no cluster yet.
 
 use holdfast_machine::trust::{self, Command};
 use holdfast_proto::v1;

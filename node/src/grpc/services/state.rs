@@ -22,7 +22,7 @@ pub(super) async fn get_object_id(
     let (node, namespace) = (&call.node, namespace(request.namespace));
     let find =
         |state: &State| node.checked(values::object_id(state, &namespace, &name, &class_name));
-    // The id of an object never changes, so any node that knows the id may answer.
+    // The id of an object never changes, so a locally known id can be returned without asking the leader.
     let here = node.applied.state();
     if let Some(object_id) = find(&here)? {
         return Ok(v1::GetObjectIdResponse { header: call.header(&here), object_id });
@@ -220,14 +220,14 @@ fn write(
     call.write_fenced(context, fence, fenced::Write::State(command))
 }
 
-/// The claim that a write depends on. [`Call::write_fenced`] handles the fence of a lock.
+/// Converts a fence that refers to a change source. Returns `None` for a lock's fence; see [`Call::write_fenced`].
 fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
     fence
         .filter(|fence| fence.lock.is_empty())
         .map(|fence| Fence { changesource: fence.changesource_id, token: fence.token })
 }
 
-/// Returns the competing value that was written instead of the caller's value, and whether the key still has a value.
+/// After another write has won a race for `key`, returns the winner's value and whether the key still exists.
 ///
 /// If the competing value did not fit in the reply, the key is read again. That read may return an even newer value,
 /// written after the caller's attempt.
@@ -240,7 +240,7 @@ async fn winning_value(call: &Call, key: Key, in_reply: Option<Bytes>) -> Result
     Ok(found.map_or((Vec::new(), false), |found| (found.value.to_vec(), true)))
 }
 
-/// The outcome for a caller that wants to create a value.
+/// Converts the reply to a request for the right to create a value into its protobuf form.
 async fn creation(
     call: &Call,
     key: Key,
@@ -274,12 +274,12 @@ fn item(listed: &values::Listed<'_>) -> v1::StateItem {
     }
 }
 
-/// The page limit for the state machine. 0 selects the maximum, and a limit above the maximum is capped.
+/// Converts a request's page size to `usize`. The state machine treats 0 and too large a size as the maximum.
 fn page_limit(limit: u32) -> usize {
     usize::try_from(limit).unwrap_or(limits::PAGE_MAX)
 }
 
-/// Truncates a caller's text for a refusal. Valid names are short enough to stay whole.
+/// Truncates caller-supplied text before it is quoted in an error. Valid names are short enough to stay whole.
 fn echo(text: &str) -> &str {
     &text[..text.floor_char_boundary(limits::NAME_BYTES_MAX)]
 }

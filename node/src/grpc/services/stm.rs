@@ -105,11 +105,11 @@ async fn at_least(call: &Call, revision: u64) -> Result<State> {
     if here.header().revision >= revision {
         return Ok(here);
     }
-    // The leader has decided the outcome, but this node has not applied the entry yet.
+    // This node has not applied `revision` yet, so catch up with the leader.
     call.read(None).await
 }
 
-/// Reads the variables whose comparisons failed from the given state.
+/// Reads the current values of the variables that caused a conflict, to include them in the response.
 fn conflicting<'a>(
     call: &Call,
     state: &State,
@@ -149,7 +149,7 @@ fn codec_to_wire(codec: Codec) -> v1::Codec {
     }
 }
 
-/// Returns `None` if the codec is unset or unknown to this release.
+/// Converts a protobuf codec number. Returns `None` if the codec is unset or unknown to this release.
 fn codec_from_wire(codec: i32) -> Option<Codec> {
     match v1::Codec::try_from(codec).ok()? {
         v1::Codec::Unspecified => None,

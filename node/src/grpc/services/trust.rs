@@ -160,8 +160,8 @@ pub(super) async fn renew_trust(
     Ok(v1::RenewTrustResponse { header: call.change_trust(command).await? })
 }
 
-/// Refuses a call that passed the access check only because this node was not secured at the time. The cluster may be
-/// secured by now.
+/// Refuses a call that has no authenticated caller. Such a call arrived while this node was unsecured, so it skipped
+/// the access check, but the cluster may have been secured since.
 pub(super) fn check_secured(call: &Call) -> Result<()> {
     if call.caller.is_some() { Ok(()) } else { Err(call.node.denied(&Denial::NotSecured)) }
 }
@@ -191,8 +191,8 @@ fn named<'a>(call: &Call, tokens: &'a Tokens, name: &str) -> Result<&'a Credenti
     })
 }
 
-/// Refuses a rotation unless every member is known to support it. A release that is too old to send reports would
-/// mistake a newer token for a monitor's token, and would accept a retired token.
+/// Refuses a token rotation unless every member supports it, which a member shows by answering with a health report.
+/// Older releases would give the new token only the monitor role, and would still accept the retired token.
 async fn check_all_rotate(call: &Call) -> Result<()> {
     let (peers, deadline) = (&call.node.peers, call.deadline());
     for id in peers.roster().others() {
@@ -210,7 +210,7 @@ async fn check_all_rotate(call: &Call) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a CA that nodes cannot use to issue certificates. Such a CA would lock out every client.
+/// Validates a CA by issuing a test certificate. A CA that cannot issue certificates would lock out every client.
 fn authority(call: &Call, authority: Option<v1::Authority>) -> Result<Authority> {
     let v1::Authority { certificate, key } = authority.unwrap_or_default();
     let authority = Authority { certificate, key };

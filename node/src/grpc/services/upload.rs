@@ -1,4 +1,4 @@
-//! `Objects.Upload`: stages objects over one stream.
+//! `Objects.Upload`: receives objects on one stream. They are *staged*: stored, but invisible until the commit.
 //!
 //! Messages are proposed as they arrive, several at a time, and answered in order once they are durable. The bytes in
 //! flight are limited, and the connection is not read while the limit is reached. A message with objects waits for all
@@ -57,7 +57,7 @@ async fn stage_all(
 ) -> Result<()> {
     let mut in_flight = FuturesOrdered::new();
     let (mut bytes, mut has_ended) = (0, false);
-    // Holds a message with objects until all earlier messages have finished.
+    // A message with objects waits here until all earlier messages are applied, as it may refer to their chunks.
     let mut held: Option<Message> = None;
     loop {
         if in_flight.is_empty() {

@@ -1,7 +1,7 @@
 //! The service `Watch`.
 //!
-//! Each stream has a task that reads from a [`Watch`] and sends through a [`Feed`]. A reader that stops reading
-//! therefore costs the node one response and a stream's window, and only for a bounded time.
+//! Each stream has a task that reads from a [`Watch`] and sends through a [`Feed`]. If a client stops reading, the node
+//! buffers only one response plus the stream's HTTP/2 window, and ends the stream after a timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::request::watch::{Step, Watch};
 use crate::runtime;
 use crate::tasks::readiness::NotReady;
 
-/// Default idle time after which a stream reports its progress.
+/// By default, a watch that has had no events for this long sends an empty response with the current revision.
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
 /// Minimum idle time before a progress report, in milliseconds.
 const PROGRESS_MS_MIN: u32 = 100;
@@ -49,7 +49,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
         0 => call.read(None).await?.header().revision,
         from => from - 1,
     };
-    // Checked before the first response, so that the client learns at once that it must ask another node.
+    // Fail before the first response if this node's history lacks the start revision, so the client tries another.
     let kept = node.applied.history().behind(cursor, 0);
     kept.map_err(|oldest| node.watch_ended(WatchEnded::Compacted { oldest }))?;
     Ok(feed::stream(call.node, "watch", |feed| async move {
@@ -58,7 +58,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
     }))
 }
 
-/// The task of one stream.
+/// The state of the task that serves one watch stream.
 struct Watcher {
     feed: Feed<v1::WatchResponse>,
     progress: Duration,
@@ -69,7 +69,7 @@ struct Watcher {
 impl Watcher {
     /// Runs until the stream ends, and returns why.
     async fn run(mut self, mut watch: Watch) -> Result<()> {
-        // The first response has no events, and says where the stream begins.
+        // The first response has no events. It tells the client the revision at which the watch starts.
         let (mut sent, mut events) = (watch.cursor(), Vec::new());
         loop {
             let (node, through) = (&self.feed.node, watch.cursor());
@@ -81,7 +81,7 @@ impl Watcher {
         }
     }
 
-    /// The next events that pass the filters. Returns no events when a progress report is due.
+    /// Waits for events that match the filters. Returns an empty list when it is time to report progress instead.
     async fn gather(&mut self, watch: &mut Watch) -> Result<Vec<v1::WatchEvent>> {
         let begin = runtime::now();
         let ended = loop {
@@ -114,7 +114,7 @@ impl Watcher {
         Err(self.feed.node.watch_ended(ended))
     }
 
-    /// Whether other nodes may have changes that this node will not get soon. Contact with the leader is not enough. A
+    /// Whether this node has lacked a leader, or lagged behind it, for too long to serve watches. Lag counts because a
     /// node with a hung disk still hears from the leader, but would never tell a waiting client about a grant.
     fn is_out_of_touch(&mut self) -> bool {
         let lags = matches!(
@@ -127,7 +127,7 @@ impl Watcher {
     }
 }
 
-/// The filters of a request.
+/// Converts a request's protobuf filters. An empty list selects all events of the namespace except lock events.
 fn filters(namespace: &Arc<str>, filters: Vec<v1::WatchFilter>) -> Result<Vec<Filter>, String> {
     use v1::watch_filter::What;
     if filters.is_empty() {

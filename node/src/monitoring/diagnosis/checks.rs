@@ -9,7 +9,7 @@ use super::Level::{Note, Problem, Warning};
 use super::{Backup, Cluster, Finding, Level, Member, State, remedies, round_trip};
 use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
 
-/// Up to this round-trip time, even the shortest allowed lease is long enough.
+/// Up to this round-trip time between nodes, even the shortest allowed lease TTL works.
 const NEAR_MAX: Duration = Duration::from_millis(50);
 /// The longest supported round trip (300 ms), plus a tenth for processing on the nodes.
 const FAR_MAX: Duration = Duration::from_millis(330);
@@ -18,12 +18,12 @@ const FAR_MAX: Duration = Duration::from_millis(330);
 const LEASE_TRIPS: u32 = 10;
 const FAIL_OVER_TRIPS: u32 = 30;
 const FAIL_OVER_FIXED: Duration = Duration::from_millis(1500);
-/// If the mean sync time exceeds this limit, some syncs take as long as the default election timeout.
+/// Maximum mean time of a disk sync. Above it, the slowest syncs take as long as the default election timeout.
 const SYNC_MAX: Duration = Duration::from_millis(50);
 /// Maximum age of the last backup. Allows for a daily backup that takes two hours.
 const BACKUP_AGE_MAX: Duration = Duration::from_secs(26 * 3600);
 
-/// The findings that accompany the verdict, worst first.
+/// Runs all checks on the cluster, and returns their findings, most severe first.
 pub fn findings(cluster: &Cluster, last_backup: Backup, network: Security) -> Vec<Finding> {
     let mut found: Vec<_> = cluster.nodes.iter().filter_map(|node| member(cluster, node)).collect();
     found.extend(cluster.alarms.iter().map(|(node, text)| alarm(*node, text)));
@@ -54,7 +54,7 @@ fn finding(
 fn member(cluster: &Cluster, node: &Member) -> Option<Finding> {
     let help = match node.state {
         State::Sound => return None,
-        // Without a quorum no node is ready.
+        // Without a quorum no node is ready, so do not report each node separately.
         State::NotReady if cluster.leader.is_none() => return None,
         State::NotReady => remedies::not_ready(node),
         State::Silent if node.answers_caller => remedies::link(node),
@@ -68,7 +68,7 @@ fn alarm(node: u64, text: &str) -> Finding {
     finding(Problem, "alarm", format!("alarm {name}: {text}"), remedies::alarm(&name, text))
 }
 
-/// Failing links that are not explained by a silent member.
+/// Reports failing connections between nodes, except those to or from a node that does not answer at all.
 fn links(cluster: &Cluster) -> impl Iterator<Item = Finding> {
     let answers = |id| cluster.node(id).filter(|node| node.state != State::Silent);
     cluster.links().filter(|(_, link)| link.failing).filter_map(move |(from, link)| {
@@ -102,7 +102,7 @@ fn distance(cluster: &Cluster) -> Option<Finding> {
     (longest > NEAR_MAX).then(|| finding(Note, "distance", what, help))
 }
 
-/// Reports a leader whose round trip to a majority is much longer than another voter's would be.
+/// Reports a badly placed leader: another voter could reach a majority in a much shorter round-trip time.
 fn far_leader(cluster: &Cluster) -> Option<Finding> {
     let can_vote = |id| cluster.node(id).is_some_and(|n| n.voter && n.state == State::Sound);
     let to_majority = |id: u64| {
@@ -202,7 +202,7 @@ fn security(security: Security) -> Option<Finding> {
         .then(|| finding(Warning, "security", what, "see holdfast help trust secure"))
 }
 
-/// Members that are working but send no report.
+/// Reports the members that could not be checked, because they work but send no health report.
 fn unchecked(cluster: &Cluster) -> Option<Finding> {
     let nodes = cluster.nodes.iter().filter(|n| n.state == State::Sound && n.report.is_none());
     let names: Vec<String> = nodes.map(|node| node.name.clone()).collect();

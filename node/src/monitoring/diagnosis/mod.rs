@@ -15,14 +15,14 @@ use super::words::node_name;
 pub use checks::findings;
 pub use verdict::Outage;
 
-/// A verdict and the facts that it is based on.
+/// The overall health of a cluster (the verdict), and the facts that it is based on.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     /// The overall health.
     pub verdict: Verdict,
     /// The node that computed the verdict; `None` if no node could.
     pub judge: Option<u64>,
-    /// The leader, if writes work.
+    /// The leader's id; `None` if the cluster cannot commit writes.
     pub leader: Option<u64>,
     /// Number of voters that can fail now without stopping writes.
     pub can_lose: usize,
@@ -47,15 +47,15 @@ pub struct Member {
     pub voter: bool,
     /// The member's state as seen by the cluster.
     pub state: State,
-    /// Whether the member answered the program that displays the verdict.
+    /// Whether the member answered the program that shows this diagnosis, such as `holdfast status`.
     pub answers_caller: bool,
     /// Why the member is in this state.
     pub problem: Option<String>,
-    /// How long the member has been silent, if known.
+    /// How long the member has not answered, if known.
     pub silent: Option<Duration>,
     /// The member's release version, if known.
     pub version: Option<String>,
-    /// The member's latest report.
+    /// The latest health report that the member sent about itself.
     pub report: Option<NodeReport>,
 }
 
@@ -66,15 +66,15 @@ pub enum State {
     Sound,
     /// The member answers, but cannot serve linearizable calls.
     NotReady,
-    /// The member does not answer the observer. The observer is the leader if there is one, otherwise the node that
-    /// computes the verdict, and otherwise the caller.
+    /// The member does not answer the leader. Without a leader, it does not answer the node that computed the verdict
+    /// or, if no node did, the program that asked.
     Silent,
 }
 
 /// What is known about the last backup.
 #[derive(Debug, Clone, Copy)]
 pub enum Backup {
-    /// No node reported the last backup in time.
+    /// No node answered the query for the last backup before the timeout.
     Unknown,
     /// No backup has been taken.
     Never,
@@ -98,16 +98,16 @@ pub enum Level {
 pub struct Finding {
     /// The severity.
     pub level: Level,
-    /// A stable name for scripts.
+    /// The name of the check that produced the finding. It is stable, so that scripts can match on it.
     pub check: &'static str,
     /// What was found.
     pub what: String,
-    /// The remedy.
+    /// What the operator can do about it.
     pub help: String,
 }
 
 impl Cluster {
-    /// The cluster as seen by the node `judge` alone.
+    /// Builds a `Cluster` using only the `health` that the node with the id `judge` has computed.
     pub(crate) fn judged(
         judge: u64,
         health: &ClusterHealth,
@@ -148,7 +148,7 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.voter)
     }
 
-    /// All reported links, each with the id of the calling node.
+    /// The connections between nodes in all health reports, each with the id of the node that makes the calls.
     pub(crate) fn links(&self) -> impl Iterator<Item = (u64, &Link)> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         reports.flat_map(|report| report.links.iter().map(|link| (report.node_id, link)))

@@ -12,11 +12,11 @@ const CANNOT_WRITE: &str = "the cluster cannot commit writes";
 /// Why a cluster has no quorum.
 #[derive(Debug)]
 pub struct Outage {
-    /// What fails.
+    /// A short description of the outage.
     pub what: &'static str,
     /// Which voters answer, and which do not.
     pub cause: String,
-    /// The remedy.
+    /// What the operator can do to restore the quorum.
     pub help: String,
 }
 
@@ -48,7 +48,7 @@ impl Cluster {
         troubles.join(", ")
     }
 
-    /// What is wrong with a member that is not sound, and which node reports it.
+    /// Describes what is wrong with an unreachable or unready member, and which node has observed it.
     pub fn trouble(&self, node: &Member) -> String {
         let name = &node.name;
         let what = match (node.state, self.judge, self.leader) {
@@ -68,8 +68,8 @@ impl Cluster {
 
     /// Why there is no quorum; `None` if no voter is known.
     ///
-    /// `doubt` explains why the missing voters may have a quorum that the caller cannot see. If `doubt` is set, the
-    /// help does not mention lost disks, because that hint would lead the user to `recover`.
+    /// Set `doubt` to an explanation if the unreachable voters may still have a quorum among themselves. The help then
+    /// omits the advice for lost disks, which would lead the user to run `recover`.
     pub fn outage(&self, doubt: Option<String>) -> Option<Outage> {
         self.moved().or_else(|| (self.voters().count() > 0).then(|| self.no_quorum(doubt)))
     }

@@ -1,4 +1,4 @@
-//! Merges lists of events: finds the records of the same event, picks the best one, and decides which events to keep.
+//! Merges the event lists of nodes. If several nodes recorded the same event, `rank` decides which record is kept.
 //!
 //! Invariant: a record is only replaced by a better record, and only dropped in favour of newer records. So the lists
 //! converge as nodes exchange them.
@@ -13,7 +13,7 @@ use prost::Message as _;
 /// events take about 330 KB.
 pub(super) const KEPT_MAX: usize = 20;
 
-/// The category of an event. Events of one kind never evict events of another kind.
+/// The category of an event. Each kind has its own limit, so frequent kinds cannot push out rare ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Election,
@@ -44,7 +44,7 @@ pub(super) fn merged(known: &[Event], offered: Vec<Event>) -> Vec<Event> {
     trimmed(all)
 }
 
-/// For a presence event, returns the node and whether it is silent.
+/// Returns the node's id and `true` for a `Silent` event, the id and `false` for `Back`, and otherwise `None`.
 pub(super) fn presence(event: &Event) -> Option<(u64, bool)> {
     match event.what.as_ref()? {
         What::Silent(presence) => Some((presence.node_id, true)),
@@ -70,7 +70,7 @@ pub(super) fn kind(event: &Event) -> Option<Kind> {
 pub(super) fn is_same(one: &Event, other: &Event) -> bool {
     let is_same = match (&one.what, &other.what) {
         (Some(What::Election(a)), Some(What::Election(b))) => a.term == b.term,
-        // A node that started during a failover knows only part of the failover.
+        // Overlapping revisions count as a match, because a node that started during a failover saw only part of it.
         (Some(What::FailOver(a)), Some(What::FailOver(b))) => {
             (&a.from, a.planned) == (&b.from, b.planned)
                 && a.first_revision <= b.last_revision
@@ -80,7 +80,7 @@ pub(super) fn is_same(one: &Event, other: &Event) -> bool {
             (&a.from, &a.by, a.builds, a.recorded_unix_ms)
                 == (&b.from, &b.by, b.builds, b.recorded_unix_ms)
         }
-        // Node ids are never reused.
+        // Node ids are never reused, so two joins (or removals) of the same id are the same event.
         (Some(What::Joined(a)), Some(What::Joined(b)))
         | (Some(What::Left(a)), Some(What::Left(b))) => a == b,
         _ => one == other,
@@ -88,7 +88,7 @@ pub(super) fn is_same(one: &Event, other: &Event) -> bool {
     is_same && one.namespace == other.namespace
 }
 
-/// Orders the records of one event, the best first.
+/// Returns a sort key for choosing among several nodes' records of one event. The lowest key wins.
 fn rank(event: &Event) -> [u64; 3] {
     let [first, second] = match &event.what {
         Some(What::Election(election)) => {

@@ -1,7 +1,7 @@
-//! Detects failovers of masters in the changes of an entry.
+//! Detects from a log entry's changes that one master has taken over another master's change sources.
 //!
-//! The step that frees change sources also writes the old master's row. The step that grants a change source also
-//! writes the new master's row. All times come from the entries, so every node and every replay finds the same events.
+//! Freeing or granting a change source writes the master's row at the same revision, which identifies the old or new
+//! owner. All times come from the log entries, so every node and every replay finds the same events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use holdfast_proto::peer::{Event, FailOver, TakeOver};
 use super::list::{self, KEPT_MAX};
 use crate::monitoring::plugin::{MASTER_CLASS, MasterReport, STATUS_KEY};
 
-/// Grants of the sources that one master lost form a single event if they are at most this many milliseconds apart.
+/// Reassignments of one master's change sources count as one failover if at most this many milliseconds apart.
 pub(super) const PAUSE_MS_MAX: u64 = 5000;
 /// Maximum number of new owners named in an event.
 pub(super) const HEIRS_MAX: usize = 5;
 /// Maximum number of freed change sources to remember (about 8 MB). Enough for several of the largest masters.
 const FREED_MAX: usize = 65_536;
-/// Maximum age of a new takeover. The plug-in stores a takeover within a second or two, so a write with an older
-/// takeover is only updating other fields of the record.
+/// A takeover in a master's status record becomes an event only if it is at most this old. The plug-in stores a
+/// takeover within a second or two, so a write with an older takeover is only updating other fields of the record.
 const RECORDED_MS_MAX: u64 = 10_000;
 
-/// The change sources that wait for a new owner, and the latest events of masters.
+/// Tracks freed change sources until they get a new owner, and keeps the latest failover and takeover events.
 #[derive(Default)]
 pub(super) struct Moves {
     /// The freed change sources, by namespace and id.
@@ -33,7 +33,7 @@ pub(super) struct Moves {
     has_news: bool,
 }
 
-/// How a master lost change sources.
+/// Which master lost some change sources, when, and whether they were released on purpose.
 struct Loss {
     master: String,
     is_planned: bool,
@@ -113,8 +113,8 @@ impl Moves {
 
     fn free(&mut self, source: (String, i64), loss: Arc<Loss>) {
         if self.freed.len() == FREED_MAX {
-            // Most of the remembered sources were released permanently. Keep only the sources that a failure freed. If
-            // those still fill half the capacity, drop them too.
+            // The map is full. Forget the sources that were released on purpose, as most never get a new owner. If the
+            // map is still more than half full, clear it.
             self.freed.retain(|_, loss| !loss.is_planned);
             if self.freed.len() > FREED_MAX / 2 {
                 self.freed.clear();
@@ -172,7 +172,7 @@ impl Loss {
     }
 }
 
-/// Whether the step at `revision` was a command that released change sources.
+/// Whether a request released the change sources at `revision` on purpose, as opposed to a lease expiring.
 fn is_planned(applied: &Applied, revision: u64) -> bool {
     use changesources::Reply::{Released, Unset};
     use masters::Reply::{Changed, Closed};

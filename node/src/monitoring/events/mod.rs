@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - An event that is recorded twice, by two nodes or by a log replay, is listed once.
-//! - An entry that concerns no master costs one check per changed key and takes no lock.
+//! - For a log entry that affects no master, event detection only looks at each changed key, and takes no mutex.
 
 mod list;
 mod masters;
@@ -23,7 +23,7 @@ use crate::runtime::locked;
 #[derive(Default)]
 pub(crate) struct Events {
     known: Mutex<Known>,
-    /// Not locked during a merge, because that would delay applying entries.
+    /// Has a separate mutex from `known`, so that merging event lists does not delay applying log entries.
     moves: Mutex<masters::Moves>,
 }
 
@@ -35,7 +35,7 @@ struct Known {
 }
 
 impl Events {
-    /// All events, newest first, and their version.
+    /// Returns all events, newest first, and a counter that increases whenever the list changes.
     pub(crate) fn all(&self) -> (Vec<Event>, u64) {
         let known = self.current();
         (known.list.clone(), known.version)
@@ -50,7 +50,7 @@ impl Events {
         locked(&self.known).merge(events);
     }
 
-    /// Records that a node is silent or answering, unless its last event already says so.
+    /// Records that a node has stopped or resumed answering, unless its last event already says so.
     pub(crate) fn note_presence(&self, at_unix_ms: u64, mut presence: Presence, is_silent: bool) {
         let mut known = locked(&self.known);
         let last = known.list.iter().find_map(|event| {
@@ -61,7 +61,7 @@ impl Events {
         if was_silent == is_silent {
             return;
         }
-        // The last event's timestamp may come from a clock that is ahead of this node's clock.
+        // Order this event after the last one, whose timestamp may come from a node whose clock is ahead.
         let at_unix_ms = at_unix_ms.max(last_ms.saturating_add(1));
         let what = if is_silent {
             What::Silent(presence)
@@ -90,7 +90,7 @@ impl Events {
         Ok(())
     }
 
-    /// Records that a snapshot skipped some entries.
+    /// Forgets the freed change sources after a snapshot is installed, as the skipped entries may have granted them.
     pub(crate) fn note_gap(&self) {
         locked(&self.moves).forget_freed();
     }

@@ -1,4 +1,4 @@
-//! Tests the events that entries produce, and merging the lists of several nodes. // H3
+//! H3: tests the events that log entries produce, and merging the event lists of several nodes.
 
 use holdfast_machine::{
     Command, Entry, LogPosition, Origin, Payload, Reply, Request, changesources, sessions, values,
@@ -62,7 +62,7 @@ impl Log {
         applied.responses.remove(0).outcome.unwrap()
     }
 
-    /// Opens a lease.
+    /// Opens a lease for the master `name`, and returns the lease id.
     fn master(&mut self, name: &str, ttl_ms: u64) -> u64 {
         let (namespace, name, instance) = (namespace(), name.to_owned(), [0; 32]);
         let open = holdfast_machine::masters::Command::OpenLease {
@@ -120,7 +120,7 @@ impl Log {
         }));
     }
 
-    /// The failovers, oldest first.
+    /// Formats each recorded failover as one line, oldest first.
     fn told(&self) -> Vec<String> {
         let tell = |event: Event| {
             let Some(What::FailOver(moved)) = event.what else { panic!("{event:?}") };
@@ -135,7 +135,7 @@ impl Log {
         self.events.all().0.into_iter().rev().map(tell).collect()
     }
 
-    /// The events that a node finds when it replays the log on a state that has the first `stored` entries.
+    /// Simulates a restart with the first `stored` entries already applied. Returns the events from replaying the rest.
     fn replayed(&self, stored: usize) -> Vec<Event> {
         let (mut state, before, after) = (State::new(), Events::default(), Events::default());
         for (index, entry) in self.entries.iter().enumerate() {

@@ -1,14 +1,14 @@
-//! The Buildbot plug-in's reports for operators. A master reports why it is idle, its layout, its schedulers and its
-//! last takeover. Each change source reports its polls.
+//! The Buildbot plug-in's reports for operators. A master reports why it is idle, whether it shares a database, its
+//! schedulers, and when it last took over another master's work. Each change source reports its polls.
 //!
 //! The plug-in stores the reports as object state. `records` parses the stored records, this file decides which records
 //! are still current, and `text` formats them. The command line and the status page each fetch the records and show the
 //! result.
 //!
 //! Invariants:
-//! - No stored value causes an error.
-//! - If a master has no lease, its lists and its overdue poll are never shown as current.
-//! - No verdict and no write depends on these records.
+//! - A malformed record never causes an error.
+//! - If a master has no lease, the schedulers, change sources and overdue polls that it reported are treated as stale.
+//! - These records are for display only. They affect neither the cluster's health verdict nor any write.
 
 mod records;
 pub mod text;
@@ -25,23 +25,23 @@ pub use records::{
 pub struct MasterReport {
     /// The master's name.
     pub name: String,
-    /// The master's live lease.
+    /// The id of the master's lease; `None` if it has no live lease.
     pub lease: Option<u64>,
     /// How many change sources the master has claimed in the cluster.
     pub claims: u32,
-    /// Why the master owns nothing.
+    /// The plug-in's explanation of why the master owns no change source.
     pub idle: Option<String>,
     status: Option<Status>,
 }
 
-/// The report on one change source, in either the shared or the separate layout.
+/// The status of one change source, whether the masters share one database or each have their own.
 #[derive(Debug)]
 pub struct SourceReport {
     /// The source's name in Buildbot.
     pub name: String,
     /// The master that runs the source now.
     pub master: Option<String>,
-    /// Whether the source is claimed in the masters' shared database instead of the cluster.
+    /// Whether the source's owner is recorded in the masters' shared database, rather than in the cluster.
     pub is_shared: bool,
     /// The source's poll record. `overdue_since_unix_ms` is set only if the poll may still be running.
     pub poll: Option<Poll>,
@@ -58,23 +58,23 @@ impl MasterReport {
         Self { name, lease, claims, idle: None, status: None }
     }
 
-    /// Adds the values of [`IDLE_KEY`] and [`STATUS_KEY`].
+    /// Fills in the report from the raw values that the plug-in stored under [`IDLE_KEY`] and [`STATUS_KEY`].
     pub fn with_records(self, idle: Option<&[u8]>, status: Option<&[u8]>) -> Self {
         let idle = idle.filter(|_| self.claims == 0).map(records::reason);
         Self { idle, status: status.map(Status::parse), ..self }
     }
 
-    /// Whether the master has stored its layout. Older plug-ins do not store a layout.
+    /// Whether the master has stored a status record. Older plug-ins do not store one.
     pub const fn has_status(&self) -> bool {
         self.status.is_some()
     }
 
-    /// Where the master keeps its claims.
+    /// Whether the master claims change sources in the cluster or in a shared database, if known.
     pub fn layout(&self) -> Option<Layout> {
         self.status.as_ref().map(|status| status.layout)
     }
 
-    /// The master's last takeover.
+    /// The last time that this master took over the work of another master.
     pub fn takeover(&self) -> Option<&Takeover> {
         self.status.as_ref()?.takeover.as_ref()
     }
@@ -84,7 +84,7 @@ impl MasterReport {
         self.lease.and(self.status.as_ref())?.schedulers.as_deref()
     }
 
-    /// The master's active change sources in the shared layout, if known.
+    /// The change sources that the master runs, if known. Only masters that share a database report them.
     pub fn change_sources(&self) -> Option<&[String]> {
         self.lease.and(self.last_change_sources())
     }
@@ -106,7 +106,7 @@ impl SourceReport {
         self.poll.as_ref()?.finished_unix_ms
     }
 
-    /// When the overdue poll that blocks the source began.
+    /// The start time of a poll that is running for too long, and so blocks the change source.
     pub fn overdue_since_unix_ms(&self) -> Option<u64> {
         self.poll.as_ref()?.overdue_since_unix_ms
     }
@@ -139,7 +139,7 @@ pub fn sources(
         let writer = poll.as_ref().and_then(|poll| by_name.get(poll.master.as_deref()?).copied());
         let record = recorded.get(name.as_str());
         let claimant = record.copied().flatten();
-        // While a source moves, two masters briefly list it. Prefer the master that polled last.
+        // During a handover, two masters briefly report the source as theirs. Prefer the one that polled last.
         let lister = writer
             .filter(|writer| may_run(writer, &name))
             .map(|writer| writer.name.as_str())

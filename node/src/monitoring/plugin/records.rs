@@ -10,21 +10,21 @@ use serde_json::Value;
 
 use crate::monitoring::words::millis;
 
-/// The class of a master's object. The object is named after the master.
+/// The class name of the object that holds a master's records. The object is named after the master.
 pub const MASTER_CLASS: &str = "holdfast.buildbot.Master";
 /// The key in a master's object that says why the master owns nothing.
 pub const IDLE_KEY: &str = "idle";
-/// The key in a master's object for its layout, lists and last takeover.
+/// The key in a master's object for its database layout, active schedulers and change sources, and last takeover.
 pub const STATUS_KEY: &str = "status";
-/// The class of a change source's object. The object is named after the source.
+/// The class name of the object that holds a change source's poll record. The object is named after the source.
 pub const POLL_CLASS: &str = "holdfast.buildbot.Poll";
 /// The key in a change source's object for its [`Poll`].
 pub const POLL_KEY: &str = "poll";
 
-/// The plug-in truncates its lists of names to this length.
+/// The plug-in reports at most this many schedulers, and this many change sources, for each master.
 pub const NAMES_MAX: usize = 1000;
 
-/// Where a master keeps its claims.
+/// Where a master records its claims, that is, which change sources it owns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layout {
     /// The claims are in a database that the master shares with other masters.
@@ -35,27 +35,26 @@ pub enum Layout {
     Unknown,
 }
 
-/// The status that a master reports about itself. The lists are valid only while the master has a lease.
+/// A master's report about itself. Its schedulers and change sources are current only while it has a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Status {
     /// Where the master keeps its claims.
     pub(super) layout: Layout,
     /// The active schedulers.
     pub(super) schedulers: Option<Vec<String>>,
-    /// The active change sources of the shared layout.
+    /// The change sources that the master runs. Reported only if the masters share a database.
     pub(super) change_sources: Option<Vec<String>>,
-    /// The master's last takeover.
     pub(crate) takeover: Option<Takeover>,
 }
 
 /// The last time that a master took over from another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Takeover {
-    /// The master that was silent.
+    /// The master that stopped responding, and whose work was taken over.
     pub from: String,
-    /// The time of the takeover, by the heir's wall clock.
+    /// The time of the takeover, by the wall clock of the master that took over.
     pub at_unix_ms: u64,
-    /// `claims` or `builds`.
+    /// What was taken over: `claims` or `builds`.
     pub what: String,
 }
 
@@ -64,13 +63,13 @@ pub struct Takeover {
 pub struct Poll {
     /// The master that wrote the record.
     pub master: Option<String>,
-    /// The end of the last finished poll, by any master.
+    /// When the last completed poll ended, whichever master ran it.
     pub finished_unix_ms: Option<u64>,
-    /// The start of a poll that has run longer than `limit`.
+    /// When the current poll started. Set only once it has run longer than `limit`.
     pub overdue_since_unix_ms: Option<u64>,
-    /// How long a poll may run.
+    /// How long a poll may run before it counts as overdue.
     pub limit: Option<Duration>,
-    /// The revision that wrote the record.
+    /// The revision at which the record was last written.
     pub revision: u64,
 }
 
@@ -137,7 +136,7 @@ fn names(value: &Value) -> Option<Vec<String>> {
     Some(value.as_array()?.iter().filter_map(name).collect())
 }
 
-/// Reads a name, but ignores text that exceeds the name limit. A lookup of such text would be refused.
+/// Reads a JSON string as a name. Ignores an empty or overlong name, because the cluster would refuse to look it up.
 fn name(value: &Value) -> Option<String> {
     value.as_str().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len())).map(str::to_owned)
 }

@@ -1,13 +1,13 @@
 //! The recently applied changes, ordered by revision. Watchers read this history.
 //!
 //! Applying an entry appends the changes of each revision. The oldest revisions are evicted when the history takes too
-//! much memory. Each watcher has its own cursor, so a slow watcher costs nothing. Keys and values are shared with the
-//! state, not copied. A watcher skips the revisions that do not concern it (`watchers.rs`).
+//! much memory. Each watcher only has a position in this shared list, so a slow watcher needs no buffer. Keys and
+//! values are shared with the state. A watcher skips the revisions that do not match its filters (`watchers.rs`).
 //!
 //! Invariants:
 //! - The history has every change from `oldest` up to `newest`, the revision of the applied state.
 //! - All changes of a revision are added and evicted together.
-//! - A state installed from another node has no history, so the history restarts after that state's revision.
+//! - A snapshot from another node contains no history, so after installing one the history restarts empty.
 
 pub(crate) mod watchers;
 
@@ -48,7 +48,7 @@ impl Revision {
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) revisions: Vec<Arc<Revision>>,
-    /// The range is complete up to this revision.
+    /// The last revision that the range covers. No change up to this revision is missing from the range.
     pub(crate) through: u64,
 }
 
@@ -72,13 +72,13 @@ impl History {
         History::within(revision, BYTES_MAX)
     }
 
-    /// Shrinks the history if the quota is small, because a small quota indicates a small machine.
+    /// Lowers the history's memory limit if the storage quota is small, because that suggests a small machine.
     pub(crate) fn fit(&mut self, quota_bytes: u64) {
         self.bytes_max = usize::try_from(quota_bytes / 2)
             .map_or(BYTES_MAX, |half| half.clamp(BYTES_MAX / 8, BYTES_MAX));
     }
 
-    /// Discards all changes, and restarts after this revision.
+    /// Discards all changes, so that the history begins after `revision`. Returns the watchers to wake.
     pub(crate) fn restart(&mut self, revision: u64) -> Marked {
         let marked = self.mark_all();
         self.revisions.clear();
@@ -160,7 +160,7 @@ impl History {
         marked
     }
 
-    /// Marks each revision after `after` as unread for the watchers that the revision concerns.
+    /// Marks the revisions newer than `after` as unread for watchers whose filters match. Returns the watchers to wake.
     fn mark_behind(&self, after: u64) -> Marked {
         let mut marked = Marked::default();
         if self.watchers.count() == 0 {
@@ -173,7 +173,7 @@ impl History {
                         .iter()
                         .for_each(|event| self.watchers.mark(event, revision.number, &mut marked));
                 }
-                // The first watcher that reads this faulty revision stops the node.
+                // A row cannot be decoded. Wake all watchers; the first to read it gets the fault and stops the node.
                 Err(_) => self.watchers.mark_all(revision.number, &mut marked),
             }
         }
@@ -262,7 +262,7 @@ mod tests {
             self.apply(vec![Request { origin, command }]);
         }
 
-        /// A watcher of one object that has read everything so far.
+        /// Adds a watcher for the object `id`, positioned at the end of the history.
         fn watch(&mut self, id: u64) -> Arc<Watcher> {
             let filter = Filter { id, ..Filter::all(&"default".into(), Kind::State) };
             let watcher = self.history.watch(vec![filter], self.history.newest);
@@ -270,7 +270,7 @@ mod tests {
             watcher
         }
 
-        /// Reads one revision.
+        /// Reads at most one revision for `watcher`. Returns the revision numbers read, and the new cursor.
         fn read(&self, watcher: &Watcher, cursor: u64) -> Result<(Vec<u64>, u64), u64> {
             let run = self.history.read(watcher, cursor, 1)?;
             Ok((run.revisions.iter().map(|revision| revision.number).collect(), run.through))
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(fixture.read(&concerned, 5), Ok((vec![6], 6)), "it reads on to the end");
         assert_eq!(concerned.unread(), None);
         assert_eq!(fixture.read(&idle, 1), Ok((vec![], 6)));
-        // A snapshot may skip events that the watcher would have matched.
+        // Installing a snapshot may skip matching events, so even an idle watcher must get an error.
         fixture.history.restart(20).wake();
         assert_eq!(fixture.read(&idle, 6), Err(21));
         assert_eq!(fixture.read(&idle, 20), Ok((vec![], 20)));

@@ -19,14 +19,14 @@ const NOTHING_UNREAD: u64 = u64::MAX;
 /// What an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// The id is the object's id, and the name is the value's name.
+    /// Object state. Filters match on the object's id and the value's name.
     State,
     Master,
     ChangeSource,
     StoredObject,
-    /// The name is the key; there is no id.
+    /// A transactional variable. Filters match on its key as the name; there is no id.
     Variable,
-    /// The id identifies the lease that got the lock.
+    /// A lock. Filters match on the lock's name, and on the id of the lease that was granted the lock.
     Lock,
 }
 
@@ -155,8 +155,8 @@ impl Watchers {
         for id in std::iter::once(0).chain((id != 0).then_some(id)) {
             key.id = id;
             name.clone_into(&mut key.name);
-            // Find all filters that are prefixes of the name. Prefixes sort before the name, so search backwards. After
-            // each filter found, cut the key to the longest prefix that could still match.
+            // Find all filters whose `name` is a prefix of the event's name. Prefixes sort first, so search backwards.
+            // After each filter found, cut the search key to the longest prefix that could still match.
             while let Some((filter, watchers)) = self.by_filter.range(..=&key).next_back()
                 && (filter.kind, filter.id, &filter.namespace) == (kind, id, &key.namespace)
             {
@@ -193,7 +193,7 @@ impl Marked {
     }
 }
 
-/// The kind, id and name of an event.
+/// Extracts the kind, id and name of an event, which are what filters match on.
 fn subject(event: &Event) -> (Kind, u64, &[u8]) {
     match event {
         Event::State(values::Event::ObjectCreated { object, .. }) => {
@@ -279,7 +279,7 @@ mod tests {
             }));
             events.push(Event::State(values::Event::Deleted { namespace, object: 1, name }));
         }
-        // Start with all filters and then use fewer and fewer, so that the search has to skip gaps.
+        // Register only every `step`-th filter, so that the prefix search also meets prefixes that have no filter.
         for step in [1, 5, 7, 11, 13] {
             let mut watchers = Watchers::default();
             let chosen = filters.iter().step_by(step).cloned();

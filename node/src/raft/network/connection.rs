@@ -1,7 +1,7 @@
 //! Connections that verify which member they have reached.
 //!
-//! A [`Link`] connects to one member for one purpose. The link tries each endpoint that the [`Roster`] has for the
-//! member, and resolves names again each time. It asks the other end to identify itself before it sends anything else.
+//! A [`Link`] connects to one member, for one kind of traffic. It tries each endpoint that the [`Roster`] has for the
+//! member, with a new DNS lookup each time. It asks the other end to identify itself before it sends anything else.
 //!
 //! A [`Connection`] is exactly one TCP connection. It avoids tonic's silent reconnects, which could reach another node.
 //! So the node that identified itself answers all calls, unless a proxy spreads the calls over several nodes. To detect
@@ -45,20 +45,20 @@ pub(crate) struct Link {
     pub(super) to: u64,
     pub(super) roster: Arc<Roster>,
     dialer: Dialer,
-    /// The lock is held while dialling, so that only one connection is opened.
+    /// The open connection, if any. The mutex is held while dialling, so that concurrent callers do not each dial.
     connection: Arc<tokio::sync::Mutex<Option<Connection>>>,
     /// When and why the member was last unreachable.
     unreached: Arc<Mutex<Option<(Instant, String)>>>,
 }
 
-/// One connection to one process.
+/// One TCP connection to a member's process. It never reconnects.
 #[derive(Clone)]
 pub(super) struct Connection {
     channel: Channel,
     to: u64,
     incarnation: u64,
     nonce: u64,
-    /// Whether the other node runs a release that identifies the sender in each answer.
+    /// Whether the other node puts its identity into the metadata of each response. Older releases do not.
     names_itself: bool,
     /// Whether this node was secured when it dialled.
     is_secured: bool,
@@ -88,8 +88,8 @@ impl Link {
         }
     }
 
-    /// Whether a connection leads to the member's newest process. Always true if the member's release does not identify
-    /// the sender in its answers, because restarts of such a member cannot be detected.
+    /// Whether the member is not known to have restarted since `connection` was opened. Always true for older releases:
+    /// they do not identify themselves in responses, so their restarts cannot be detected.
     fn leads_there(&self, connection: &Connection) -> bool {
         let newest = self.roster.nonce(self.to);
         !connection.names_itself || newest.is_none_or(|newest| newest == connection.nonce)
@@ -136,7 +136,7 @@ impl Link {
         Ok(connection)
     }
 
-    /// Sends a message with `send`, and returns the answer if it comes from the member. Connects if necessary.
+    /// Sends `message` with `send`, connecting if necessary. Fails if a node other than the intended member answers.
     pub(super) async fn call<M, T, F>(
         &self,
         message: M,
@@ -227,12 +227,12 @@ pub(super) fn cause(status: &Status) -> String {
     }
 }
 
-/// A number in the metadata of a call or an answer.
+/// Parses the metadata value under `key` as a number; `None` if it is missing or malformed.
 pub(crate) fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
     metadata.get(key)?.to_str().ok()?.parse().ok()
 }
 
-/// A request that identifies its sender.
+/// Wraps `message` in a request whose metadata identifies this node as the sender.
 fn signed<T>(roster: &Roster, message: T) -> Request<T> {
     let own = roster.own();
     let mut request = Request::new(message);
@@ -262,7 +262,7 @@ async fn greet(
     }
 }
 
-/// Connects and returns the identity of the other end. A secured node rejects an answer from an unknown key.
+/// Connects and returns the other end's identity. On a secured node, fails if the other end's TLS key is unknown.
 pub(super) async fn hello(
     roster: &Roster,
     dialer: &Dialer,

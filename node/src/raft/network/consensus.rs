@@ -1,4 +1,4 @@
-//! Raft's own calls to a member. Errors are human-readable strings.
+//! Sends Raft's RPCs, such as appends, votes and snapshots, to a member. Errors are human-readable strings.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ impl Link {
     ) -> Option<Result<Answer, String>> {
         let answer = runtime::select! {
             answer = answers.message() => answer.transpose()?,
-            // Watch for a restart, because a machine that loses power does not close its connection.
+            // Give up if the member restarts. After a power loss, its old connection hangs instead of closing.
             () = self.replaced(connection) => Err(Status::unavailable("it has restarted")),
         };
         match &answer {
@@ -92,7 +92,7 @@ impl Link {
         called.await.map(drop).map_err(|status| cause(&status))
     }
 
-    /// Sends a snapshot, and keeps going as long as the member keeps reading. Returns the member's vote.
+    /// Sends a snapshot, with no timeout while the member keeps reading. Returns the member's current Raft vote.
     pub(crate) async fn install_snapshot(
         &self,
         vote: Vote,

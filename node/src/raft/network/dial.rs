@@ -23,7 +23,7 @@ const KEEPALIVE_MAX: Duration = Duration::from_secs(2);
 /// HTTP/2 flow-control window, large enough for one whole message in flight.
 const WINDOW_BYTES: u32 = 16 << 20;
 
-/// Opens connections as this node.
+/// Opens connections to other nodes, using this node's TLS identity and source address.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(crate) security: Arc<Security>,
@@ -41,8 +41,8 @@ pub(crate) enum Expected<'a> {
 }
 
 impl Dialer {
-    /// Connects to a peer port. With TLS, also returns the other end's authenticated key. The caller must check that
-    /// key. `step` is the timeout for each step.
+    /// Connects to a peer port. With TLS, also returns the other end's authenticated key, which the caller must check.
+    /// The timeout `step` applies separately to each stage of connecting, such as the TCP and TLS handshakes.
     pub(super) async fn peer(
         &self,
         endpoint: &str,
@@ -59,7 +59,7 @@ impl Dialer {
         Ok((channel(stream, settings, step).await?, key))
     }
 
-    /// A connection to a client port.
+    /// Connects to another node's client port. A secured node verifies that it has reached the `expected` node.
     pub(crate) async fn client(
         &self,
         endpoint: &str,

@@ -20,12 +20,12 @@ pub(crate) use dial::Expected;
 pub(crate) use peers::{ForwardStream, Peers};
 pub(crate) use snapshot::Received;
 
-/// Maximum size of a peer message, in bytes. A 9 MiB entry or one log read fits, together with its envelope.
+/// Maximum size of a peer message, in bytes. Enough for a 9 MiB entry or one batch of entries, plus framing.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Timeout for each step of connecting when the round-trip time is unknown. A step is one round trip.
+/// Timeout for each round trip while connecting, used when the round-trip time to the node is unknown.
 const STEP_MAX: Duration = Duration::from_secs(1);
 
-/// The innermost error. The outer errors only name transport layers.
+/// Returns the message of an error's root cause. The errors that wrap it only name transport layers.
 fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), deepest_cause)
 }

@@ -20,7 +20,7 @@ use crate::security::Security;
 /// waiting call would dial a dead leader.
 const REDIAL_FORWARD_AFTER: Duration = Duration::from_millis(20);
 
-/// All other nodes; cheap to clone.
+/// A handle for calling the other nodes of the cluster; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Peers {
     roster: Arc<Roster>,
@@ -49,7 +49,7 @@ impl Peers {
         self.roster.own()
     }
 
-    /// Creates a link to a member. The link has a connection of its own.
+    /// Creates a link to a member with a dedicated connection, unlike `shared_link`.
     pub(crate) fn link(&self, to: u64) -> Link {
         Link::new(to, Arc::clone(&self.roster), self.dialer.clone())
     }
@@ -104,7 +104,7 @@ impl Peers {
         })
     }
 
-    /// The digest of another node's state at an index, if that node still remembers the digest.
+    /// Asks another node for the hash that its state had at log `index`; `None` if it no longer remembers it.
     pub(crate) async fn digest(
         &self,
         node: u64,
@@ -127,7 +127,7 @@ impl Peers {
         Ok(self.call(node, deadline, request, send).await?.body)
     }
 
-    /// How much of another node's disk is free.
+    /// Asks another node how much free disk space it has.
     pub(crate) async fn space(
         &self,
         node: u64,
@@ -137,7 +137,7 @@ impl Peers {
         self.call(node, deadline, peer::SpaceRequest {}, send).await
     }
 
-    /// Another node's reports, and the round-trip time of the call. An older release has no reports.
+    /// Fetches another node's health reports, and measures the round-trip time. Older releases return no reports.
     pub(crate) async fn report(
         &self,
         node: u64,
@@ -169,7 +169,7 @@ impl Peers {
         }
     }
 
-    /// Anonymously asks the node at an endpoint to identify itself.
+    /// Asks the node at `endpoint` for its identity, without introducing this node in the `Hello` message.
     pub(crate) async fn ask_who(
         &self,
         endpoint: &str,

@@ -28,13 +28,13 @@ use crate::store::{Building, StateStore};
 
 /// Maximum size of the row data in one frame, in bytes.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of frames queued for the connection. In the simulation the sender must never block, because there is
-/// only one thread.
+/// Maximum number of frames queued for sending. It is huge in the simulation, which has only one thread and would
+/// deadlock if the sender blocked.
 const FRAMES_AHEAD: usize = if cfg!(feature = "sim") { 1 << 20 } else { 4 };
 /// Timeout for the receiver to take the next frame. Between two frames, it writes at most 1 MiB to disk.
 pub(super) const FRAME_MAX: Duration = Duration::from_secs(30);
-/// The time limit for building the state and making it durable after the last frame. The sender keeps its log for no
-/// longer than this ([`Transfers`](crate::raft::replication::transfers::Transfers)).
+/// How long the receiver may take after the last frame to build the state and make it durable. The sender delays
+/// purging its log for at most this long ([`Transfers`](crate::raft::replication::transfers::Transfers)).
 pub(super) const INSTALL_MAX: Duration = Duration::from_secs(600);
 /// Maximum announced length of a key or value, so that a corrupt length cannot cause a huge allocation.
 const PART_BYTES_MAX: usize = 16 << 20;
@@ -53,20 +53,20 @@ pub(super) fn frames(
     runtime::spawn(async move {
         let sending = runtime::background(move || send_frames(header, &image, &frames));
         if let Err(error) = sending.await {
-            // Usually the receiver is gone, and the transfer then fails anyway.
+            // Only log the error. Usually the receiver has disconnected, which fails the transfer anyway.
             tracing::debug!(%error, "a snapshot was not sent completely");
         }
     });
     ReceiverStream::new(taken)
 }
 
-/// Counts the frames that the receiver takes. Pings cannot detect a stall: a stalled receiver may still answer them.
+/// Counts the frames that the receiver reads, to detect a stall. A stalled receiver may still answer HTTP/2 pings.
 pub(super) fn watched(
     frames: impl Stream<Item = peer::SnapshotFrame> + Send + 'static,
 ) -> (impl Stream<Item = peer::SnapshotFrame> + Send + 'static, Taken) {
     let (count, taken) = watch::channel(Some(0_u64));
     let frames = frames.map(Some).chain(stream::iter([None])).filter_map(move |frame| {
-        // The count becomes `None` after the last frame. There may be no watcher left.
+        // Count this frame, or set `None` at the end of the stream. This works even if `Taken` was dropped.
         count.send_modify(|taken| *taken = taken.filter(|_| frame.is_some()).map(|n| n + 1));
         std::future::ready(frame)
     });
@@ -219,7 +219,7 @@ impl Received {
         Ok(())
     }
 
-    /// The next whole key or value, if it has arrived.
+    /// Takes the next length-prefixed key or value from the buffer; `None` if it has not fully arrived yet.
     fn part(&mut self) -> io::Result<Option<Arc<[u8]>>> {
         let Some(length) = self.buffer.get(..4) else { return Ok(None) };
         let length = u32::from_be_bytes(length.try_into().expect("four bytes"));

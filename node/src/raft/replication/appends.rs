@@ -1,10 +1,10 @@
-//! A leader's stream of appends to one node, independent of the transport.
+//! A leader's stream of Raft `AppendEntries` requests ("appends") to one node, independent of the transport.
 //!
 //! Invariants:
 //! - The transport reads from a bounded channel, never from openraft's own stream. hyper keeps polling a request body
 //!   after the response is dropped, and would disturb state that openraft shares with its next stream.
 //! - Answers arrive in the order of the appends. Each answer is paired with the time at which its append was sent.
-//! - An inconsistent append is neither sent nor accepted.
+//! - An append that fails `check`, for example because its entries have a gap, is neither sent nor accepted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::runtime::{self, Instant};
 
 pub(crate) type Append = AppendEntriesRequest<TypeConfig>;
 pub(crate) type Answer = StreamAppendResult<TypeConfig>;
-/// The answers that a transport returns for a channel of appends. The stream connects when it is first polled.
+/// A follower's answers to a stream of appends. The connection is opened when this stream is first polled.
 pub(crate) type Answers = BoxStream<'static, Result<Answer, String>>;
 
 /// How long a sender waits before redialling an unreachable node. The wait is shorter than the minimum election
@@ -34,8 +34,8 @@ pub(crate) const REDIAL_AFTER: Duration = Duration::from_millis(100);
 /// How long a nearby node may stay silent before the stream is abandoned. Sending and syncing a 9 MiB entry takes a
 /// fraction of this time.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The round trips needed for a new connection, for the node's callback to the leader, and for the TCP slow start of a
-/// large entry.
+/// Round trips added to `SILENCE_MAX` for a distant node. They cover connecting, the node's call back to verify the
+/// leader, and TCP slow start for a large entry.
 const SILENCE_TRIPS: u32 = 2 * DIAL_TRIPS + 10;
 
 /// An append that Raft's rules do not allow.
@@ -70,14 +70,14 @@ pub(crate) struct Target {
     pub(crate) roster: Arc<Roster>,
 }
 
-/// An open stream. Dropping it closes the channel, which ends the transport's side.
+/// An open stream of appends to one node. Dropping it closes `requests`, which ends the gRPC request stream.
 pub(crate) struct Appends {
     target: Target,
     requests: mpsc::Sender<Append>,
     answers: Answers,
     /// The appends that have no answer yet, oldest first.
     unanswered: VecDeque<Sent>,
-    /// The time of the last answer, or of the first append sent after that answer.
+    /// When the timeout for the next answer started: at the last answer, or at the first send on an idle stream.
     silent_since: Instant,
 }
 
@@ -98,7 +98,7 @@ impl Appends {
         Appends { target: target.clone(), requests, answers, unanswered, silent_since }
     }
 
-    /// Resolves when the transport can take another append. If the transport has ended, [`Appends::answer`] says why.
+    /// Waits for space in the send queue. Never resolves if the transport has ended; [`Appends::answer`] reports that.
     pub(crate) fn room(&self) -> impl Future<Output = ()> + Send + use<> {
         let requests = self.requests.clone();
         async move {
@@ -108,7 +108,7 @@ impl Appends {
         }
     }
 
-    /// Passes an append to the transport. Fails unless [`Appends::room`] has resolved.
+    /// Queues an append for sending. Fails if the queue is full, so await [`Appends::room`] first.
     pub(crate) fn send(&mut self, append: Append) -> Result<(), String> {
         check(&append).map_err(|why| format!("an append was not sent: {why}"))?;
         let term = append.vote.leader_id.term;
@@ -126,7 +126,7 @@ impl Appends {
         self.unanswered.is_empty()
     }
 
-    /// The next answer and its append. The stream is unusable after an error or a refusal. Cancel-safe.
+    /// Waits for the answer to the oldest pending append. An error or refusal makes the stream unusable. Cancel-safe.
     pub(crate) async fn answer(&mut self) -> Result<(Sent, Answer), String> {
         let (is_idle, Target { id, roster, .. }) = (self.is_idle(), &self.target);
         let next = self.answers.next();

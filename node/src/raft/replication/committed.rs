@@ -1,4 +1,4 @@
-//! Protects committed entries from a leader that lacks them.
+//! Keeps a leader that lacks committed entries from corrupting a follower that has them.
 //!
 //! Raft never elects such a leader as long as every voter keeps what it has stored. A rolled-back disk breaks that
 //! guarantee. openraft 0.10.0-alpha.37 assumes that a node's log matches the leader's up to the node's commit index.
@@ -31,8 +31,8 @@ use crate::runtime::watch;
 /// What this node knows to be committed.
 pub(crate) struct Committed {
     log: Log,
-    /// The last entry in the state at startup. The commit index stored in the log may be older, because that index is
-    /// not synced separately.
+    /// The last entry that the stored state had applied at startup, which is therefore committed. The commit index
+    /// stored in the log may be older, because that index is not synced separately.
     stored: Option<LogId>,
     conflict: OnceLock<String>,
     stop_reason: watch::Sender<Option<String>>,
@@ -49,7 +49,7 @@ impl Committed {
         Committed { log, stored, conflict: OnceLock::new(), stop_reason }
     }
 
-    /// How a leader has contradicted this node; `None` if no leader has.
+    /// Describes how a leader's log contradicted this node's committed entries; `None` if that has not happened.
     pub(crate) fn conflict(&self) -> Option<&str> {
         self.conflict.get().map(String::as_str)
     }
@@ -68,7 +68,7 @@ impl Committed {
                 return false;
             }
         };
-        // A deposed leader may rightly lack committed entries. Pass its append on, and Raft will refuse it.
+        // A leader of an older term may legitimately lack committed entries. Pass its append on for Raft to refuse.
         match raft.with_raft_state(|state| state.vote_ref().leader_id.term).await {
             Ok(term) if leader.term < term => return true,
             Ok(_) => {}
@@ -98,8 +98,8 @@ impl Committed {
                 theirs.index, theirs.leader_id.term, own.index, own.leader_id.term
             )));
         }
-        // Compare the contents too. A node that has forgotten a term can lead that term again, and reuse log ids for
-        // different entries.
+        // Compare the contents too. A node whose disk was rolled back can be elected twice in the same term, and then
+        // reuse log ids for different entries.
         let Some(first) = append.entries.first().map(|entry| entry.log_id.index) else {
             return Ok(None);
         };
@@ -117,7 +117,7 @@ impl Committed {
     }
 }
 
-/// Whether one log can contain both entries.
+/// Whether both log ids could occur in the same log, given that terms never decrease as the index rises.
 fn fit_one_log(one: LogId, other: LogId) -> bool {
     let terms = one.leader_id.term.cmp(&other.leader_id.term);
     terms == Ordering::Equal || terms == one.index.cmp(&other.index)

@@ -16,14 +16,14 @@ use crate::runtime;
 /// Maximum number of appends queued for the connection. Further entries wait in the log, where they get batched.
 const AHEAD: usize = 2;
 
-/// Keeps one stream open across openraft's sessions, because many sessions consist of a single append.
+/// Reuses one network stream for openraft's successive request streams, many of which carry only one append.
 pub(crate) struct Replication {
     target: Target,
-    /// Never locked. The mutex only makes this type `Sync`, as openraft requires.
+    /// The idle stream, kept for reuse. The mutex is never locked; it only makes this type `Sync` for openraft.
     kept: Mutex<Option<Appends>>,
 }
 
-/// One of openraft's streams, after its first append was accepted.
+/// The state of sending one of openraft's request streams, once the follower has accepted its first append.
 struct Session<'a> {
     appends: Appends,
     /// `None` once openraft's request stream has ended.
@@ -53,7 +53,7 @@ impl Replication {
     }
 
     async fn send_first(&mut self, first: Append) -> Result<(Appends, Answer), String> {
-        // If the stream that was kept open broke while idle, the failure only costs one backoff.
+        // Reuse the idle stream unchecked. If it has broken, this append fails and openraft retries after a backoff.
         let mut appends = self.kept().take().unwrap_or_else(|| Appends::open(&self.target, AHEAD));
         appends.send(first)?;
         let (_, answer) = appends.answer().await?;

@@ -22,7 +22,7 @@ const AHEAD: usize = 256;
 pub(crate) struct Heartbeats {
     requests: mpsc::Sender<Append>,
     latest: watch::Receiver<Option<Latest>>,
-    /// How long a call waits for the answer to its own heartbeat.
+    /// How long `beat` waits for the answer to the heartbeat that it sent, before it accepts an earlier one's answer.
     own_answer_max: Duration,
 }
 
@@ -61,7 +61,7 @@ impl Heartbeats {
         self.latest.changed().await.map_err(|_| ENDED)?;
         let latest = self.latest.borrow_and_update().clone().ok_or(ENDED)?;
         match latest.outcome? {
-            // This conflict is for an earlier heartbeat. openraft would place it at `previous` and infer lost entries.
+            // Hide an earlier heartbeat's conflict, or openraft would assume that the follower has lost `previous`.
             (sent, Err(StreamAppendError::Conflict(_))) if sent.previous != previous => {
                 Err("an earlier heartbeat met a conflict".to_owned())
             }

@@ -16,7 +16,7 @@ use crate::raft::storage::machine::Applied;
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use crate::runtime::Pace;
 
-/// Raft has stopped.
+/// The error that openraft returns once it has shut down.
 type Stopped = RaftError<TypeConfig>;
 
 /// The receiving side of a node's Raft instance.

@@ -1,16 +1,16 @@
 //! Decides whether a follower has caught up with its leader.
 //!
 //! As in the Raft dissertation, section 4.2.1, a node catches up in rounds. A round ends when the node has applied
-//! everything that was committed when the round began. The node has caught up once a round is short.
+//! everything that was committed when the round began. The node has caught up once a round takes at most `ROUND_MAX`.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// A node has caught up if a round takes at most this long. Allows several round trips at the maximum distance.
+/// A node has caught up if a catch-up round takes at most this long. Enough for several of the longest round trips.
 const ROUND_MAX: Duration = Duration::from_secs(2);
-/// If the leader is silent for this long, earlier rounds are discarded.
+/// If the leader is silent for this long, the measurement of whether this node has caught up starts over.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// What this node knows about the leader's commit index.
@@ -22,15 +22,15 @@ struct Rounds {
     /// The highest commit index received. The next field is when a commit index last arrived.
     committed: u64,
     heard: Instant,
-    /// The index that ends the current round. The next field is when the round began.
+    /// The index that this node must apply to finish the current catch-up round, which started at `began`.
     goal: u64,
     began: Instant,
-    /// Whether the last round was short.
+    /// Whether the last catch-up round took at most `ROUND_MAX`.
     kept_up: bool,
 }
 
 impl Lag {
-    /// Notes the commit index in an append.
+    /// Records the commit index that the leader sent in an append, and this node's applied index.
     pub(crate) fn heard(&self, committed: u64, applied: u64) {
         self.heard_at(runtime::now(), committed, applied);
     }

@@ -14,11 +14,11 @@ use openraft::raft::AppendEntriesRequest;
 use crate::raft::types::TypeConfig;
 use crate::runtime::{self, Instant, watch};
 
-/// Maximum delay of a notice. This is longer than a nearby client needs to send its next write.
+/// Maximum delay of a commit notice. A nearby client's next write arrives sooner, and makes the notice unnecessary.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 /// A burst of entries ends when the gap between two entries exceeds this time.
 const BURST_GAP_MAX: Duration = Duration::from_millis(10);
-/// Once this many entries of a burst have matched no watch, the next entry is unlikely to match one.
+/// After this many entries in a row of a burst match no watch, a follower stops asking for immediate commit notices.
 const UNWATCHED_MAX: u32 = 32;
 
 /// The commit notices that followers are waiting for.
@@ -26,9 +26,9 @@ pub(crate) struct Notices(watch::Sender<Awaited>);
 
 #[derive(Default)]
 struct Awaited {
-    /// A follower is waiting to learn that this index is committed.
+    /// The highest index whose commit a follower needs to learn of without delay.
     index: u64,
-    /// The followers that wait for every commit.
+    /// The followers that serve watches, and so are told of every commit without delay.
     watched: BTreeSet<u64>,
 }
 
@@ -56,7 +56,7 @@ impl Notices {
         });
     }
 
-    /// The appends to a follower, without the notices that a later append makes redundant.
+    /// Filters the appends to a follower: briefly delays each empty append, and drops it if another append follows.
     pub(crate) fn merged<S>(
         &self,
         follower: u64,

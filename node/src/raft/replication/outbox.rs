@@ -31,7 +31,7 @@ use crate::runtime::{self, LATE_VOTE_MAX, Pace};
 
 type Failure = RPCError<TypeConfig>;
 
-/// Makes one [`Outbox`] for each node and purpose.
+/// Creates an [`Outbox`] for each target node and kind of traffic, such as entries, heartbeats or snapshots.
 #[derive(Clone)]
 pub(crate) struct Factory {
     pub(crate) log: Log,
@@ -40,7 +40,7 @@ pub(crate) struct Factory {
     pub(crate) pace: Arc<Pace>,
 }
 
-/// Sends to one node for one purpose.
+/// Sends one kind of Raft traffic, such as entries or heartbeats, to one node.
 pub(crate) struct Outbox {
     node: Factory,
     target: u64,
@@ -88,8 +88,8 @@ impl Outbox {
         self.node.peers.shared_link(self.target)
     }
 
-    /// Sends the log ids at which the term changes in the entries that a snapshot covers. A node with a different
-    /// history then stops before the snapshot overwrites that history.
+    /// Before a snapshot, sends the log ids at which the term changed in the entries that it covers. If the receiver
+    /// has committed different entries, it detects that and shuts down before the snapshot overwrites them.
     async fn name_terms(&mut self, vote: Vote, leader_commit: Option<LogId>) -> Result<(), String> {
         let ids = self.node.log.purged_terms();
         let roster = Arc::clone(self.node.peers.roster());
@@ -234,7 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
     }
 }
 
-/// Waits for the answer to an election call, even a late one.
+/// Waits for the answer to an election RPC, for up to `LATE_VOTE_MAX` beyond openraft's soft timeout.
 async fn in_time<T>(
     option: &RPCOption,
     call: impl Future<Output = Result<T, String>>,

@@ -1,8 +1,8 @@
 //! Tracks outgoing snapshot transfers, and the part of the log that they still need.
 //!
-//! A node that installs a snapshot continues with the next entry. Meanwhile the other nodes keep writing, taking
-//! snapshots and purging. A *hold* keeps the leader from purging that entry. Without the hold, the node would need
-//! another snapshot. If writes are fast enough, the node would never catch up (N3).
+//! After installing a snapshot, a node needs the log entries that follow it. Meanwhile the cluster keeps writing,
+//! taking snapshots and purging. A *hold* keeps the leader from purging those entries. Without the hold, the node would
+//! need another snapshot. If writes are fast enough, the node would never catch up (N3).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// Maximum time that the log is held for one node, counted from the start of the transfer. The time is enough to
-/// transfer the largest state. Without a limit, the log held for a slower node could fill the disk.
+/// How long log purging may be delayed for a snapshot's receiver, counted from the start of the transfer. This is
+/// enough to transfer the largest state. Without a limit, the log kept for a slower node could fill the disk.
 const HOLD_MAX: Duration = Duration::from_secs(600);
-/// How long the log is held for a node that no longer answers. The time is enough for a node to restart.
+/// How long log purging is delayed for a snapshot's receiver that no longer answers. Enough for it to restart.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
-/// The transfers of one node.
+/// The snapshot transfers from this node to other nodes, keyed by the receiver's id.
 #[derive(Clone, Default)]
 pub(crate) struct Transfers {
     holds: Arc<Mutex<BTreeMap<u64, Transfer>>>,
@@ -24,11 +24,11 @@ pub(crate) struct Transfers {
     attempts: Arc<Mutex<BTreeMap<u64, (u64, Stage)>>>,
 }
 
-/// The progress of an attempt.
+/// How far an attempt to send a snapshot has got.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     Asking,
-    /// The node has answered.
+    /// The receiver has answered, and the snapshot is being sent.
     Sending,
 }
 
@@ -70,7 +70,7 @@ impl Transfers {
         locked(&self.attempts).remove(&node);
     }
 
-    /// The index after which all entries are still needed; `None` if no entries are held.
+    /// Returns the highest index that may be purged, given what snapshot receivers still need; `None` for no limit.
     ///
     /// `matched` holds the match index of each other node. `purgeable` is how far the log could be purged without
     /// holds. A node that has reached `purgeable` no longer needs a hold.
@@ -96,7 +96,8 @@ impl Transfers {
         transfers.iter().map(needed).min()
     }
 
-    /// Ends the hold for a node that has been silent for too long, unless its transfer is still in progress.
+    /// Stops keeping log entries for a node that has been silent for too long, unless it is still being sent a
+    /// snapshot.
     pub(crate) fn note_silence(&self, node: u64, silence: Duration) {
         if silence > SILENCE_MAX {
             locked(&self.holds).retain(|other, transfer| *other != node || transfer.under_way);
@@ -108,7 +109,7 @@ impl Transfers {
         locked(&self.holds).get(&node).is_some_and(|transfer| transfer.under_way)
     }
 
-    /// Drops all holds, because this node is no longer the leader.
+    /// Stops keeping log entries for snapshot receivers. Called when this node is no longer the leader.
     pub(crate) fn clear(&self) {
         locked(&self.holds).clear();
     }

@@ -1,4 +1,4 @@
-//! Limits the concurrent calls on one client connection. A streaming call frees its place when its response begins.
+//! Limits the concurrent calls on one client connection. A streaming call counts only until its response begins.
 //!
 //! Invariant: an authenticated caller's request is read while the call waits. Otherwise the unread bytes would exhaust
 //! the connection's flow-control window (RFC 9113, section 5.2), and the running calls would never receive the rest of
@@ -36,7 +36,7 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// Runs a call as soon as the limit allows.
+    /// Runs a call, first waiting until fewer than `CALLS_MAX` calls are running on the connection.
     pub(crate) async fn run(&self, request: Request, next: Next) -> Response {
         let (_place, request) = match self.places.try_acquire() {
             Ok(place) => (place, request),

@@ -36,8 +36,8 @@ pub(crate) struct Link {
     since: Instant,
     /// The deadline for closing a connection that does not use HTTP/2. `None` until a request sets a deadline.
     until: Mutex<Option<Instant>>,
-    /// The reasons for which the connection's calls were admitted. There can be several, because a proxy sends the
-    /// calls of several callers on one connection.
+    /// The tokens or other grounds on which this connection's calls were accepted. There can be several, because a
+    /// proxy sends the calls of several callers on one connection.
     passes: Mutex<BTreeSet<Pass>>,
     is_cut: AtomicBool,
     task: AtomicWaker,
@@ -46,7 +46,7 @@ pub(crate) struct Link {
 /// What the TLS handshake proved about the caller.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Proof {
-    /// There was no handshake.
+    /// The connection does not use TLS.
     Plain,
     /// TLS without a client certificate.
     Anonymous,
@@ -54,12 +54,12 @@ pub(crate) enum Proof {
     Key(String),
 }
 
-/// A reason to admit a call.
+/// The grounds on which a call was accepted. They are rechecked later, to decide whether to close the connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pass {
-    /// The node was not secured.
+    /// The node did not require authentication when the call arrived.
     Unsecured,
-    /// The caller authenticated the connection with a member's key.
+    /// The caller is a cluster member, and proved it with its TLS key.
     Member,
     /// The call presented token `id`, which belongs to the credential `of`.
     Token { id: u64, of: u64 },
@@ -79,7 +79,7 @@ impl Link {
         *locked(&self.until) = Some(deadline);
     }
 
-    /// The latest deadline that was set for the connection.
+    /// The time at which an HTTP/1 connection is closed, as last set by `stay_until`.
     pub(crate) fn until(&self) -> Option<Instant> {
         *locked(&self.until)
     }
@@ -94,9 +94,9 @@ impl Link {
         self.is_cut.load(Ordering::Acquire)
     }
 
-    /// Closes the connection at once if it used a token that is now retired, instead of waiting for the next sweep. The
-    /// client then reconnects with its new credential file and retries the call. If the node refused the call instead,
-    /// the application would see the error.
+    /// Closes the connection if it used `token` and a rotation has retired that token, without waiting for the periodic
+    /// `sweep`. The client then reconnects with its new credential file and retries the call. If the node refused the
+    /// call instead, the application would see the error.
     pub(super) fn cut_if_retired(&self, state: &State, token: u64) {
         let is_retired = |pass: &Pass| match *pass {
             Pass::Token { id, of } => {
@@ -125,7 +125,7 @@ impl Link {
     }
 }
 
-/// The open connections of both ports; clones share them.
+/// The open connections on the client port and the peer port. Clones share the same list.
 #[derive(Clone, Default)]
 pub(crate) struct Links(Arc<Mutex<Vec<Weak<Link>>>>);
 
@@ -149,7 +149,7 @@ impl Links {
     pub(crate) fn sweep(&self, node: &crate::request::node::Node) {
         let (state, roster) = (node.applied.state(), node.peers.roster());
         for link in locked(&self.0).iter().filter_map(Weak::upgrade) {
-            // A credential may have been added and used since `state` was read.
+            // Check again with a fresh state, because a credential may have been added since `state` was read.
             if !link.may_stay(&state, roster) && !link.may_stay(&node.applied.state(), roster) {
                 link.cut();
             }

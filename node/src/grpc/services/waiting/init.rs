@@ -1,8 +1,8 @@
-//! Runs an init on the empty node that received the request. An init checks all nodes, asks them to accept the founder,
-//! and founds the cluster.
+//! Coordinates an init, which forms a cluster from empty nodes. The node that received the request checks all nodes,
+//! asks them to accept the first one as the *founder*, and then asks the founder to create the cluster.
 //!
-//! The node that runs an init keeps no state about it, and every node derives the same founder. Inits may therefore
-//! overlap, and any init completes an interrupted init.
+//! The coordinating node keeps no state, and every coordinator picks the same founder. Several inits may therefore run
+//! concurrently, and running an init again completes an interrupted one.
 //!
 //! Invariant: the admin's token is sent only to a node that has authenticated with the seed's CA.
 
@@ -23,7 +23,7 @@ use crate::runtime;
 
 /// Timeout for one step on one node, including the time to connect.
 const STEP_MAX: Duration = Duration::from_secs(5);
-/// Maximum number of nodes that one refusal describes. The refusal must fit in a header.
+/// Maximum number of failed nodes that an init's error lists. gRPC sends the error in a header of limited size.
 const CAUSES_MAX: usize = 5;
 
 /// The answers to one step, with the name of each node.
@@ -47,8 +47,8 @@ pub(super) async fn run(waiting: &Waiting, metadata: &MetadataMap) -> Result<Ini
         }
         if let Some((_, Ok(first))) = answers.first() {
             founder = first.incarnation;
-            // Detect a conflicting founder before any node writes. Otherwise more directories would accept conflicting
-            // founders and need to be emptied.
+            // Fail now if a node has already accepted another founder. Otherwise more nodes would record conflicting
+            // founders on disk, and their data directories would have to be emptied too.
             for (_, answer) in &mut answers {
                 if answer.as_ref().is_ok_and(|it| ![0, founder].contains(&it.accepted)) {
                     *answer = Err(refused(&other_founder(&waiting.seed)));
@@ -78,7 +78,7 @@ async fn ask(
     Ok(SeedsClient::new(channel).init(request).await?.into_inner())
 }
 
-/// Fails unless all nodes have agreed. Refusals are reported first, because waiting does not resolve them.
+/// Fails unless the step succeeded on all nodes. Reports refusals before unreachable nodes, which may still come up.
 fn check_all(answers: &Answers<'_>) -> Result<(), Status> {
     let failed = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().err()?)));
     let (refusing, missing): (Vec<_>, Vec<_>) = failed.partition(|(_, status)| {

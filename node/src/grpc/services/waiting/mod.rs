@@ -1,5 +1,5 @@
-//! The client port of an empty node with a seed. The node takes part in inits, and tells all other callers why it is
-//! waiting.
+//! Serves the client port of a node that has a seed file but no cluster yet. The node takes part in an init, which
+//! forms the cluster, and tells all other callers why it is waiting.
 //!
 //! `init` runs the steps of an init, and `step` executes one step on this node (decision 26).
 
@@ -34,7 +34,7 @@ const INIT: &str = "/holdfast.v1.Seeds/Init";
 const JOIN: &str = "/holdfast.v1.Cluster/Join";
 const STARTING: &str = "this node is starting";
 
-/// A seed file, with the names that this node was started with.
+/// The contents of a seed file, and the list of node names from this node's settings.
 #[derive(Clone)]
 pub(crate) struct Seed {
     pub(crate) authority: Authority,
@@ -48,7 +48,7 @@ pub(crate) struct Seed {
     pub(crate) name: String,
 }
 
-/// An empty node with a seed.
+/// A node that has a seed file, and waits to form or join a cluster.
 pub(crate) struct Waiting {
     pub(crate) seed: Seed,
     dir: DataDir,
@@ -67,8 +67,8 @@ impl Waiting {
         Arc::new(Waiting { seed, dir, gate, since: runtime::now(), empty, founded, why })
     }
 
-    /// Takes part in inits until an init makes this node the founder, or until `joining` completes. `pending` must
-    /// already be durable.
+    /// Serves init requests until this node founds a cluster, or until `joining` completes. Returns the node's new
+    /// identity. `pending`, its identity until then, must already be on disk.
     pub(crate) async fn until<E>(
         self: &Arc<Self>,
         pending: Identity,
@@ -85,12 +85,12 @@ impl Waiting {
         Ok(self.dir.identity().filter(|written| written.cluster_id.is_some()).unwrap_or(joined))
     }
 
-    /// Sets the explanation for probes and clients.
+    /// Sets the text that tells health probes and clients why this node is waiting.
     pub(crate) fn explain(&self, why: &str) {
         why.clone_into(&mut locked(&self.why));
     }
 
-    /// The current explanation.
+    /// Returns the text that says why this node is waiting.
     pub(crate) fn why(&self) -> String {
         locked(&self.why).clone()
     }
@@ -115,8 +115,8 @@ async fn answer(State(waiting): State<Arc<Waiting>>, request: Request, next: Nex
             Ok(()) => next.run(request).await,
             Err(status) => status.into_http(),
         },
-        // Keep this text short. The caller quotes the text in its own explanation, so a full explanation here would
-        // grow with each round.
+        // Do not answer with `why`. The caller is also waiting, and quotes this answer in its own `why`, so the texts
+        // would grow with each retry.
         JOIN => unavailable("it has no cluster either").into_http(),
         _ if is_grpc(request.headers()) => waiting.unavailable().into_http(),
         _ => {
@@ -140,7 +140,7 @@ fn check_admin(seed: &Seed, request: &Request) -> Result<(), Status> {
     Err(to_stranger(Code::Unauthenticated, "UNAUTHENTICATED", message))
 }
 
-/// A status whose reason makes clients of all releases try another node.
+/// Builds an `UNAVAILABLE` status with the reason `NO_LEADER`, which makes clients of all releases try another node.
 fn unavailable(message: &str) -> Status {
     to_stranger(Code::Unavailable, "NO_LEADER", message)
 }

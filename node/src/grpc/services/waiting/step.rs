@@ -1,7 +1,7 @@
-//! One step of an init on an empty node.
+//! Executes one step of an init (check, accept or found) on a node that has no cluster yet.
 //!
 //! Invariants:
-//! - A data directory accepts only one founder, and confirms the founder only once the choice is durable.
+//! - A node accepts only one founder per data directory, and answers only after that choice is synced to disk.
 //! - A data directory founds at most one cluster, and only if it has accepted itself as the founder.
 
 use std::collections::BTreeSet;
@@ -18,8 +18,8 @@ use crate::runtime::{self, locked};
 use crate::security::audit;
 use crate::store::{DirError, Identity};
 
-/// If a cluster mistook this node for a member, an init is refused until that cluster has not called for this long. The
-/// nodes of a live cluster call several times a second.
+/// An init is refused if an existing cluster has called this node as one of its members within this time. The nodes of
+/// a live cluster call several times a second.
 const CALLED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(
@@ -37,7 +37,7 @@ pub(super) async fn run(
             "its list is {own:.400}, but another node's is {theirs:.400}; start all with the same --join"
         )));
     }
-    // An earlier cluster may still exist on nodes that are not listed, so listen for its calls.
+    // An earlier cluster may still run on nodes outside this init's list. Give it time to call this node.
     runtime::sleep(LISTEN.saturating_sub(waiting.since.elapsed())).await;
     if let Some((caller, at)) = waiting.gate.last_mistaken()
         && at.elapsed() < CALLED_WITHIN
