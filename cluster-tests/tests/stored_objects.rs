@@ -100,7 +100,7 @@ impl Caller {
         }
     }
 
-    /// Loads the objects that exist, by id, at one revision.
+    /// Loads those of `ids` that exist. Returns the revision of the read, and the objects keyed by id.
     async fn load(&mut self, ids: Vec<u64>) -> Answer<(u64, BTreeMap<u64, Loaded>)> {
         let request = v1::LoadObjectsRequest { ids, ..Default::default() };
         let mut parts = self.raw.objects.load_objects(request).await?.into_inner();
@@ -208,7 +208,7 @@ async fn what_is_saved_on_one_node_is_loaded_on_another() -> anyhow::Result<()> 
         ensure!(caller.remove(vec![first, first + 3]).await? == 1);
         ensure!(callers[turn].load(vec![first]).await?.1.is_empty(), "it was removed");
     }
-    // A retry gets the first outcome.
+    // A retried request gets the same answer as its first attempt.
     let caller = &mut callers[0];
     let context = caller.raw.context();
     let request = v1::LeaseIdsRequest { context, count: 5, ..Default::default() };
@@ -257,7 +257,7 @@ async fn an_upload_is_seen_whole_or_not_at_all() -> anyhow::Result<()> {
     ensure!(answered == 0 && reason(&ended) == "UNKNOWN_UPLOAD", "{ended:?}");
     refused(callers[0].commit(upload, u64::from(count)).await, "UNKNOWN_UPLOAD")?;
 
-    // Everything settles, and nothing is left of the upload.
+    // The nodes finish moving the uploaded objects into place, and keep no record of the upload itself.
     cluster.same_state().await?;
     ensure!(callers[0].load(ids).await?.1.len() == count as usize);
     cluster.finish().await

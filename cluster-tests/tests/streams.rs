@@ -54,7 +54,7 @@ async fn begin(
     Ok(end)
 }
 
-/// The settings that a port announces (RFC 9113, section 6.5). Key 0 holds the connection's window.
+/// Returns a server's HTTP/2 settings (RFC 9113, section 6.5). Key 0 holds the connection's flow-control window.
 async fn announced(endpoint: &str) -> anyhow::Result<BTreeMap<u16, u32>> {
     const SETTINGS: u8 = 4;
     const WINDOW_UPDATE: u8 = 8;

@@ -1,5 +1,5 @@
-//! Many writers share log syncs. With 256 writers, the leader's log database syncs at most once per 20 acknowledged
-//! writes. The leader counts the syncs, so they are not inferred. // G1
+//! Concurrent writes share one disk sync of the log. With 256 writers, the leader syncs at most once per 20
+//! acknowledged writes. The number of syncs comes from the leader's own counter. // G1
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -17,7 +17,7 @@ struct Ui {
     address: String,
 }
 
-/// What a browser keeps after opening a link.
+/// The path and cookie that a browser keeps after it opens a link printed by `holdfast ui`.
 struct Tab {
     path: String,
     cookie: String,
@@ -35,7 +35,7 @@ impl Ui {
         Ok(Ui { _process: process, lines, address: String::new() })
     }
 
-    /// The path of the next link that `holdfast ui` prints.
+    /// Waits until `holdfast ui` prints another link, and returns the link's path.
     async fn link(&mut self) -> anyhow::Result<String> {
         let line =
             tokio::time::timeout(HANG, self.lines.next_line()).await??.context("it has ended")?;
@@ -52,7 +52,7 @@ impl Ui {
             .to_owned())
     }
 
-    /// The status and the whole answer.
+    /// Sends an HTTP request. Returns the status code and the whole response.
     async fn ask(&self, method: &str, path: &str, headers: &str) -> anyhow::Result<(u16, String)> {
         let mut stream = TcpStream::connect(&self.address).await?;
         stream.write_all(format!("{method} {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).await?;

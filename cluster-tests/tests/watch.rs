@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
 
-/// A change of a value, as reported to a writer or seen by a watcher.
+/// One write as (revision, key, value), either acknowledged to a writer or seen by a watcher.
 type Put = (u64, String, Vec<u8>);
 
 // W1 W2
@@ -150,7 +150,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
     let mut lively =
         client.watch(WatchOptions { from_revision: Some(last), ..of_object(object) }).await?;
     ensure!(lively.next().await?.revision == last, "another change");
-    // The stopped readers are cut off after ten seconds. Only `lively` remains, and it was served without that wait.
+    // The node ends the unread watches after ten seconds. Only `lively` remains, and they did not delay its event.
     let cut = "watches are cut off";
     wait_for(cut, bound(Duration::from_secs(15)), || async {
         (cluster.status(0).await.ok()?.watches == 1).then_some(())
@@ -265,7 +265,7 @@ async fn connection_has_1024_watches_and_no_more() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A lease that ends frees everything in one step, and those changes arrive in one response.
+/// When a lease ends, all that it held is freed at once. A watch receives those changes in one response.
 // W1 M4 C4
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_one_revision_come_together() -> anyhow::Result<()> {
@@ -378,7 +378,7 @@ pub(crate) async fn open(
     Ok(stream)
 }
 
-/// The next response that has events.
+/// Returns the next response that has events, skipping empty ones.
 pub(crate) async fn next_changes(
     stream: &mut Streaming<v1::WatchResponse>,
 ) -> anyhow::Result<v1::WatchResponse> {

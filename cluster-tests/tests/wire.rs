@@ -15,7 +15,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
-/// Whether a call was answered. Some streams end without a status when they cannot read a message.
+/// `Ok(true)` if the node sent a response message. Some streams end without an error on an undecodable request.
 pub(super) type Answer = Result<bool, Status>;
 
 /// One connection, and the metadata of its calls.
@@ -31,7 +31,7 @@ impl Wire {
         Ok(Wire { channel, metadata: Default::default() })
     }
 
-    /// Connects with TLS, using a certificate for `key` in the name of n1.
+    /// Connects with TLS. If `key` is given, presents a certificate for that key that claims to be node n1.
     pub(super) async fn tls(
         cluster: &Cluster,
         endpoint: &str,
@@ -86,7 +86,7 @@ impl Wire {
         self
     }
 
-    /// Makes further calls in the name of the member at this peer endpoint, so that the node reads the requests.
+    /// Makes later calls claim to come from the member at `endpoint`, so that they pass the node's identity check.
     pub(super) async fn in_name_of(mut self, endpoint: &str) -> anyhow::Result<Wire> {
         let (hello, target) = (Wire::plain(endpoint).await?.hello().await?, self.hello().await?);
         self.metadata.insert("holdfast-to-node", target.node_id.into());
@@ -124,7 +124,7 @@ impl Wire {
         self.call::<()>(method, message).await.err().unwrap_or_else(|| Status::ok(""))
     }
 
-    /// The status code of a unary call on the shared stream.
+    /// Sends a unary call through the `Pipeline/Exchange` stream, and returns the call's status code.
     pub(super) async fn piped(&self, method: &str, message: Vec<u8>) -> Code {
         let answer = self.send_piped(&format!("/holdfast.{method}"), message).await;
         answer.map_or_else(|status| status.code(), |_| Code::Ok)
@@ -135,7 +135,7 @@ impl Wire {
         Ok(self.start(path, request, Verbatim).await?.message().await?.is_some())
     }
 
-    /// Like [`Wire::send`], but makes a unary call on the shared stream.
+    /// Like [`Wire::send`], but sends a unary call through the `Pipeline/Exchange` stream.
     pub(super) async fn send_piped(&self, path: &str, message: Vec<u8>) -> Answer {
         let call = v1::PipedCall { id: 1, method: path.to_owned(), timeout_ms: 0, message };
         let request = v1::ExchangeRequest { calls: vec![call] };

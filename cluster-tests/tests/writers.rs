@@ -1,4 +1,4 @@
-//! Writers that must be unaffected by whatever is done to their cluster.
+//! Background writers for tests. Every write must succeed, whatever the test does to the cluster.
 //!
 //! Each write has its own key, so a later write cannot hide the loss of an earlier one. A write that is applied again
 //! after its acknowledgement shows up with a different revision.
@@ -14,7 +14,7 @@ use holdfast_cluster_tests::{HANG, is_full, millis, wait_for};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The pause after each write at small scale, which leaves the CPU to other tests.
+/// The pause after each write, unless the tests run at full scale. It leaves the CPU to other tests.
 const PAUSE: Duration = millis(50);
 
 /// A write that was acknowledged. The written value equals the key.

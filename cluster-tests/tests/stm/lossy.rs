@@ -1,8 +1,8 @@
 //! Commits over a network that loses one request and one reply in ten, and occasionally fails completely. A variable's
 //! version must equal the number of commits reported as successful. // T2 T3 G5
 //!
-//! This shows that a busy commit was not applied, that a retried uncertain commit was applied once, and that no commit
-//! conflicted with itself.
+//! This shows that a commit that failed with `BusyRetry` was not applied, that a commit retried after `CommitUncertain`
+//! was applied once, and that no retry conflicted with its own earlier attempt.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use super::lossy_calls::LossyCalls;
 
 /// One commit in this many writes the variable that all clients share.
 const SHARED_IN: usize = 4;
-/// Duration of each occasional cut of all connections. A cut is longer than a commit's time budget.
+/// How long the test cuts all connections each time. A cut outlasts the time that a commit may take.
 const CUT_FOR: Duration = millis(400);
 /// A client's longest pause between commits, so that some commits begin during a cut.
 const PAUSE_MAX: Duration = millis(20);
-/// Timeout at full scale.
+/// The time limit of the test when it runs at full scale.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
 /// The outcomes of one client's commits.
@@ -120,7 +120,7 @@ async fn cut_now_and_then(
     proxies: Vec<Proxy>,
     mut is_over: watch::Receiver<bool>,
 ) -> anyhow::Result<u32> {
-    // An untimed run cuts less often, because on an overloaded machine reconnecting would take most of the 600 ms.
+    // Cut less often if time bounds are off. An overloaded machine would spend most of the 600 ms reconnecting.
     let every = millis(timed(600, 1500));
     for cuts in 0.. {
         let over = is_over.wait_for(|over| *over);
@@ -146,7 +146,7 @@ fn shared_key() -> anyhow::Result<Key> {
     Ok(Key::new("shared")?)
 }
 
-/// Makes the required number of commits. After each commit, publishes the outcomes so far.
+/// Commits until `is_enough` becomes true. Before each commit, sends the outcome counts so far to `tell`.
 async fn commit_often(
     client: Client,
     number: usize,
@@ -177,7 +177,7 @@ async fn commit_often(
     Ok(told)
 }
 
-/// One increment of the variable that all clients write.
+/// Increments the variable that all clients write.
 async fn commit_shared(store: &Store, told: &mut Told) -> anyhow::Result<()> {
     let key = shared_key()?;
     'anew: loop {
@@ -197,7 +197,7 @@ async fn commit_shared(store: &Store, told: &mut Told) -> anyhow::Result<()> {
     }
 }
 
-/// Reads a copy of a variable, retrying until that succeeds.
+/// Reads a variable into a local `Value`, retrying until the read succeeds.
 async fn take(store: &Store, key: &Key) -> anyhow::Result<Value> {
     loop {
         match store.usevar(key).await {

@@ -26,7 +26,6 @@ pub(crate) struct LossyCalls {
     server: JoinHandle<Result<(), tonic::transport::Error>>,
 }
 
-/// Counts of lost requests and replies.
 #[derive(Debug, Default)]
 struct Losses {
     requests: AtomicUsize,

@@ -21,10 +21,10 @@ const ACCOUNTS: usize = 10;
 const AT_FIRST: i64 = 1_000;
 const PHILOSOPHERS: usize = 5;
 const DOWN_FOR: Duration = millis(500);
-/// The interval between a client's transfers, or a philosopher's meals.
+/// The interval between two transfers of a client, or between two meals of a philosopher.
 const PACE: Duration = millis(40);
 
-/// Minimum number of transfers or meals per client: one transfer of each kind.
+/// Minimum number of transfers or meals per client. Four transfers use each method of `move_money` once.
 const DONE_MIN: u64 = 4;
 
 fn account(number: usize) -> Key {
@@ -52,7 +52,7 @@ struct Trouble {
     done: Vec<Arc<AtomicU64>>,
 }
 
-/// What a client and its [`Trouble`] share.
+/// A client's link to [`Trouble`]: the signal to stop, and the client's progress counter.
 struct Part {
     is_over: watch::Receiver<bool>,
     /// How many transfers or meals the client has finished.
@@ -99,7 +99,7 @@ impl Trouble {
     }
 }
 
-/// Options for constant snapshots and purges, so that kills interrupt them and restarted nodes need a snapshot.
+/// Makes nodes snapshot and purge their logs often. Kills then interrupt both, and restarted nodes need a snapshot.
 fn options() -> Options {
     Options::electing().with_short_log(scale((300, 50), (50, 10)))
 }
@@ -152,8 +152,8 @@ async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Moves money until told to stop. The transfers rotate through several methods: copies of variables, and transactions
-/// at each isolation level that forbids lost updates. Returns the number of transfers and the number of runs.
+/// Moves money until told to stop. Uses these methods in turn: committing local copies of variables, and a transaction
+/// at each isolation level that forbids lost updates. Returns the number of transfers, and of attempts at them.
 async fn move_money(
     client: Client,
     number: usize,
@@ -197,7 +197,7 @@ async fn move_money(
     Ok((made, runs))
 }
 
-/// Makes one transfer with copies, and returns how often the copies were read.
+/// Makes one transfer by committing local copies of the variables. Returns how often it had to read them.
 async fn transfer_by_copies(
     store: &Store,
     number: usize,
@@ -207,7 +207,7 @@ async fn transfer_by_copies(
     for runs in 1.. {
         let keys = [account(from), account(to), transfers(number)];
         let mut copies = match store.using(keys).await {
-            // A loaded machine may exceed the time budget for reaching a node, so an untimed run retries.
+            // On a loaded machine, reaching a node may time out. Retry, unless this run checks time bounds.
             Err(holdfast_client::Error::Unavailable { .. }) if !is_timed() => continue,
             copies => copies?,
         };
@@ -221,7 +221,7 @@ async fn transfer_by_copies(
             match copies.commit().await {
                 Ok(_) => return Ok(runs),
                 Err(CommitError::ConcurrentUpdate(_)) => break,
-                // Either nothing was written, or committing again resolves the outcome.
+                // Commit again. A busy commit wrote nothing, and repeating an uncertain one reveals its outcome.
                 Err(CommitError::BusyRetry { .. } | CommitError::CommitUncertain { .. }) => {}
                 Err(error @ CommitError::Refused(_)) => return Err(error.into()),
             }

@@ -1,7 +1,7 @@
 //! The `Stm` service on the wire: what commits compare and write, behaviour at and beyond their limits, and what a
 //! reader sees. // T1, T2, T3, T5, G4, G9
 //!
-//! The calls are made with the generated client, on the leader and on a follower, which forwards.
+//! The tests use the generated gRPC client. They call the leader, and a follower that forwards to the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,10 +18,10 @@ use crate::metrics::Exposition;
 use crate::raw::{Raw, refused};
 
 const MIB: usize = 1 << 20;
-/// A reader that stops reading is cut off within this time.
+/// If a client stops reading a listing, the node ends the stream within this time.
 const CUT_OFF_MAX: Duration = Duration::from_secs(12);
 
-/// A comparison of a variable's version and modification revision.
+/// Builds a commit's condition that the variable has this version and this modification revision.
 fn is(key: &[u8], version: u64, mod_revision: u64) -> v1::Comparison {
     v1::Comparison { key: key.to_vec(), version, mod_revision: Some(mod_revision) }
 }
@@ -43,7 +43,7 @@ fn revision(header: Option<&v1::ResponseHeader>) -> anyhow::Result<u64> {
     Ok(header.context("every response has a header")?.revision)
 }
 
-/// The revision of an applied commit.
+/// Checks that the commit was applied, and returns its revision.
 fn committed(response: &v1::CommitResponse) -> anyhow::Result<u64> {
     ensure!(response.committed && response.conflicts.is_empty(), "{response:?}");
     ensure!(response.conflicts_total == 0, "{response:?}");
@@ -75,7 +75,7 @@ async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
             ensure!(message.is_some_and(|text| text.contains("writes[1].codec")), "{answer:?}");
             refused(answer, Code::InvalidArgument, "BAD_REQUEST", &[])?;
         }
-        // A commit with only a comparison is answered at a revision, and creates no new revision either.
+        // A commit that only compares and writes nothing returns the current revision, and does not raise it.
         ensure!(committed(&raw.commit(vec![is(b"x", 1, now)], vec![]).await?)? == now);
         ensure!(raw.revision().await? == now, "a refused commit changed something");
         committed(&raw.commit(vec![is(b"x", 1, now)], vec![delete(b"x")]).await?)?;
@@ -83,7 +83,7 @@ async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Eight values that take `bytes` bytes including their keys.
+/// Builds eight writes whose keys and values add up to `bytes` bytes.
 fn eight_values(bytes: usize) -> Vec<v1::VariableWrite> {
     let last = bytes - 7 * MIB - 8;
     let sizes = [MIB; 7].into_iter().chain([last]);
@@ -235,8 +235,8 @@ async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// If a session sends a commit while its previous commit is pending, the two take effect in that order. This holds even
-/// if the current state would give a different answer.
+/// If a session sends a commit while its previous commit is pending, the two take effect in the order sent. This holds
+/// even if the second commit would have another outcome against the state before the first.
 // T2
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_of_one_session_that_overlap_keep_their_order() -> anyhow::Result<()> {
@@ -370,8 +370,8 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
     cluster.finish().await
 }
 
-/// If a listing is larger than all windows and buffers and is not read, the node ends it. A reader that resumes reading
-/// gets the reason.
+/// The node ends an unread listing that exceeds all flow-control windows and buffers. A client that resumes reading
+/// gets an error that says why.
 // G9
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {

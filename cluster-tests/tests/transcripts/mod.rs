@@ -12,7 +12,7 @@
 //! and masks the output that differs between runs. `$FREE_A` to `$FREE_C` are addresses where nothing listens.
 //! The files in `node/` share a single-node cluster at `$NODE`. Each file uses a namespace named after the file.
 //!
-//! `UPDATE_GOLDENFILES=1` records the output and the exit codes anew; read the difference before you keep it.
+//! `UPDATE_GOLDENFILES=1` writes the actual output and exit codes to the files. Review the diff before you commit.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -51,7 +51,7 @@ async fn on_one_node() -> anyhow::Result<()> {
     for file in files {
         check_in(&file, &file.file_stem().context("a name")?.to_string_lossy())?;
     }
-    // This transcript comes last, because it secures the cluster.
+    // This transcript comes last, because it turns on TLS and credentials for the shared cluster.
     check_in(&path("credentials.txt"), "default")?;
     cluster.use_credential(&cluster.dir().join("admin"))?;
     cluster.finish().await
@@ -69,7 +69,7 @@ fn check(file: &Path, env: &[(&str, &str)]) -> anyhow::Result<()> {
     let (expected, [script, actual]) =
         (std::fs::read_to_string(file)?, ["script", "actual"].map(|name| steps.path().join(name)));
     std::fs::write(&script, include_str!("prelude.bash").to_owned() + &to_bash(&expected))?;
-    // As under cron: no terminal, and no ignored signal. `timeout` ends the whole process group.
+    // Run bash as cron would, with no terminal and no ignored signals. `timeout` ends the whole process group.
     let mut bash = user.command("setsid");
     bash.args(["-w", "timeout", &(3 * HANG).as_secs().to_string()]);
     bash.args(["env", "--default-signal", "bash"]).arg(script).envs(env.iter().copied());

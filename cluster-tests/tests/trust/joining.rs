@@ -1,4 +1,4 @@
-//! Until a join line expires, it admits one node to the cluster that issued it. // A2 A4
+//! A join line is an invitation in text form. Until it expires, it lets one node join the issuing cluster. // A2 A4
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
@@ -78,7 +78,7 @@ async fn no_secret_is_sent_to_a_node_of_another_ca() -> anyhow::Result<()> {
 async fn a_node_that_was_away_learns_the_key_of_a_new_leader() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(3).await?;
     cluster.kill(2);
-    // Move leadership, so that the new node asks a follower first.
+    // Move leadership, so that the new node sends its join request to a follower first.
     cluster.succeed(&["members", "lead", "n2"])?;
     cluster.join()?;
     cluster.settled().await?;

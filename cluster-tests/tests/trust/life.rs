@@ -1,4 +1,4 @@
-//! Trust throughout a cluster's life: securing, renewal, restore, recovery and wrong clocks. // A1 N6
+//! TLS and credentials over a cluster's life: enabling and renewing them, restore, recovery, and wrong clocks. // A1 N6
 
 use std::process::Command;
 use std::time::UNIX_EPOCH;
@@ -172,7 +172,7 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The nodes' clocks are ahead of the command's clock.
+/// Tests the restore of a backup from nodes whose clocks are ahead of the clock of `holdfast restore`.
 fn restore_from_the_future(cluster: &Cluster) -> anyhow::Result<()> {
     let (file, dir) = (cluster.dir().join("file"), cluster.dir().join("restored"));
     cluster.succeed(&["backup", text(&file), "--verify"])?;

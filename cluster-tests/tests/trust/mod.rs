@@ -27,7 +27,7 @@ fn client(credential: &Credential) -> Client {
     Client::connect_with(patient(credential.file().endpoints.clone()), Some(credential.clone()))
 }
 
-/// Runs a new node beside a cluster until the node exits.
+/// Runs `holdfast serve` with `args` in a fresh data directory, and waits for it to exit.
 fn new_node(cluster: &Cluster, args: &[&str]) -> anyhow::Result<Ended> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);
     let place = serve_args(dir.path(), &ports, &[]);
@@ -44,7 +44,7 @@ async fn audited(cluster: &Cluster, text: &str) -> anyhow::Result<()> {
     cluster.wait(&format!("an audit line says {text:?}"), any).await
 }
 
-/// The private key of node `index`.
+/// Reads the private key of node `index` from its data directory.
 fn key_of(cluster: &Cluster, index: usize) -> anyhow::Result<KeyPair> {
     let file = std::fs::read_to_string(cluster.data_dir(index).join("TRUST"))?;
     let key = file.lines().find_map(|line| line.strip_prefix("key ")).context("a key")?;

@@ -22,7 +22,7 @@ const WRITES: &str = "GetObjectId SetState CreateState AskToCreate KeepCreating 
     SetChangeSourceMaster Claim Release AwaitClaim StopAwaiting SetGroup OpenLockLease Acquire ReleaseLock \
     StopWaiting LeaseIds SaveObjects OpenUpload Upload CommitUpload AbandonUpload RemoveObjects";
 
-/// The method of each call in the definitions, and whether it is unary.
+/// Maps each gRPC method in the protobuf definitions to whether it is unary.
 fn calls() -> std::collections::BTreeMap<&'static str, bool> {
     let mut calls = std::collections::BTreeMap::new();
     macro_rules! each {
@@ -94,7 +94,7 @@ async fn each_role_makes_only_its_calls_in_only_its_namespaces() -> anyhow::Resu
     cluster.finish().await
 }
 
-/// A request with these fields, in the session of `$context` under its next seq.
+/// Builds a request with these fields as the next write of the session in `$context`. Increments the sequence number.
 macro_rules! request {
     ($context:ident, $request:ident { $($field:ident: $value:expr),* }) => {{
         $context.seq += 1;

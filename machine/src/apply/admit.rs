@@ -9,8 +9,8 @@
 //! - Only the first transmission of a request is answered from the state. A resent request goes through the log,
 //!   because its first copy may be in flight. The exception is a request whose outcome is already stored, because a
 //!   stored outcome is final.
-//! - If a session has been unused for more than half of its idle time, its request goes through the log, because only a
-//!   log entry keeps the session alive.
+//! - If more than half of a session's idle timeout has passed, its request goes through the log, because only a log
+//!   entry restarts that timeout.
 //! - Admission refuses a request only if every later state would also refuse the request.
 //! - Admission does not answer a request that depends on a pending write of the same session. Pending writes of other
 //!   sessions do not matter, because those writes are not ordered yet.
@@ -45,10 +45,11 @@ use crate::ground::rows::State;
 /// What to do with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Propose the request. Admission has already recorded the current revision in the request, where needed.
+    /// Propose the request to Raft. If the command needs the current revision, admission has already filled it in.
     Propose,
-    /// The request changes nothing. Answer it after a read barrier that began after admission. But propose the request
-    /// instead if a pending write [touches](Request::touches) a key that the request [relies on](Request::relies_on).
+    /// The request changes nothing. Send this response once a quorum has confirmed the leader (the read barrier). That
+    /// confirmation must begin after admission. Propose the request instead if a pending write
+    /// [touches](Request::touches) a key that the request [relies on](Request::relies_on).
     Answer(Response),
     /// Answer the request now. The answer is final, and already durable on a quorum.
     AnswerNow(Response),
@@ -99,7 +100,7 @@ impl State {
         let view = self.view();
         let session = match sessions::live(view, origin.session) {
             Ok(session) => session,
-            // The id is newer than this state, so another leader may have opened the session.
+            // The session id is above all ids issued in this state. Another leader may have opened the session since.
             Err(Stop::Refused(_))
                 if origin.session > sessions::id_at(view, self.header().revision)? =>
             {
@@ -115,7 +116,7 @@ impl State {
             Lookup::New => {}
             Lookup::Known(response) => return Ok(Admission::AnswerNow(response)),
             Lookup::Refused(refusal @ Refusal::StaleSeq { .. }) => return Err(refusal.into()),
-            // The refusal is not final, because a request in flight can change the session.
+            // Let apply decide: a request in flight may change the session, so that the refusal no longer holds.
             Lookup::Refused(_) => return Ok(Admission::Propose),
         }
         if origin.resent || session.is_aging(view.clock_ms) {
@@ -123,7 +124,7 @@ impl State {
         }
         let reply = match request.command.known(view, self.context(origin.session)) {
             Ok(reply) => reply,
-            // The refusal is not final, because a request in flight may create whatever is missing.
+            // Let apply decide: a request in flight may still create the item that this request did not find.
             Err(Stop::Refused(_)) => return Ok(Admission::Propose),
             Err(stop) => return Err(stop),
         };

@@ -1,4 +1,4 @@
-//! The list of connectors, and the code that is generated for all of them.
+//! Lists the connectors (the state machine's features, such as locks), and generates the code that dispatches to them.
 //!
 //! A connector is a module with two types: a `Command` that implements [`Operation`], and a `Reply`. In the list below,
 //! keywords after a connector's name declare what else its module provides:
@@ -33,7 +33,7 @@ connectors! {
     2 Masters(masters), keeps rows, reports Master;
     /// Change sources and claims.
     3 ChangeSources(changesources), keeps rows, serves queues, reports ChangeSource;
-    /// The right to create a value.
+    /// The exclusive right to create a value that does not exist yet.
     4 Creators(creators), keeps rows;
     /// Imported rows.
     5 Import(import);
@@ -45,17 +45,17 @@ connectors! {
     8 Level(level);
     /// Locks.
     9 Locks(locks), keeps rows, serves queues, reports Lock;
-    /// Writes under a lock.
+    /// Writes that take effect only while the caller still holds a given lock.
     10 Fenced(fenced);
     /// The time of the last backup.
     11 Backups(backups);
     /// The CA, credentials and invitations.
     12 Trust(trust), keeps rows;
-    /// Writes without a session.
+    /// Sessionless writes, which can be deduplicated by an idempotency key.
     13 Keyed(keyed), keeps rows;
 }
 
-/// How the rows of a connector are inspected.
+/// A connector's functions for printing its rows and for checking their invariants.
 pub(crate) struct Rows {
     /// Describes a row; `None` if it belongs to another connector.
     pub(crate) describe: fn(&[u8], Option<&[u8]>) -> Described,
@@ -63,11 +63,11 @@ pub(crate) struct Rows {
     pub(crate) audit: fn(View<'_>, u64, &mut Vec<String>) -> Result<(), Fault>,
 }
 
-/// How the queues of a connector are served.
+/// A connector's functions for granting freed resources (locks or change sources) to waiting leases.
 pub(crate) struct Queues {
     /// Whether any free resource has a lease waiting for it.
     pub(crate) has_freed: fn(View<'_>) -> Result<bool, Fault>,
-    /// Grants the first free resource that has a waiter. Returns the number of grants to charge to the entry's limit.
+    /// Grants the first free resource that has a waiter. Returns how many grants count against the limit per log entry.
     pub(crate) serve_freed: fn(&mut Txn<'_>) -> Result<usize, Fault>,
 }
 
@@ -87,9 +87,9 @@ macro_rules! connectors {
             $(assert!(Position::$name as u32 == $number, "a new connector comes last");)*
         };
 
-        /// The connectors that keep rows.
+        /// The inspection functions of each connector that stores rows in the state.
         pub(crate) const ROWS: &[Rows] = &[$($(connectors!($rows of $module),)?)*];
-        /// The connectors that have queues, in the order in which they are served.
+        /// The queue functions of each connector that has wait queues. Apply calls them in this order.
         pub(crate) const QUEUES: &[Queues] = &[$($(connectors!($queues of $module),)?)*];
 
         /// A command for one of the connectors.
@@ -178,8 +178,8 @@ macro_rules! connectors {
         /// The new state of an item at a revision, as reported to watches.
         ///
         /// An event is derived from the changed row alone, so every node produces the same events from the same
-        /// entries. The events of one revision are in key order, with at most one per item. A lapsed lease is reported
-        /// by the step that removes the lease.
+        /// entries. The events of one revision are in key order, with at most one per item. An expired lease is
+        /// reported when its row is removed, which may be after its deadline.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Event {
             $($(#[doc = concat!("Of [`", stringify!($module), "`].")] $event($module::Event),)?)*
@@ -193,7 +193,7 @@ macro_rules! connectors {
         }
 
         impl Change {
-            /// Whether this change is an event. Does not decode the row.
+            /// Returns whether watches report this change as an event. Looks at the key only.
             pub fn is_event(&self) -> bool {
                 false $($(|| connectors!($event in $module)(&self.key))?)*
             }

@@ -43,11 +43,11 @@ impl Entry {
     }
 }
 
-/// One write and its origin.
+/// One write command, with the session and sequence number under which it was sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Makes the write exactly-once. `None` for session commands, commands from nodes, staging, and keyed writes. Any
-    /// other write is refused if it has no origin.
+    /// Identifies the write, so that a retry is not applied twice. `None` for session commands, commands from nodes,
+    /// pieces of uploads, and sessionless (`keyed`) writes. Any other write is refused without an origin.
     pub origin: Option<Origin>,
     /// What to do.
     pub command: Command,
@@ -80,8 +80,8 @@ pub struct Response {
 impl Request {
     /// Returns the request that raises the feature level to `level`. Propose it once every member supports that level.
     ///
-    /// `random` determines where session ids begin. The value must differ between clusters; a hash of the cluster id is
-    /// suitable. With equal values, two clusters would mistake each other's sessions for their own.
+    /// `random` determines the first session id. It must differ between clusters; a hash of the cluster id is suitable.
+    /// Two clusters with equal values would issue the same ids, and mistake each other's sessions for their own.
     pub fn raise(level: u32, random: u64) -> Request {
         let sessions_from = sessions_from(random);
         let command = Command::Level(level::Command::Raise { level, sessions_from });
@@ -115,16 +115,16 @@ impl Request {
         self.command.level()
     }
 
-    /// The keys that this write may change, so that a proposer can detect pending writes to them. A key is included
-    /// only if an [`Admission::Answer`] can rely on it.
+    /// Returns keys that this write may change. The leader tracks them while the write is pending. Only keys that an
+    /// [`Admission::Answer`] can depend on are included.
     ///
     /// [`Admission::Answer`]: crate::Admission::Answer
     pub fn touches(&self) -> Vec<Vec<u8>> {
         self.command.touches(self.session())
     }
 
-    /// The keys that must have no pending write if this request is to be answered without a log entry. `None` if the
-    /// request always needs an entry.
+    /// Returns the keys that an answer without a log entry depends on. The leader may give such an answer only if no
+    /// pending write touches them. `None` if the request must always go through the log.
     pub fn relies_on(&self) -> Option<Vec<Vec<u8>>> {
         self.command.relies_on(self.session())
     }
@@ -146,14 +146,14 @@ impl Request {
     }
 }
 
-/// Derives the base of the session ids from random bits.
+/// Maps random bits to the number from which a cluster's session ids count up.
 pub(crate) fn sessions_from(random: u64) -> u64 {
     let (min, max) = (limits::SESSIONS_FROM_MIN, limits::SESSIONS_FROM_MAX);
     min + random % (max - min + 1)
 }
 
 impl Response {
-    /// Whether nothing was written because a value had changed since the caller read it.
+    /// Returns whether the write lost a race: a value had changed since the caller read it, so nothing was written.
     pub fn has_lost(&self) -> bool {
         matches!(
             self.outcome,

@@ -3,9 +3,9 @@
 //! # Model
 //!
 //! Growth counts the data that clients store: objects, values, bodies, variables, the names of masters and change
-//! sources, and new locks with their leases. Everything else still works when the quota is full: removing, releasing,
-//! and keeping sessions, leases and claims alive. The rows that these operations write have their own limits
-//! ([`limits`](crate::limits)), so they fit in a reserve.
+//! sources, and new locks with their leases. Other requests have growth 0, and still work when the quota is used up:
+//! deletes, releases, and renewals of sessions, leases and claims. Separate [`limits`](crate::limits) bound the rows
+//! that those requests write, so a reserve of space is enough for them.
 //!
 //! # Invariants
 //!
@@ -23,7 +23,7 @@ impl State {
     /// The maximum number of bytes that the request adds to the state; 0 if the request must work even when the quota
     /// is full.
     ///
-    /// Returns 0 if a row cannot be read, so that apply reports the fault.
+    /// Returns 0 if a row cannot be read. The request is then proposed, and apply reports the fault.
     pub fn growth(&self, request: &Request) -> u64 {
         request.command.growth(self.view()).unwrap_or(0)
     }
@@ -73,7 +73,7 @@ mod tests {
         Command::State(values::Command::GetObjectId { namespace, name, class_name })
     }
 
-    /// An object with a value of 100 bytes, a master with a lease, and a change source.
+    /// Builds a state that has an object with a 100-byte value, a master with a lease, and a change source.
     fn full() -> State {
         let open = sessions::Command::Open { idle_ms: 60_000 };
         let commands =

@@ -1,4 +1,4 @@
-//! Imports rows from elsewhere, keeping their ids.
+//! Imports rows from outside the cluster, keeping their original ids.
 //!
 //! # Model
 //!
@@ -44,7 +44,7 @@ pub enum Row {
     ChangeSource { id: i64, name: String, group: Option<String> },
     /// An object.
     Object { id: i64, name: String, class_name: String },
-    /// An item. Its object must already exist or come earlier in the list.
+    /// A named value of an object. The object must already exist, or come earlier in the same import.
     Item {
         object: i64,
         name: String,
@@ -53,7 +53,7 @@ pub enum Row {
     },
 }
 
-/// A write.
+/// The command that imports a list of rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The namespace to import into.
@@ -62,7 +62,7 @@ pub struct Command {
     pub rows: Vec<Row>,
 }
 
-/// What a write did.
+/// The result of an import.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
     /// Number of rows written. All other rows of the import already existed.
@@ -80,7 +80,7 @@ impl Operation for Command {
     }
 
     fn text_bytes(&self) -> usize {
-        /// An upper bound on the size of a row's numbers and tags.
+        /// An upper bound on the encoded bytes of a row's integer fields and enum tags.
         const ROW_BYTES: usize = 40;
         let rows = self.rows.iter().map(|row| ROW_BYTES + row.text_bytes());
         self.namespace.len() + rows.sum::<usize>()
@@ -175,7 +175,6 @@ fn check_imported_id(field: Field, id: i64) -> Result<(), Refusal> {
 }
 
 impl std::fmt::Display for Row {
-    /// A short, human-readable form.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&match self {
             Row::Master { id, name, .. } => spell_named("master", *id, name),

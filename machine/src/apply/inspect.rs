@@ -1,6 +1,6 @@
 //! Inspects a state: describes rows for humans, and checks that all rows are consistent.
 //!
-//! Applying entries does not need this. It is for tests and offline tools.
+//! This module is for tests and offline tools. A node does not need it to apply entries.
 
 use crate::apply::connectors::ROWS;
 use crate::ground::digest::Digest;
@@ -11,7 +11,7 @@ use crate::ground::{chunks, level, table};
 
 /// Describes a row, or the row's removal if `value` is `None`. The format is not stable.
 ///
-/// Faults if the row cannot be read.
+/// Returns a `Fault` if the row cannot be decoded.
 pub fn describe(key: &[u8], value: Option<&[u8]>) -> Result<String, Fault> {
     if *key == header::KEY {
         return value.map_or(Ok("header removed".to_owned()), |value| {

@@ -6,14 +6,14 @@
 //! commands does the following, in order:
 //!
 //! 1. It advances the clock.
-//! 2. It ends lapsed leases (at most [`LEASES_ENDED_PER_ENTRY_MAX`]), each with all its claims.
+//! 2. It ends expired leases (at most [`LEASES_ENDED_PER_ENTRY_MAX`]), and frees their claims.
 //! 3. It ends expired rights to create a value (about [`CREATORS_EXPIRED_PER_ENTRY_MAX`]).
 //! 4. It removes expired sessions, and the leftover rows of uploads (about [`LEFT_ROWS_PER_ENTRY_MAX`]).
 //! 5. It runs its requests in order.
 //!
-//! The limit in item 2 can leave a lapsed lease in the state. If a request touches such a lease, the lease is ended
-//! first. If a request touches objects of a committed upload, those objects are settled first. Whenever a claim ends,
-//! freed change sources are granted to their waiters, also up to a limit.
+//! The limit in item 2 can leave an expired lease in the state. If a request touches such a lease, the lease is ended
+//! first. If it touches objects of a committed upload, they are first *settled*: their uploaded rows replace the older
+//! ones. Whenever a claim ends, freed change sources are granted to their waiters, also up to a limit.
 //!
 //! Each of the following is a separate step: a grant, the end of a lease, a request, and the work that an entry does to
 //! settle one upload. A step is atomic, and raises the revision by one if the step changed rows. Session bookkeeping
@@ -51,9 +51,9 @@ use crate::ground::rows::{Change, Kind, Made, State};
 pub enum Payload<'a> {
     /// Nothing. A blank entry starts a term.
     Blank,
-    /// The members of the cluster, in the caller's encoding.
+    /// The members of the cluster, as bytes that the node encodes and this crate does not interpret.
     Membership(&'a [u8]),
-    /// Requests, or a tick.
+    /// A batch of requests. An empty batch is a tick, which only advances the cluster clock.
     Batch(&'a Entry),
 }
 
@@ -64,7 +64,7 @@ pub struct Applied {
     pub responses: Vec<Response>,
     /// All changed rows, in the order of the changes. A row can appear more than once.
     pub changes: Vec<Change>,
-    /// The bodies that these changes added and removed, in order. They must be stored atomically with the changes.
+    /// The object bodies that the entry added or removed, in order. Store them atomically with `changes`.
     pub bodies: Vec<BodyChange>,
 }
 
@@ -72,8 +72,8 @@ impl State {
     /// The next cluster time at which something may expire: a lease, a right to create, a session, an idempotency key,
     /// an upload or the last invitation. The leader proposes a tick at that time.
     ///
-    /// The returned time has already been reached if work is left over: a lapsed item to remove, a freed change source
-    /// to grant, or a committed upload to settle.
+    /// If earlier entries left work undone, returns a time that is already due. Such work is an expired item to remove,
+    /// a freed change source to grant, or a committed upload to move into place.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         // If a row is unreadable, a tick is due immediately, so that applying the tick reports the fault.
         if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false)) {
@@ -89,7 +89,7 @@ impl State {
         deadlines.chain(session).chain(key).chain(upload).chain(invitation).min()
     }
 
-    /// Whether a lease, a right to create or an invitation exists. If so, the leader must keep the clock running.
+    /// Whether a lease, a right to create or an invitation exists. If so, the leader must keep proposing clock ticks.
     pub fn has_lease(&self) -> bool {
         leases::first_deadline(self.view()).is_ok_and(|first| first.is_some())
             || creators::first_deadline(self.view()).is_ok_and(|first| first.is_some())
@@ -292,7 +292,7 @@ mod tests {
         LogPosition { term, index }
     }
 
-    /// A state with a session and the rows of one lease.
+    /// Builds a state with one session and one lease.
     fn some_state() -> State {
         let mut state = State::new();
         let open = sessions::Command::Open { idle_ms: 10_000 };

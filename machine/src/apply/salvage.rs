@@ -1,4 +1,4 @@
-//! Salvages a state that has lost some of its bodies.
+//! Repairs a state after the contents (bodies) of some stored objects were lost from disk.
 
 use std::collections::BTreeSet;
 

@@ -6,10 +6,9 @@
 //! write. The state keeps the outcomes of that unanswered write and of all later writes. So a retry finds the original
 //! outcome and does not run again, on any node and after any leader change.
 //!
-//! A session expires when it has been unused for its idle time, by the cluster clock. Expired sessions are found
-//! through a time index, in which each session has one row. Using a session does not move its index row. When the clock
-//! reaches the time of an index row, the session is removed if it has expired. If the session has not expired, its
-//! index row moves to the session's real expiry time.
+//! A session expires when it has been unused for its idle timeout, measured on the cluster clock. An index holds the
+//! time of each session's next expiry check. Using a session does not update that index. When a check is due, the
+//! session is removed if it has expired. Otherwise the check is rescheduled for the session's current expiry time.
 //!
 //! # Invariants
 //!
@@ -52,11 +51,11 @@ const OUTCOMES: Table<(u64, u64), Response> = Table::new(0x12, "outcome");
 /// A session. It is live while `used_ms + idle_ms` is greater than the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Session {
-    /// Never changes.
+    /// How long the session lives without use, in milliseconds. Never changes.
     idle_ms: u64,
     /// The cluster clock at the last request.
     used_ms: u64,
-    /// The time of the session's row in the index. Never later than the session's expiry.
+    /// When the session is next checked for expiry (its key in `CHECKS`). Never later than the expiry itself.
     check_ms: u64,
     /// Writes with a lower seq have no stored outcome and are never run. This number never decreases.
     first_incomplete: u64,
@@ -96,7 +95,7 @@ pub enum Command {
     },
 }
 
-/// What a write did.
+/// The result of a session command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The session is open.
@@ -106,7 +105,7 @@ pub enum Reply {
         /// How long the session lives without use, in milliseconds.
         idle_ms: u64,
     },
-    /// The session's idle time has restarted.
+    /// The session was kept alive: its idle timeout starts again.
     Kept,
     /// The session is closed.
     Closed,
@@ -175,7 +174,7 @@ impl Operation for Command {
     }
 }
 
-/// The number of sessions, including those that have just expired.
+/// Returns the number of sessions, including expired ones that have not been removed yet.
 pub fn count(state: &State) -> Result<u64, Fault> {
     Counter::Sessions.get(state.view())
 }
@@ -194,7 +193,7 @@ fn open(txn: &mut Txn<'_>, idle_ms: u64) -> Result<Reply, Stop> {
     Ok(Reply::Opened { session, idle_ms })
 }
 
-/// The id of a session opened at this revision. Faults if the ids are exhausted.
+/// Returns the id that a session gets if it is opened at `revision`, or a `Fault` if the ids are exhausted.
 pub(crate) fn id_at(view: View<'_>, revision: u64) -> Result<u64, Fault> {
     let id = Counter::SessionsFrom.get(view)?.checked_add(revision);
     id.filter(|id| *id <= SESSION_ID_MAX)
@@ -206,7 +205,7 @@ impl Session {
         self.used_ms.saturating_add(self.idle_ms)
     }
 
-    /// Whether less than half of the session's idle time is left.
+    /// Returns whether the session has been unused for more than half of its idle timeout.
     pub(crate) fn is_aging(&self, clock_ms: u64) -> bool {
         clock_ms.saturating_sub(self.used_ms) > self.idle_ms / 2
     }
@@ -235,7 +234,7 @@ pub(crate) enum Lookup {
     Refused(Refusal),
 }
 
-/// Looks up a write in its live session.
+/// Decides whether the write is new, has already run, or must be refused. `row` is its unexpired session.
 pub(crate) fn look_up(view: View<'_>, origin: &Origin, row: &Session) -> Result<Lookup, Fault> {
     let Origin { session, seq, .. } = *origin;
     let first_incomplete = row.first_incomplete.max(origin.first_incomplete);

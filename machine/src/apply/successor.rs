@@ -1,15 +1,13 @@
 //! The initial state of a cluster that continues another cluster, after a restore, a recovery or a fork.
 //!
-//! The old cluster may have advanced beyond this state by an unknown amount. So the new cluster starts all its
-//! numbering from a *floor*. The founder of the new cluster chooses a floor above all numbers that any cluster has
-//! issued.
+//! The old cluster may have issued more revisions and ids after this state was saved. To avoid reusing them, the new
+//! cluster counts from a *floor*. The caller chooses a floor above all revisions and ids of earlier clusters.
 //!
 //! # Invariants
 //!
 //! - Values, variables, stored objects, masters and change sources keep their ids and revisions.
 //! - Everything with a deadline has ended: sessions, idempotency keys, rights to create, uncommitted uploads, and
-//!   leases (with their claims, locks and queues). Ordinary ticks end all of these, so no connector needs special
-//!   handling.
+//!   leases (with their claims, locks and queues). They are expired by advancing the clock with ordinary ticks.
 //! - The CA, the credentials and the seed are kept. Invitations are revoked.
 //! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
 
@@ -28,7 +26,7 @@ use crate::ground::table::Counter;
 const IDS: [Counter; 4] =
     [Counter::Objects, Counter::Masters, Counter::ChangeSources, Counter::StoredObjects];
 
-/// The parameters that the new cluster's founder chooses.
+/// The parameters for founding a new cluster from an old cluster's state.
 #[derive(Clone, Copy, Debug)]
 pub struct Succession<'a> {
     /// A number above all revisions and id counters of earlier clusters.
@@ -37,7 +35,7 @@ pub struct Succession<'a> {
     pub random: u64,
     /// The wall clock, in milliseconds since 1970. For display only.
     pub wall_ms: u64,
-    /// The members of the new cluster, in the caller's encoding.
+    /// The members of the new cluster, as bytes that the node encodes and this crate does not interpret.
     pub members: &'a [u8],
 }
 
@@ -50,7 +48,7 @@ impl State {
         let first_revision = above(self.header.revision);
         self.header.revision = first_revision;
         let raises = (self.header.level..level::KNOWN).map(|from| Request::raise(from + 1, random));
-        // All leases lapse at once, so that no waiting lease is granted anything.
+        // Jump the clock past all lease deadlines at once, so that no waiter is granted what another lease frees.
         let clock_ms = self.header.clock_ms.saturating_add(LEASE_TTL_MS_MAX);
         self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: raises.collect() }))?;
         while let Some(clock_ms) = self.next_deadline_ms() {

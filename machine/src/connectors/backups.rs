@@ -11,14 +11,14 @@ use crate::ground::refusal::Refusal;
 use crate::ground::rows::State;
 use crate::ground::table::{Counter, Txn, View};
 
-/// A write. It needs no session, because repeating it is harmless.
+/// The command that records a backup. It needs no session, because applying it twice is harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Records that a backup has just been stored.
     Note,
 }
 
-/// What a write did.
+/// The result of recording a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The time was recorded.

@@ -1,10 +1,10 @@
-//! Writes of values and variables that are applied only while the writer holds a lock.
+//! Fenced writes: changes to values and variables that are applied only while the writer holds a lock.
 //!
 //! # Model
 //!
-//! A write carries the name of a lock and the token of the writer's grant. If that grant still holds a slot when the
-//! write is applied, the write runs as usual. Otherwise the write is refused and changes nothing. So a holder that was
-//! presumed dead cannot overwrite the next holder's work.
+//! A write carries the name of a lock, and the fencing token that the writer got when it acquired the lock. If the lock
+//! is still held under that token, the write runs as usual. Otherwise the write is refused and changes nothing. So a
+//! holder that was presumed dead cannot overwrite the next holder's work.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,18 +16,18 @@ use crate::ground::operation::{Context, Operation};
 use crate::ground::refusal::{Field, Refusal, check_name};
 use crate::ground::table::{Txn, View};
 
-/// A write under a lock.
+/// A write that is applied only if the writer still holds `lock`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The name of the lock, in the namespace of the write.
     pub lock: String,
-    /// The token of the grant.
+    /// The fencing token that the writer got when it acquired the lock.
     pub token: u64,
     /// What to do.
     pub write: Write,
 }
 
-/// The writes that are allowed under a lock.
+/// The kinds of write that can be made conditional on holding a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Write {
     /// A write to object state.

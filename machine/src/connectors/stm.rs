@@ -19,8 +19,8 @@
 //!
 //! # What it leaves out
 //!
-//! There are no isolation levels here, because the client decides which reads a transaction compares. This module also
-//! does not define the encoding of keys or the meaning of values.
+//! The client implements isolation levels, by choosing which of a transaction's reads its commit checks. This module
+//! knows nothing of them, nor of the encoding of keys or the meaning of values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +100,7 @@ pub struct Command {
 /// The expected state of a variable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// The variable.
+    /// The key of the variable to check.
     #[serde(with = "raw")]
     pub key: Bytes,
     /// The expected version; 0 if the variable must not exist.
@@ -134,7 +134,7 @@ pub enum Write {
 pub enum Reply {
     /// All comparisons held. The response's revision is the modification revision of all written variables.
     Committed,
-    /// Nothing was written.
+    /// At least one comparison failed, so nothing was written.
     Conflict {
         /// The zero-based positions of the failed comparisons, in order. At most [`CONFLICTS_NAMED_MAX`] are listed.
         failed: Vec<u32>,
@@ -144,7 +144,7 @@ pub enum Reply {
 }
 
 impl Write {
-    /// The variable.
+    /// Returns the key of the variable that is written or deleted.
     pub fn key(&self) -> &Bytes {
         match self {
             Write::Put { key, .. } | Write::Delete { key } => key,
@@ -178,7 +178,7 @@ impl Operation for Command {
     }
 
     fn text_bytes(&self) -> usize {
-        /// An upper bound on the size of the numbers and lengths of a comparison or a write.
+        /// An upper bound on the encoded bytes of the integer fields and length prefixes of one comparison or write.
         const PART_BYTES: usize = 32;
         let parts = self.comparisons.len() + self.writes.len();
         self.namespace.len() + self.bytes() + parts * PART_BYTES
@@ -204,7 +204,7 @@ impl Operation for Command {
 
     fn apply(&self, txn: &mut Txn<'_>, _: Context) -> Result<Reply, Stop> {
         let (namespace, mod_revision) = (self.namespace.as_str(), txn.revision);
-        // The step's revision is the state's revision plus one.
+        // `mod_revision` is the revision that this commit would create, so the current revision is one less.
         if let Some(conflict) = conflict(txn.view(), mod_revision - 1, self)? {
             return Ok(conflict);
         }
@@ -266,7 +266,7 @@ impl Command {
     }
 }
 
-/// Scopes row keys to one session. Other sessions' writes do not affect a commit's answer (`apply/admit.rs`).
+/// Appends the session id to each key, so that admission sees only this session's pending writes (`apply/admit.rs`).
 fn in_session(session: u64, keys: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     keys.map(|key| [key.as_slice(), &session.to_be_bytes()].concat()).collect()
 }
@@ -427,7 +427,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     VARIABLES.has(key)
 }
 
-/// The event for a changed row; `None` if the change is not an event of this connector.
+/// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     VARIABLES.row(key, value).map(|row| {
         let ((namespace, ByteString(key)), variable) = row?;

@@ -1,11 +1,11 @@
-//! The access-control data of a secured cluster: the CA, the clients' credentials, and the invitations and the seed
-//! that admit nodes.
+//! The access-control data of a secured cluster: the CA, the clients' credentials, and the two things that let a node
+//! join: invitations (for one node each) and the seed (a secret shared by a list of nodes).
 //!
 //! # Invariants
 //!
 //! - Tokens and the secrets of invitations are stored as hashes. The first 8 bytes of a hash are the row's id.
 //! - Once a state has a CA, it always has a CA and at least one admin.
-//! - An invitation admits one node key, and expires by the cluster clock.
+//! - An invitation lets one node join, identified by its key. It expires at a deadline on the cluster clock.
 //! - A seed becomes invalid when its CA is replaced. The node names that the seed lists are kept for the next seed.
 //! - Every command is idempotent, so none needs a session. No command raises the revision.
 //!
@@ -29,14 +29,14 @@ use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
 use crate::ground::rows::State;
 use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 
-/// One row, under the key 0.
+/// The cluster's CA. The table has a single row, under the key 0.
 const AUTHORITY: Table<u8, Authority> = Table::new(0x80, "authority");
 const CREDENTIALS: Table<u64, Credential> = Table::new(0x81, "credential");
 const INVITATIONS: Table<u64, Invitation> = Table::new(0x82, "invitation");
-/// One row, under the key 0.
+/// The seed, which lets nodes join without an invitation. The table has a single row, under the key 0.
 const SEED: Table<u8, Seed> = Table::new(0x83, "seed");
 
-/// The name of the first credential.
+/// The name of the admin credential that is created when a cluster is secured.
 pub const FIRST_ADMIN: &str = "admin";
 
 /// The hash of a token or of an invitation's secret.
@@ -99,18 +99,18 @@ pub struct Invitation {
 pub struct Seed {
     /// The hash of the seed's secret; `None` after the CA was renewed.
     pub hash: Option<SecretHash>,
-    /// The client endpoints under which nodes may join. Before the leader removes a member, it removes the member's
-    /// endpoint from this set.
+    /// The nodes that may join, each named by its client endpoint. Before the leader removes a member, it removes the
+    /// member's endpoint from this set.
     pub names: BTreeSet<String>,
 }
 
-/// A write.
+/// A command that changes the CA, the credentials, the invitations or the seed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are those of the rows")]
 pub enum Command {
     /// Stores the first CA, and the credential [`FIRST_ADMIN`].
     Secure { authority: Authority, admin: SecretHash },
-    /// Replaces the CA and each named credential's hash, revokes all invitations, and invalidates the seed.
+    /// Replaces the CA and the token hashes of the credentials in `hashes`. Invalidates all invitations and the seed.
     Renew { authority: Authority, hashes: BTreeMap<String, SecretHash> },
     /// Adds a credential.
     Add(Credential),
@@ -118,13 +118,13 @@ pub enum Command {
     Remove { name: String },
     /// Adds an invitation.
     Invite { hash: SecretHash, ttl_ms: u64 },
-    /// Redeems an invitation for the node that has this key.
+    /// Marks an invitation as used by the node whose key has the fingerprint `key`.
     Redeem { hash: SecretHash, key: String },
     /// Revokes an invitation.
     Revoke { id: u64 },
-    /// Revokes the invitations that this key has used.
+    /// Revokes the invitations used by the node whose key has the fingerprint `key`.
     Dismiss { key: String },
-    /// Replaces the seed's secret if `hash` is set. Adds the names in `admit` and removes those in `revoke`.
+    /// Sets the seed's secret hash, if given. Nodes named in `admit` may then join, and those in `revoke` may not.
     Seed { hash: Option<SecretHash>, admit: BTreeSet<String>, revoke: BTreeSet<String> },
 }
 
@@ -200,7 +200,7 @@ impl Value for Seed {
 }
 
 impl Invitation {
-    /// Whether the node with this key may use the invitation at this time.
+    /// Checks that the node with this key fingerprint may use the invitation at cluster time `clock_ms`.
     pub fn admits(&self, key: &str, clock_ms: u64) -> Reply {
         match &self.used_by {
             _ if self.is_revoked => Err(Denial::Revoked),
@@ -305,7 +305,7 @@ pub fn has_credential(state: &State, id: u64) -> bool {
     exists(state.view(), id)
 }
 
-/// Whether the credential with this id exists. Like [`has_credential`], but for use within a step.
+/// Whether the credential with this id exists. Like [`has_credential`], but usable while a command is applied.
 pub(crate) fn exists(view: View<'_>, id: u64) -> bool {
     CREDENTIALS.contains(view, id)
 }
@@ -377,7 +377,7 @@ fn renew(
         CREDENTIALS.delete(txn, id_of(&row.hash));
     }
     new.iter().try_for_each(|(id, row)| CREDENTIALS.put(txn, *id, row))?;
-    // A late copy of this command must not invalidate the seed that was made for the new CA.
+    // Keep the seed if this CA is already stored: a delayed duplicate must not invalidate the new CA's seed.
     if AUTHORITY.get(txn.view(), 0u8)?.as_ref() != Some(authority)
         && let Some(seed) = SEED.get(txn.view(), 0u8)?
     {
@@ -472,7 +472,7 @@ pub(crate) fn revoke(
     Ok(())
 }
 
-/// Describes a row of this file's tables, or a row that records an owner.
+/// Describes a row of this file's tables, or of the tables in `ground/owners.rs`.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     AUTHORITY
         .describe(key, value)

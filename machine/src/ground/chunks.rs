@@ -6,15 +6,14 @@
 //! chunk's hash in an object's row counts as one reference. Each upload that has staged the chunk also counts as one
 //! reference. References are counted across all namespaces.
 //!
-//! A chunk's bytes are not in any row. The bytes arrive in a request. The first step that refers to the chunk outputs
-//! the bytes together with the step's row changes, and the caller stores both together. When a chunk's last reference
-//! is dropped, the step removes the chunk's row and tells the caller to remove the bytes.
+//! A chunk's bytes arrive in a request, and are not kept in any row. When the chunk gets its first reference, apply
+//! returns the bytes with the changed rows, and the node stores both together. When the last reference is dropped,
+//! apply removes the chunk's row and tells the node to remove the bytes.
 //!
 //! # Invariants
 //!
-//! - A chunk's hash is the BLAKE3 hash of its bytes. The hash is computed here, so a request cannot claim a different
-//!   hash.
-//! - Every hash in a row has a chunk, and each chunk's reference count is exact.
+//! - A chunk's hash is the BLAKE3 hash of its bytes. It is computed here, so a request cannot supply a false one.
+//! - Every chunk that a row refers to exists, and each chunk's reference count is exact.
 //! - A chunk's bytes are output together with the change that writes the chunk's row. The instruction to remove the
 //!   bytes is output together with the change that removes the row.
 
@@ -141,7 +140,7 @@ pub(crate) fn comes_or_goes(key: &[u8], row: &Touched) -> Result<Option<(Hash, b
     })
 }
 
-/// Whether a row refers to this chunk.
+/// Returns whether the chunk exists, which means that an object or an upload refers to it.
 pub(crate) fn has(view: View<'_>, hash: Hash) -> Result<bool, Fault> {
     Ok(CHUNKS.get(view, hash)?.is_some())
 }
@@ -151,7 +150,7 @@ pub(crate) fn all(view: View<'_>) -> impl Iterator<Item = Result<(Hash, u64), Fa
     CHUNKS.scan_all(view).map(|row| row.map(|(hash, chunk)| (hash, chunk.bytes)))
 }
 
-/// The reference count in each chunk's row.
+/// Returns the hash and the stored reference count of every chunk.
 pub(crate) fn names(view: View<'_>) -> impl Iterator<Item = Result<(Hash, u64), Fault>> {
     CHUNKS.scan_all(view).map(|row| row.map(|(hash, chunk)| (hash, chunk.names)))
 }

@@ -3,8 +3,8 @@
 //! # Model
 //!
 //! Each row is hashed with BLAKE3. The digest is the sum of all hashes, computed as four independently wrapping 64-bit
-//! lanes. A sum is order-independent and reversible, so a changed row costs two hashes, however many rows there are.
-//! The digest detects diverged nodes. It is no defence against an attacker who forges colliding rows.
+//! lanes. When a row changes, its old hash is subtracted and its new hash added, so the cost does not grow with the
+//! state. The digest detects diverged nodes. It is no defence against an attacker who forges colliding rows.
 //!
 //! # Invariants
 //!

@@ -95,7 +95,7 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(
     }
 }
 
-/// Deserializes a list. A list that is far above any limit is refused before its items are allocated.
+/// Deserializes a list. Fails before allocating if the list claims more than `DECODE_ITEMS_MAX` items.
 pub(crate) fn short_list<'a, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: serde::Deserializer<'a>,
@@ -113,7 +113,7 @@ where
         }
 
         fn visit_seq<A: SeqAccess<'a>>(mut self, mut items: A) -> Result<Vec<T>, A::Error> {
-            // bincode knows the exact length.
+            // With bincode, the size hint is the exact length that the input declares.
             let length = items.size_hint().unwrap_or(0);
             if length > limits::DECODE_ITEMS_MAX {
                 return Err(Error::invalid_length(length, &self));

@@ -1,8 +1,7 @@
-//! Faults: errors that must never happen to a state, and that cannot be answered with a refusal.
+//! Faults: fatal errors that stop the node. Unlike a refusal, a fault is not the outcome of a request.
 //!
-//! A fault is not deterministic. For example, one node's disk is corrupt, or one node runs an older build. Continuing
-//! would let the nodes diverge, so the caller reports the fault once and stops. After a fault the state must not be
-//! used.
+//! A fault may occur on one node only, for example if its disk is corrupt or it runs an older build. Continuing would
+//! let the nodes diverge, so the node reports the fault once and stops. After a fault the state must not be used.
 
 use crate::ground::digest::Digest;
 use crate::ground::encoding::CodecError;
@@ -70,7 +69,7 @@ pub enum Fault {
         /// The highest level that this build knows.
         known: u32,
     },
-    /// A counter is exhausted.
+    /// A counter has reached its maximum value.
     #[error("counter {counter} is exhausted")]
     CounterExhausted {
         /// The name of the counter.
@@ -82,7 +81,7 @@ pub enum Fault {
 pub(crate) enum Stop {
     /// A deterministic refusal, which is returned to the caller.
     Refused(Refusal),
-    /// The node stops.
+    /// A fatal error, which stops the node.
     Fault(Fault),
 }
 

@@ -4,8 +4,8 @@
 //!
 //! - The header row is stored in the same batch as the entry's changes, so the rows and the header always belong to the
 //!   same entry.
-//! - The header row contains the digest, so the digest does not cover that row. The header row is also not listed among
-//!   the changes.
+//! - The header row contains the digest, so the digest does not cover that row. The header row is also not among the
+//!   changed rows that apply returns.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,14 +36,14 @@ pub struct LogPosition {
 pub struct Header {
     /// The last applied entry.
     pub applied: Option<LogPosition>,
-    /// The position of the entry that set the cluster's members, and those members in the caller's encoding.
+    /// The position of the entry that set the cluster's members, and those members as bytes that the node encoded.
     pub membership: Option<(Option<LogPosition>, Bytes)>,
     /// The current revision. It increases by one with each step that changed rows, such as a request, a grant or
     /// an ended lease.
     pub revision: u64,
     /// The cluster clock, in milliseconds. Never decreases.
     pub clock_ms: u64,
-    /// The feature level that the rows are written at.
+    /// The feature level, which determines the commands and row formats that the state may use.
     pub level: u32,
     /// The digest of all rows except the header.
     pub digest: Digest,
@@ -62,7 +62,7 @@ impl Header {
         }
     }
 
-    /// Faults unless `at` is the next position in the log.
+    /// Returns a `Fault` unless `at` directly follows the last applied entry.
     pub(crate) fn check_next(&self, at: LogPosition) -> Result<(), Fault> {
         let (expected, term) =
             self.applied.map_or((0, 0), |applied| (applied.index + 1, applied.term));

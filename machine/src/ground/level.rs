@@ -20,7 +20,7 @@
 //! # Invariants
 //!
 //! - The level increases by one at a time and never decreases, so there is no way back to an older build.
-//! - Raising the state to the same level again changes nothing. The first raise decides where session ids begin.
+//! - A repeated request for the same level changes nothing. The first raise to level 2 fixes where session ids begin.
 //! - Raising the level does not change the revision, so a new cluster's first write has the same revision at any level.
 
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ use crate::ground::table::{Counter, Txn, View};
 
 /// The level of a new state.
 pub const FIRST: u32 = 1;
-/// The first level at which session ids have a base that no other cluster has.
+/// The first level at which each cluster counts its session ids from a different random base.
 pub const SESSION_IDS: u32 = 2;
 /// The first level at which an [`Edit`](crate::Edit) can change values. Older nodes cannot read edits.
 pub const EDITS: u32 = 2;
@@ -41,13 +41,13 @@ pub const EDITS: u32 = 2;
 pub const LOCKS: u32 = 3;
 /// The first level at which the time of a backup can be recorded.
 pub const BACKUPS: u32 = 3;
-/// The first level at which a cluster can be secured.
+/// The first level at which a cluster can be secured with TLS and credentials.
 pub const TRUST: u32 = 3;
 /// The first level at which locks have capacities, and record their holders and waiters.
 pub const WEIGHTS: u32 = 4;
 /// The first level with [`keyed`](crate::keyed) writes.
 pub const KEYS: u32 = 4;
-/// The first level at which a cluster can have a seed.
+/// The first level at which a cluster can have a seed: a shared secret with which nodes join.
 pub const SEEDS: u32 = 4;
 /// The highest level that this build can read and apply.
 pub const KNOWN: u32 = 4;
@@ -65,7 +65,7 @@ pub enum Command {
     },
 }
 
-/// What a write did.
+/// The result of raising the feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The state is at the requested level, either because of this request or because of an earlier one.
@@ -119,16 +119,16 @@ impl Operation for Command {
 }
 
 impl Command {
-    /// Refuses a level that this build does not support. Only the leader runs this check, before proposing. During
-    /// apply, an unsupported level is a fault instead. A refusal would make this node diverge from the nodes that
-    /// accept the level.
+    /// Refuses a level that this build does not support. Only the leader runs this check, before proposing. Apply
+    /// returns a `Fault` instead, because a refusal there would make this node diverge from nodes that support the
+    /// level.
     pub(crate) fn check_known(&self) -> Result<(), Refusal> {
         let Command::Raise { level, .. } = *self;
         check_bounds(Field::Level, level.into(), FIRST.into()..=KNOWN.into())
     }
 }
 
-/// Faults if this build does not support a state at `level`.
+/// Returns a `Fault` if this build does not support the feature level `level`.
 pub(crate) fn check(level: u32) -> Result<(), Fault> {
     if (FIRST..=KNOWN).contains(&level) {
         Ok(())

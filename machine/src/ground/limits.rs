@@ -1,14 +1,14 @@
 //! All limits of the state machine, each with its unit and the reason for its size.
 //!
-//! Apply checks the limits, so they are part of the replicated function. All voters must use the same numbers, and
-//! changing a limit requires a new feature [`level`](crate::level).
+//! Apply checks the limits, so nodes with different limits would compute different states. All voters must use the same
+//! numbers, and changing a limit requires a new feature [`level`](crate::level).
 
 /// Maximum length of a name, class name or namespace, in bytes. Names are part of row keys, which must stay small.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Maximum size of a state value, in bytes. A log entry of this size does not delay later entries.
+/// Maximum size of a state value, in bytes. Small enough that its log entry does not delay later entries.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of a value in a reply, in bytes. The answering node reads a longer value separately. Even with the
-/// longest name, a reply that has a value of this size stays below [`OUTCOME_BYTES_MAX`].
+/// Maximum size of a value in a reply, in bytes. A longer value is left out, and the answering node reads it from the
+/// state. Even with the longest name, a reply that has a value of this size stays below [`OUTCOME_BYTES_MAX`].
 pub const REPLY_VALUE_BYTES_MAX: usize = 2048;
 
 /// Shortest lease, in milliseconds. A shorter lease could lapse because of one lost packet.
@@ -28,7 +28,7 @@ pub const WAITERS_PER_SOURCE_MAX: u64 = 1000;
 pub const PLACES_PER_LEASE_MAX: u64 = 4096;
 /// Maximum number of change sources in one group. All members change their owner in one step.
 pub const GROUP_MEMBERS_MAX: u64 = 256;
-/// An entry stops serving waiters once it has granted this many change sources. The limit never splits a group.
+/// One log entry stops granting change sources to waiters after this many. A group is always granted whole.
 pub const GRANTS_PER_ENTRY_MAX: usize = 256;
 
 /// Default ttl of the right to create a value, in milliseconds. Other callers wait this long for a dead creator.
@@ -39,22 +39,21 @@ pub const CREATE_TTL_MS_MIN: u64 = 500;
 pub const CREATE_TTL_MS_MAX: u64 = 60_000;
 /// Default time that a caller waits for the right to create, in milliseconds.
 pub const CREATE_WAIT_MS_DEFAULT: u64 = 60_000;
-/// Shortest wait for the right to create, in milliseconds. A shorter wait would end before the caller could be
-/// notified.
+/// Shortest wait for the right to create, in milliseconds. A shorter one would end before a notice could arrive.
 pub const CREATE_WAIT_MS_MIN: u64 = 10;
 /// Longest wait for the right to create, in milliseconds (1 h). A dead caller must not stay queued forever.
 pub const CREATE_WAIT_MS_MAX: u64 = 3_600_000;
 /// Maximum number of callers queued to create one value. Writing the value removes all callers in one step.
 pub const CREATORS_PER_ITEM_MAX: u64 = 1000;
-/// Maximum number of expired places that one entry removes from the queues for creating values. An entry can exceed the
-/// limit by up to one queue's length, because the expired places at the front of a queue are removed together.
+/// Maximum number of expired callers that one log entry removes from the queues for creating values. An entry can
+/// exceed the limit by up to one queue's length, because expired callers at the front of a queue are removed together.
 pub const CREATORS_EXPIRED_PER_ENTRY_MAX: u64 = 256;
 
 /// First id of stored objects (10^15). All ids have 16 digits, so they sort the same as text and as numbers.
 pub const OBJECT_ID_FIRST: u64 = 1_000_000_000_000_000;
 /// Last id of stored objects, the largest with 16 digits.
 pub const OBJECT_ID_LAST: u64 = 9_999_999_999_999_999;
-/// Maximum number of ids in one block. At a thousand saved objects per second, a block lasts about a minute.
+/// Maximum number of object ids that one request reserves. At a thousand saves per second, they last about a minute.
 pub const OBJECT_IDS_PER_LEASE_MAX: u64 = 65_536;
 /// Maximum number of objects in one save, upload message or removal. Bounds the work of one apply.
 pub const OBJECTS_PER_REQUEST_MAX: u64 = 1024;
@@ -72,22 +71,22 @@ pub const CHUNK_BYTES_MAX: usize = 512 << 10;
 pub const CHUNKS_PER_OBJECT_MAX: u64 = 256;
 /// Longest body of an object, in bytes (64 MiB).
 pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
-/// Maximum number of concurrent uploads, including ended ones that still have rows. Reading one object may check one
-/// row per upload.
+/// Maximum number of concurrent uploads, including ended ones that still have rows. The limit bounds the cost of
+/// reading an object, which may have a staged row in every upload.
 pub const UPLOADS_MAX: u64 = 1024;
-/// Default time for which an upload stays open without any staging, in milliseconds (10 min).
+/// Default time for which an upload stays open while nothing is added to it, in milliseconds (10 min).
 pub const UPLOAD_IDLE_MS_DEFAULT: u64 = 600_000;
-/// Shortest idle time of an upload, in milliseconds. A client must not lose its upload while it looks for another node.
+/// Shortest idle timeout of an upload, in milliseconds. Long enough for a client to fail over to another node.
 pub const UPLOAD_IDLE_MS_MIN: u64 = 10_000;
 /// Longest idle time of an upload, in milliseconds (24 h). A dead client's staged data must not stay forever.
 pub const UPLOAD_IDLE_MS_MAX: u64 = 86_400_000;
-/// Approximate limit on the number of rows of ended uploads that one entry settles or removes. An entry that reaches
-/// the limit still finishes the current object.
+/// Approximate limit on how many rows one log entry moves or removes while it cleans up ended uploads. An entry that
+/// reaches the limit still finishes the current object.
 pub const LEFT_ROWS_PER_ENTRY_MAX: u64 = 2048;
 
-/// Default idle time of a session, in milliseconds (10 min).
+/// Default time after which an unused session expires, in milliseconds (10 min).
 pub const SESSION_IDLE_MS_DEFAULT: u64 = 600_000;
-/// Shortest idle time of a session, in milliseconds. A call's deadline is at most half of the idle time.
+/// Shortest idle timeout of a session, in milliseconds. A call may last at most half of its session's idle timeout.
 pub const SESSION_IDLE_MS_MIN: u64 = 10_000;
 /// Longest idle time of a session, in milliseconds (24 h). A dead client's session must not stay forever.
 pub const SESSION_IDLE_MS_MAX: u64 = 86_400_000;
@@ -122,7 +121,7 @@ pub const DECODE_ITEMS_MAX: usize = 4 * TRANSACTION_KEYS_MAX;
 /// Maximum total size of the keys and values in one transaction, in bytes (8 MiB). Each occurrence of a key counts. A
 /// transaction of this size still fits in an entry, together with the transaction's numeric fields.
 pub const TRANSACTION_BYTES_MAX: usize = 8 << 20;
-/// Maximum number of failed comparisons listed in a reply, so that the list fits in an outcome.
+/// Maximum number of failed comparisons listed in a reply, so that the reply stays below `OUTCOME_BYTES_MAX`.
 pub const CONFLICTS_NAMED_MAX: usize = 256;
 
 /// Maximum number of requests in one entry. Bounds the work of one apply.
@@ -160,7 +159,7 @@ pub const CREDENTIAL_NAMESPACES_MAX: usize = 64;
 pub const CREDENTIAL_NAMESPACE_BYTES_MAX: usize = 2048;
 /// Longest lifetime of an invitation, in milliseconds.
 pub const INVITATION_TTL_MS_MAX: u64 = 3_600_000;
-/// Maximum number of names that a seed admits, far more than a cluster has nodes.
+/// Maximum number of node names that may join with a seed, far more than a cluster has nodes.
 pub const SEED_NAMES_MAX: usize = 64;
 /// Maximum size of a CA including its key, in bytes. Holdfast's own CAs take about 700 bytes.
 pub const AUTHORITY_BYTES_MAX: u64 = 8192;

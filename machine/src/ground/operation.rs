@@ -18,7 +18,7 @@ pub(crate) struct Context {
     pub(crate) level: u32,
 }
 
-/// A command.
+/// The methods through which the state machine validates and applies a connector's command.
 pub(crate) trait Operation {
     type Reply;
 
@@ -46,14 +46,14 @@ pub(crate) trait Operation {
     /// Maximum number of bytes that the command adds to the state; 0 if the command must work when the quota is full.
     fn growth(&self, view: View<'_>) -> Result<u64, Fault>;
 
-    /// The rows that the command may change. Includes a row only if admission may rely on that row to answer a request
-    /// without a log entry.
+    /// Returns the keys of rows that the command may change. Includes only rows that the leader may read to answer
+    /// another request without going through the Raft log.
     fn touches(&self, _session: u64) -> Vec<Vec<u8>> {
         Vec::new()
     }
 
-    /// The rows that admission relies on to answer the command without a log entry; `None` if the command always needs
-    /// an entry.
+    /// Returns the keys of the rows that the leader reads to answer this command without going through the Raft log.
+    /// `None` if the command must always go through the log.
     fn relies_on(&self, _session: u64) -> Option<Vec<Vec<u8>>> {
         None
     }
@@ -63,7 +63,7 @@ pub(crate) trait Operation {
         None
     }
 
-    /// Returns the reply if the command would change nothing.
+    /// Returns the command's reply without applying it, if applying it would change nothing.
     fn known(&self, _view: View<'_>, _context: Context) -> Result<Option<Self::Reply>, Stop> {
         Ok(None)
     }

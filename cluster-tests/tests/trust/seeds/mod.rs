@@ -1,4 +1,5 @@
-//! Nodes with a seed form one cluster through one init, and the seed admits only the stored names. // A4 A6
+//! Nodes that share a seed file (a CA and a secret) form one cluster after a single init. A node may join with the seed
+//! only if the cluster has stored its name. // A4 A6
 
 mod site;
 
@@ -11,7 +12,7 @@ use holdfast_proto::v1::InitStep::{Accept, Check, Found};
 use super::{is_private, text};
 use site::Site;
 
-/// How many of three nodes' data directories have accepted an init.
+/// Counts the nodes, out of three, whose data directory records that they accepted an init.
 fn accepted(site: &Site) -> usize {
     (0..3).filter(|index| site.path(index).join("INIT").exists()).count()
 }
@@ -39,7 +40,7 @@ async fn init_needs_all_nodes_with_one_seed_and_one_list() -> anyhow::Result<()>
         site.trust = ours.clone();
         site.command(&at_first)?.refused(5, "init-refused", "another seed")?;
 
-        // Use the right CA, but a token that the seed does not name.
+        // Forge an admin credential with the right CA, but with a random token that does not match the seed.
         let (admin, forged) = (ours.join("admin.credential"), site.path("forged"));
         let mut file = holdfast_proto::secrets::CredentialFile::read(&admin)?;
         file.token = holdfast_proto::secrets::Token::random();
@@ -142,7 +143,7 @@ async fn one_node_grows_and_is_wiped_removed_and_renewed() -> anyhow::Result<()>
         ensure!(admitted.lines().eq(&site.names), "{admitted}");
         let ids = site.voters(&[0, 1, 2]).await?;
 
-        // Restart a wiped node with only itself in its list. The other nodes still call it as a member.
+        // Restart a wiped node with a node list that names only itself. The others still call it as a member.
         site.succeed(&["members", "lead", &ids[1]])?;
         site.wipe(0)?;
         site.listed = 1;
@@ -168,7 +169,7 @@ async fn one_node_grows_and_is_wiped_removed_and_renewed() -> anyhow::Result<()>
         let renewed = site.path("renewed");
         site.succeed(&["trust", "renew", text(&renewed)])?;
         site.says(0, "holdfast trust renew").await?;
-        // A member does not need the seed.
+        // A node that has already joined does not need the seed file to start.
         site.start(2)?;
         site.trust = renewed;
         site.succeed(&["members", "admit", &site.names[0]])?;

@@ -1,4 +1,4 @@
-//! Nodes on loopback that share a seed.
+//! A test fixture: node processes on loopback that share a seed file.
 
 use std::path::PathBuf;
 
@@ -14,11 +14,11 @@ use tempfile::TempDir;
 use crate::trust::text;
 use crate::wire::Wire;
 
-/// Node 0 has the first name, so it is the founder.
+/// The nodes of one test. Node 0 founds the cluster, because its name sorts first.
 pub(super) struct Site {
     pub(super) nodes: Vec<NodeProcess>,
     pub(super) names: Vec<String>,
-    /// Number of node names that the next started node gets in its list.
+    /// How many of `names` are passed to the next started node as the list of the cluster's nodes.
     pub(super) listed: usize,
     /// The directory that holds the seed for the next start and the credential for the next command.
     pub(super) trust: PathBuf,
@@ -59,7 +59,7 @@ impl Site {
         self.nodes[index].start_with(&args)
     }
 
-    /// Kills a node, and takes its data directory away.
+    /// Kills a node, and deletes its data directory.
     pub(super) fn wipe(&mut self, index: usize) -> anyhow::Result<()> {
         self.nodes[index].kill();
         Ok(std::fs::remove_dir_all(self.path(index))?)
@@ -73,7 +73,7 @@ impl Site {
         run_holdfast(args, &env, HANG)
     }
 
-    /// The standard output of a command that must succeed.
+    /// Runs a command that must succeed, and returns its standard output.
     pub(super) fn succeed(&self, args: &[&str]) -> anyhow::Result<String> {
         self.command(args)?.ok().with_context(|| format!("{args:?}"))
     }

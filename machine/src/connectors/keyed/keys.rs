@@ -2,9 +2,9 @@
 //!
 //! # Model
 //!
-//! A caller that may repeat a write provides a key for the write. If the caller provides no key, the node numbers the
-//! write, because the node itself retries when the leader changes. Each numbered write belongs to a *sender*. A sender
-//! has only one write in progress at a time, so one row serves all writes of a sender.
+//! A caller that may retry a write gives it an idempotency key. Other writes need deduplication too, because the node
+//! retries them when the leader changes. The node gives each of those a *sender* id and a sequence number. A sender has
+//! only one write in progress at a time, so one row with its latest outcome is enough.
 //!
 //! # Invariants
 //!
@@ -27,7 +27,7 @@ use crate::ground::table::{Described, Table, Txn, Value, View};
 pub const KEY_KEPT_MS: u64 = 3_600_000;
 /// Maximum number of caller-provided keys per credential. At this limit, the keys take about 10 MiB.
 pub const KEYS_PER_CREDENTIAL_MAX: u64 = 100_000;
-/// Outcomes expire at multiples of this many milliseconds, so that expiring them takes few ticks.
+/// Expiry times are rounded up to a multiple of this many milliseconds, so that one tick removes many outcomes.
 const EXPIRY_STEP_MS: u64 = 60_000;
 /// Maximum number of outcomes that one entry removes. The limit exceeds the number that one entry can add.
 const EXPIRED_PER_ENTRY_MAX: usize = 2 * REQUESTS_PER_ENTRY_MAX;
@@ -44,19 +44,19 @@ type Place = (u8, u64, u64);
 const NAMED: u8 = 1;
 const NUMBERED: u8 = 2;
 
-/// Identifies a write, so that its copies can be recognised.
+/// Identifies a write, so that a retry of it can be recognised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Key {
     /// The caller provided a key.
     Named {
         /// A hash of the caller's key.
         hash: u64,
-        /// A hash of the key and the whole request. If two keys have the same `hash`, the second is refused.
+        /// A hash of the key and the whole request. A later write with the same `hash` is refused if this differs.
         request: [u8; 16],
     },
-    /// The node has numbered the write.
+    /// The caller provided no key, so the node gave the write a sender id and a sequence number.
     Numbered {
-        /// A random number.
+        /// A random id that the node uses for a series of writes, one at a time.
         sender: u64,
         /// Increases with each write of the sender.
         seq: u64,
@@ -96,7 +96,7 @@ fn place(key: Key, owner: Option<u64>) -> Place {
     }
 }
 
-/// The outcome stored by an earlier copy of a write; `None` if the write should run.
+/// Returns the outcome stored by an earlier attempt of this write, or `None` if the write should run.
 pub(crate) fn look_up(
     view: View<'_>,
     key: Key,

@@ -1,4 +1,4 @@
-//! Locks that use an implicit lease. The lease starts and ends with the lock, so the holder only needs its fence.
+//! Sessionless locks. An implicit lease starts and ends with each lock, so the holder only keeps its fencing token.
 //!
 //! Invariants:
 //! - This module renews or ends only implicit leases. Any other lease may hold further locks, and is renewed by its own
@@ -17,7 +17,7 @@ use crate::ground::refusal::Refusal;
 use crate::ground::table::{Txn, View};
 
 /// Maximum time that a waiter's lease lives without a renewal, in milliseconds. Without this limit, a waiter whose node
-/// has died could be granted the lock and hold it for a long ttl.
+/// has died could still be granted the lock, and would block it for the whole ttl that it asked for.
 pub const WAITING_TTL_MS_MAX: u64 = 10_000;
 /// Marks implicit leases in their `instance` field. That field is all zeros for other lock leases, and a hash for a
 /// master's lease.
@@ -56,7 +56,7 @@ pub enum LockOutcome {
     Held { lease: u64, token: u64, slot: u64, ttl_ms: u64 },
     /// The lease is waiting, and lives for another `ttl_ms`.
     Waiting { lease: u64, ttl_ms: u64 },
-    /// Others hold the lock, and the caller is left without a lease.
+    /// Others hold the lock. The caller is not in the queue, and no lease is kept for it.
     Taken,
     /// The lock is released.
     Released,
@@ -157,7 +157,7 @@ impl Lock {
             return Ok(LockOutcome::Taken);
         }
         if !locks::awaits(txn.view(), &self.name, lease) {
-            // Another client has used the fence to release this lease's lock.
+            // Another client has released this lease's lock by presenting its fencing token.
             return Err(Refusal::LeaseLost { lease }.into());
         }
         let ttl_ms = row.ttl_ms.min(WAITING_TTL_MS_MAX);

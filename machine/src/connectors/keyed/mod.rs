@@ -1,9 +1,9 @@
-//! Writes from callers without a session, such as HTTP clients. A key makes each write run only once.
+//! Handles writes from sessionless callers, such as HTTP clients. An idempotency key makes each write run only once.
 //!
 //! # Model
 //!
 //! A client with a session combines several writes: it gets an object's id and then sets a value, or opens a lease and
-//! then requests a lock. Here each such sequence is one step, which refers to things by name.
+//! then requests a lock. Here each such sequence is one atomic command, which takes names instead of ids.
 //!
 //! | file | content |
 //! |---|---|
@@ -14,7 +14,7 @@
 //! # Invariants
 //!
 //! - A write that is refused, or whose condition fails, creates no object or lease and does not raise the revision.
-//! - A write whose key is still stored does not run again.
+//! - A retried write does not run again while its idempotency key is still stored.
 
 pub(crate) mod keys;
 mod lock;
@@ -35,10 +35,10 @@ use crate::ground::table::{self, Txn, View};
 /// An upper bound, in bytes, on the size of any write's key, owner and numbers.
 const FIXED_BYTES: usize = 64;
 
-/// A write with its key.
+/// A sessionless write, with its idempotency key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Identifies the write, so that its copies can be recognised.
+    /// Identifies the write, so that a retry of it can be recognised.
     pub key: Key,
     /// The id of the caller's credential; `None` in a cluster that is not secured.
     pub owner: Option<u64>,
@@ -55,18 +55,18 @@ pub enum Write {
     Lock(Lock),
 }
 
-/// What a write did.
+/// The result of a sessionless write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The outcome of the write's first copy.
+    /// The outcome from the one time that the write ran.
     pub outcome: Outcome,
-    /// Whether the outcome comes from an earlier copy of the write.
+    /// Whether this request was a retry, and got the stored outcome of an earlier attempt.
     pub is_repeat: bool,
 }
 
-/// The answer to a write that must not run.
+/// The answer to a write that is not run, because it has already run or is refused.
 pub(crate) struct Answer {
-    /// The revision of the first copy; `None` if no copy has run.
+    /// The revision at which an earlier attempt of the write ran; `None` if no attempt has run.
     pub(crate) revision: Option<u64>,
     pub(crate) reply: Result<Reply, Refusal>,
 }
@@ -120,7 +120,7 @@ impl Operation for Command {
             Write::Value(value) => value.growth(view)?,
             Write::Lock(lock) => lock.growth(view)?,
         };
-        // Storing only the key is not growth, because keys have their own limit, as session outcomes do.
+        // An idempotency key alone does not count against the quota. Like session outcomes, keys have their own limit.
         Ok(if growth == 0 { 0 } else { growth + table::of_rows(3, FIXED_BYTES) })
     }
 

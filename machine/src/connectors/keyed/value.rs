@@ -1,4 +1,4 @@
-//! Writes or deletes a value by name, with the conditions of RFC 9110, section 13.
+//! Writes or deletes a value by name, subject to HTTP's `If-Match` and `If-None-Match` (RFC 9110, section 13).
 //!
 //! Such a write never fails merely because another write is concurrent. Without a condition, the last write wins.
 
@@ -83,7 +83,7 @@ impl Conditions {
         self.one_of.as_ref().is_none_or(|set| set.contains(mod_revision))
     }
 
-    /// Whether `none_of` holds.
+    /// Whether `none_of` holds for a value with this revision. `None` means that there is no value.
     pub fn is_none_of(&self, mod_revision: Option<u64>) -> bool {
         self.none_of.as_ref().is_none_or(|set| !set.contains(mod_revision))
     }

@@ -15,8 +15,7 @@
 //!
 //! # What it leaves out
 //!
-//! This module does not interpret bodies or track references between objects. Reading bodies is up to the code that
-//! stores them.
+//! This module does not interpret bodies or track references between objects. The node stores and reads the bodies.
 
 pub(crate) mod stored;
 pub(crate) mod uploads;
@@ -62,7 +61,7 @@ pub struct Small {
     pub body: Bytes,
 }
 
-/// An object to be staged.
+/// An object to be staged: added to an upload, and invisible until the upload is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staged {
     /// The object's id, class and metadata.
@@ -80,11 +79,11 @@ pub enum Body {
     Chunks(Vec<Hash>),
 }
 
-/// A write.
+/// A command that changes stored objects or uploads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
-    /// Issues `count` ids.
+    /// Reserves `count` consecutive object ids for the caller.
     LeaseIds { namespace: String, count: u64 },
     /// Saves objects, overwriting existing ones.
     Save { namespace: String, objects: Vec<Small> },
@@ -92,14 +91,14 @@ pub enum Command {
     Remove { namespace: String, ids: Vec<u64> },
     /// Opens an upload. The upload expires once nothing has been staged in it for `idle_ms`.
     OpenUpload { namespace: String, idle_ms: u64 },
-    /// Stages a chunk.
+    /// Adds a chunk (a part of a body) to an upload, so that the upload's objects can refer to it by hash.
     StageChunk {
         namespace: String,
         upload: u64,
         #[serde(with = "raw")]
         bytes: Bytes,
     },
-    /// Stages objects. Each replaces any staged object that has the same id.
+    /// Adds objects to an upload. Each replaces any object in that upload with the same id.
     StageObjects { namespace: String, upload: u64, objects: Vec<Staged> },
     /// Makes all objects of an upload visible, if the number of staged objects equals `objects`.
     CommitUpload { namespace: String, upload: u64, objects: u64 },
@@ -107,7 +106,7 @@ pub enum Command {
     AbandonUpload { namespace: String, upload: u64 },
 }
 
-/// What a write did.
+/// The result of a command on stored objects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// Ids were issued.
@@ -380,9 +379,9 @@ fn save(txn: &mut Txn<'_>, namespace: &str, objects: &[Small]) -> Result<Reply, 
     Ok(Reply::Saved { mod_revision: txn.revision })
 }
 
-/// Finds the committed but unsettled objects that a command would touch. Maps each commit revision to its upload and
-/// object ids. These objects are settled before the command runs, one step per upload, so that watchers see the changes
-/// in order.
+/// Finds the objects that a command would touch whose upload is committed, but whose rows are not yet moved into place
+/// (settled). Maps each commit revision to its upload and object ids. These objects are settled before the command
+/// runs, one step per upload, so that watchers see the changes in order.
 pub(crate) fn unsettled_in_the_way(
     view: View<'_>,
     command: &Command,
@@ -423,7 +422,7 @@ impl Found {
     }
 }
 
-/// Selects the objects of a listing. An object must match all fields.
+/// Selects the objects that a listing returns. An object must match both the class and the metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
     /// The class that the object must have.
@@ -445,11 +444,11 @@ impl Filter {
 pub struct Page {
     /// The matching objects, sorted by id.
     pub objects: Vec<Found>,
-    /// The id after which to continue, if there may be more objects.
+    /// The id to pass as `after` for the next page; `None` if this is the last page.
     pub more_behind: Option<u64>,
 }
 
-/// Gets one object; `None` if it does not exist or is not visible.
+/// Returns one object; `None` if it does not exist, or exists only in an uncommitted upload.
 pub fn get(state: &State, namespace: &str, id: u64) -> Result<Option<Found>, Fault> {
     Ok(stored::visible(state.view(), namespace, id)?.map(|object| Found::new(id, object)))
 }
@@ -508,7 +507,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     stored::is_event(key)
 }
 
-/// The event for a changed row; `None` if the change is not an event of this connector.
+/// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     let changed = stored::event(key, value)?;
     Some(changed.map(|stored::Changed { namespace, id, object }| match object {

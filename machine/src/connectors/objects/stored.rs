@@ -29,10 +29,10 @@ use crate::ground::table::{Described, Table, Txn, Value, View};
 /// Objects by namespace, id and upload.
 const OBJECTS: Table<(String, u64, u64), Object> = Table::new(0x60, "stored object");
 
-/// The upload id of settled rows.
+/// The upload id in the key of a settled row, which is an object's permanent row and belongs to no upload.
 const SETTLED: u64 = 0;
 
-/// A stored or staged object. It is always written whole. Its revision changes only when its row is settled.
+/// The row of a stored or staged object, always written whole. `mod_revision` is set when a staged row is settled.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Object {
     /// The revision that made the object visible; 0 in a staged row.
@@ -58,7 +58,7 @@ impl Object {
     }
 }
 
-/// Writes an object that is visible from this step on.
+/// Saves an object without an upload. It becomes visible at the revision of the current step.
 pub(crate) fn save(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -85,8 +85,8 @@ pub(crate) fn remove(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<bool
     take(txn, (namespace, id, SETTLED))
 }
 
-/// Removes a staged row. If the row's upload was committed and no newer row is settled, the row's content moves to the
-/// settled row. Returns an upper bound on the number of rows touched.
+/// Removes a staged row. If its upload was committed, the content becomes the object's settled (permanent) row, unless
+/// that row is already newer. Returns an upper bound on the number of rows touched.
 pub(crate) fn settle(
     txn: &mut Txn<'_>,
     (namespace, id, upload): (&str, u64, u64),
@@ -111,14 +111,14 @@ pub(crate) fn settle(
     Ok(rows as u64)
 }
 
-/// Writes a row, and releases the chunks of the previous row. The reference counts of the new row's chunks must already
-/// include the new row.
+/// Writes a row, and drops the chunk references of the row that it replaces. The caller must already have incremented
+/// the reference counts of the new row's chunks.
 fn put(txn: &mut Txn<'_>, key: (&str, u64, u64), object: &Object) -> Result<(), Fault> {
     take(txn, key)?;
     OBJECTS.put(txn, key, object)
 }
 
-/// Removes a row and releases its chunks. Returns false if it does not exist.
+/// Removes a row and decrements the reference counts of its chunks. Returns false if the row does not exist.
 fn take(txn: &mut Txn<'_>, key: (&str, u64, u64)) -> Result<bool, Fault> {
     let Some(object) = OBJECTS.get(txn.view(), key)? else { return Ok(false) };
     OBJECTS.delete(txn, key);
@@ -128,7 +128,7 @@ fn take(txn: &mut Txn<'_>, key: (&str, u64, u64)) -> Result<bool, Fault> {
     Ok(true)
 }
 
-/// The visible version of an object, with its revision filled in.
+/// Returns the newest committed version of an object, with `mod_revision` set to the revision that made it visible.
 pub(crate) fn visible(view: View<'_>, namespace: &str, id: u64) -> Result<Option<Object>, Fault> {
     let mut newest: Option<Object> = None;
     for row in OBJECTS.scan(view, (namespace, id)) {
@@ -139,7 +139,7 @@ pub(crate) fn visible(view: View<'_>, namespace: &str, id: u64) -> Result<Option
     Ok(newest)
 }
 
-/// A range of visible objects.
+/// One page of a scan over a namespace's visible objects.
 pub(crate) struct Run {
     /// The objects with their ids, in order.
     pub(crate) objects: Vec<(u64, Object)>,
@@ -147,7 +147,7 @@ pub(crate) struct Run {
     pub(crate) more_behind: Option<u64>,
 }
 
-/// A namespace's visible objects after an id, sorted by id. Scans a limited number of ids.
+/// Returns a namespace's visible objects with ids above `after`, sorted by id. Scans a limited number of ids.
 pub(crate) fn visible_behind(
     view: View<'_>,
     namespace: &str,
@@ -190,7 +190,7 @@ fn newer(one: Option<Object>, other: Option<Object>) -> Option<Object> {
     }
 }
 
-/// Finds the committed but unsettled rows of these ids. Maps each commit revision to its upload and object ids.
+/// Finds these objects' staged rows in committed uploads. Maps each commit revision to its upload and object ids.
 pub(crate) fn unsettled(
     view: View<'_>,
     namespace: &str,
@@ -235,14 +235,14 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     OBJECTS.describe(key, value)
 }
 
-/// Everything that the rows refer to, so that the caller can check that nothing is missing.
+/// The chunks, uploads and ids that object rows refer to. The audit checks that all of them exist.
 #[derive(Default)]
 pub(crate) struct Named {
     /// The number of references to each chunk.
     pub(crate) chunks: BTreeMap<Hash, u64>,
     /// The upload, object id and namespace of each staged row.
     pub(crate) staged: BTreeSet<(u64, u64, String)>,
-    /// The highest id.
+    /// The highest object id in any row.
     pub(crate) last: u64,
 }
 

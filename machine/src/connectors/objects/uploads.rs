@@ -10,12 +10,12 @@
 //!
 //! # Invariants
 //!
-//! - Staging needs no session, because repeating it only restarts the idle time. Staging is refused once the upload has
-//!   ended, so a late copy of a request changes nothing.
+//! - Staging needs no session, because a repeated request only restarts the upload's idle timeout. Staging is refused
+//!   once the upload has ended, so a delayed duplicate changes nothing.
 //! - An upload commits only if the commit request states the correct number of staged objects.
 //! - Committed uploads are settled in commit order.
 //! - An upload has ended once the clock reaches its deadline, even if its rows still exist.
-//! - Every staged object has a row here under its upload, and every open upload has a deadline.
+//! - Every staged object has a row in `MEMBERS`, and every open upload has a row in `DEADLINES`.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ const MEMBERS: Table<(u64, u64), ()> = Table::new(0x62, "upload member");
 const STAGED: Table<(u64, Hash), u64> = Table::new(0x63, "upload chunk");
 /// Uploads that are not committed, by deadline and id.
 const DEADLINES: Table<(u64, u64), ()> = Table::new(0x65, "upload deadline");
-/// Committed uploads that have not settled, by the revision that committed them.
+/// The ids of committed uploads whose objects are not all moved into place yet, keyed by commit revision.
 const SETTLING: Table<u64, u64> = Table::new(0x66, "committed upload");
 
 /// An upload. Staging updates the deadline and the number of objects, and committing sets `committed`.
@@ -141,7 +141,7 @@ fn size(view: View<'_>, upload: u64, id: u64, hashes: &[Hash]) -> Result<u64, St
     }
 }
 
-/// Restarts an upload's idle time, and adds `more` to its object count.
+/// Restarts an upload's idle timeout, and adds `more` to its count of staged objects.
 fn go_on(txn: &mut Txn<'_>, id: u64, upload: Upload, more: u64) -> Result<(), Fault> {
     DEADLINES.delete(txn, (upload.deadline_ms, id));
     let deadline_ms = txn.clock_ms.saturating_add(upload.idle_ms);
@@ -181,7 +181,7 @@ pub(crate) fn abandon(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<boo
     Ok(true)
 }
 
-/// Returns an upload. Refused unless the upload is open.
+/// Looks up an upload. Returns a refusal unless the upload is in this namespace and still open.
 fn open_upload(view: View<'_>, namespace: &str, id: u64) -> Result<Upload, Stop> {
     let upload = UPLOADS.get(view, id)?.filter(|upload| {
         upload.namespace == namespace
@@ -198,7 +198,7 @@ pub(crate) fn committed(view: View<'_>, id: u64) -> Result<Option<u64>, Fault> {
     Ok(upload.ok_or(missing)?.committed)
 }
 
-/// The cluster time at which the next upload ends; 0 if any upload is committed but not settled.
+/// Returns the earliest upload deadline on the cluster clock, or 0 (due now) if a committed upload awaits settling.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<u64>, Fault> {
     if SETTLING.scan_all(view).next().is_some() {
         return Ok(Some(0));

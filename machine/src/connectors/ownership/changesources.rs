@@ -1,18 +1,18 @@
-//! Change sources. Each is owned by at most one master, and each grant has a fence.
+//! Buildbot's change sources. Each is owned by at most one master, and each new owner gets a new fencing token.
 //!
 //! # Model
 //!
-//! A change source has a name, an id and an optional claim. A claim consists of the owning master and the token of the
-//! grant. There are two ways to claim a change source. [`Command::SetMaster`] behaves as Buildbot does: it returns
-//! *already claimed* if there is any owner, and any caller may unset the owner. [`Command::Claim`] and
-//! [`Command::Release`] are for lease holders: a repeated claim returns the same token, and a release needs the right
-//! token. [`Command::Await`] is a claim that waits for its turn; see `queues.rs`. If a change source is in a group,
-//! these commands apply to the group as a whole; see `groups.rs`.
+//! A change source has a name, an id and an optional claim. A claim consists of the owning master and a fencing token.
+//! There are two ways to claim a change source. [`Command::SetMaster`] behaves as Buildbot does: it returns *already
+//! claimed* if there is any owner, and any caller may unset the owner. [`Command::Claim`] and [`Command::Release`] are
+//! for lease holders: a repeated claim returns the same token, and a release needs the right token. [`Command::Await`]
+//! is a claim that waits in a queue; see `queues.rs`. If a change source is in a group, these commands apply to the
+//! group as a whole; see `groups.rs`.
 //!
 //! # Invariants
 //!
 //! - A change source has at most one owner, and the owner is never a master whose lease has lapsed.
-//! - A token is the revision of its grant, so tokens increase with every grant and are never reused.
+//! - A token is the revision at which the claim was granted, so tokens increase with every grant and are never reused.
 //! - When a master's lease ends or the master is set inactive, all the master's claims end in the same step.
 //! - A freed change source is granted to its waiters before any other master can claim it.
 
@@ -40,11 +40,11 @@ const SOURCE_IDS: Table<(String, String), i64> = Table::new(0x41, "change source
 pub struct Fence {
     /// The change source.
     pub changesource: i64,
-    /// The token of the grant.
+    /// The fencing token that the writer got when it claimed the change source.
     pub token: u64,
 }
 
-/// A write.
+/// A command on change sources and their ownership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
@@ -54,38 +54,38 @@ pub enum Command {
     SetMaster { namespace: String, changesource: i64, master: Option<i64> },
     /// Grants an unowned change source to the master of a lease.
     Claim { namespace: String, changesource: i64, lease: u64 },
-    /// Releases a change source, if it is owned under this token.
+    /// Releases a change source, if `token` is the fencing token of its current claim.
     Release { namespace: String, changesource: i64, token: u64 },
     /// Grants a change source to a lease's master, once the source is unowned and the lease is first in the queue.
     Await { namespace: String, changesource: i64, lease: u64 },
-    /// Leaves the queue.
+    /// Removes the lease from the queue of leases that wait for the change source.
     StopAwaiting { namespace: String, changesource: i64, lease: u64 },
     /// Moves an unowned change source into an unowned group. If `group` is `None`, takes the source out of its group.
     SetGroup { namespace: String, changesource: i64, group: Option<String> },
 }
 
-/// What a write did.
+/// The result of a change source command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The change source's id.
     Id(i64),
     /// The master owns the change source.
     Granted {
-        /// The fence: the revision of the grant.
+        /// The fencing token: the revision at which the claim was granted.
         token: u64,
     },
     /// The change source is now unowned.
     Unset,
     /// The change source already has an owner. Nothing changed.
     AlreadyClaimed(Claimant),
-    /// Whether the change source was owned under the given token.
+    /// Whether the change source was released. False if it was not owned under the given token.
     Released(bool),
     /// The change source has an owner, and the lease is waiting in the queue.
     Waiting {
         /// How many leases are ahead in the queue.
         ahead: u64,
     },
-    /// Whether the lease was waiting.
+    /// Whether the lease was removed from the queue. False if it was not waiting.
     Stopped(bool),
     /// Whether the change source's group has changed.
     GroupSet(bool),
@@ -264,8 +264,8 @@ fn subject(command: &Command) -> Option<(&str, i64)> {
     }
 }
 
-/// The group heads that a command would touch: the head of the change source's current group, and the head of the group
-/// that the source is to join.
+/// Returns the heads of the groups that a command would touch: the change source's current group, and the group that it
+/// is to join. A group's head is its member with the lowest id.
 fn heads<'a>(view: View<'_>, command: &'a Command) -> Result<Vec<(&'a str, i64)>, Fault> {
     let Some((namespace, changesource)) = subject(command) else { return Ok(vec![]) };
     let Some(record) = SOURCES.get(view, (namespace, changesource))? else { return Ok(vec![]) };
@@ -276,7 +276,7 @@ fn heads<'a>(view: View<'_>, command: &'a Command) -> Result<Vec<(&'a str, i64)>
     Ok(heads.into_iter().map(|head| (namespace, head)).collect())
 }
 
-/// Finds a group head that is free, has waiters, and would be touched by the command.
+/// Finds a group that the command would touch, and that is unowned but has waiters. Returns the group's head.
 fn freed_in_the_way<'a>(
     view: View<'_>,
     command: &'a Command,
@@ -390,15 +390,14 @@ pub(crate) fn has_freed(view: View<'_>) -> Result<bool, Fault> {
     Ok(queues::SOURCES.first_freed(view)?.is_some())
 }
 
-/// Serves the queue of the first free change source that has a waiter. Returns the size of that source's group.
+/// Grants the first unowned change source that has a waiter. Returns the number of sources in its group.
 pub(crate) fn serve_freed(txn: &mut Txn<'_>) -> Result<usize, Fault> {
     let Some((namespace, head)) = queues::SOURCES.first_freed(txn.view())? else { return Ok(0) };
     serve(txn, &namespace, head)?;
     claims::group_size(txn.view(), &namespace, head)
 }
 
-/// Grants a freed change source and its whole group to the first waiter. Skips masters that have reached their claim
-/// limit.
+/// Grants a freed change source and its whole group to the first waiter whose master is below its claim limit.
 fn serve(txn: &mut Txn<'_>, namespace: &str, head: i64) -> Result<(), Fault> {
     while let Some(lease) = queues::SOURCES.take_first(txn, namespace, &head)? {
         match claim(txn, namespace, head, lease) {
@@ -473,8 +472,7 @@ pub fn find(state: &State, namespace: &str, name: &str) -> Result<Option<i64>, F
 
 /// The change sources of a namespace, sorted by id.
 ///
-/// `active` selects only the owned (true) or unowned (false) sources. `master` selects only those that this master
-/// owns.
+/// `active` selects only owned (true) or unowned (false) sources. `master` selects only that master's sources.
 pub fn list(
     state: &State,
     namespace: &str,
@@ -549,7 +547,7 @@ pub fn is_event(key: &[u8]) -> bool {
     SOURCES.has(key)
 }
 
-/// The event for a changed row; `None` if the change is not an event of this connector.
+/// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     SOURCES.row(key, value).map(|row| {
         let ((namespace, id), record) = row?;

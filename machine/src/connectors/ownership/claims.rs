@@ -4,7 +4,7 @@
 //!
 //! A change source ([`changesources`](crate::changesources)) has one row, which includes its claim. A grant writes the
 //! claim to the rows of the whole group (`groups.rs`), adds the claim to an index by owner, and updates the owner's
-//! claim count. Freeing a change source undoes these changes, and records that its queue must be served.
+//! claim count. Freeing a change source undoes these changes, and marks it to be granted to its next waiter.
 //!
 //! # Invariants
 //!
@@ -30,11 +30,11 @@ const OWNED: Table<(String, i64, i64), ()> = Table::new(0x42, "owned");
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Never changes.
+    /// The change source's name. Never changes.
     pub(crate) name: String,
     /// Set by a grant. Cleared when the owner is unset, releases the claim, or loses its lease.
     pub(crate) claim: Option<Claim>,
-    /// The claims of a group start and end together. A command can change the group only while there is no claim.
+    /// The group, whose members are claimed and freed together. It can change only while the source is unowned.
     pub(crate) group: Option<String>,
 }
 
@@ -45,7 +45,7 @@ impl Record {
     }
 }
 
-/// A grant. Never changes while it lasts.
+/// A master's ownership of a change source, with its fencing token. Neither field changes while the claim lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) master: i64,
@@ -72,7 +72,7 @@ impl Value for Record {
     type At<'a> = Record;
 }
 
-/// A change source's stored row. Refused if it does not exist.
+/// Reads a change source's row. Refuses the request if the change source does not exist.
 pub(crate) fn known_record(
     view: View<'_>,
     namespace: &str,
@@ -82,7 +82,7 @@ pub(crate) fn known_record(
     Ok(record.ok_or(Refusal::UnknownChangeSource { id: changesource })?)
 }
 
-/// A change source's row, which must exist because another row refers to it.
+/// Reads the row of a change source that another row refers to. A missing row is therefore a `Fault`.
 pub(crate) fn existing(
     view: View<'_>,
     namespace: &str,
@@ -178,8 +178,8 @@ pub(crate) fn free(
     Ok(())
 }
 
-/// Frees one change source. The caller updates the master's claim count and frees the rest of the group. The whole
-/// group shares one queue, at its head.
+/// Frees one change source. The caller updates the master's claim count and frees the rest of the group. The group's
+/// only queue is stored under its head (the member with the lowest id).
 fn take_away(
     txn: &mut Txn<'_>,
     namespace: &str,

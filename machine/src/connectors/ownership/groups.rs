@@ -39,7 +39,7 @@ pub(crate) fn members(
     members.map(|key| key.map(|(_, _, member)| member)).collect()
 }
 
-/// The head of this change source's group. The head holds the group's queue.
+/// Returns the head (lowest member id) of this change source's group. The group's queue is stored under that id.
 pub(crate) fn head(
     view: View<'_>,
     namespace: &str,
@@ -50,7 +50,7 @@ pub(crate) fn head(
     Ok(first.unwrap_or(changesource))
 }
 
-/// The head of a group, if it has members.
+/// Returns the lowest change source id in a group; `None` if the group has no members.
 pub(crate) fn first_member(
     view: View<'_>,
     namespace: &str,

@@ -1,17 +1,17 @@
-//! The rows of leases, and the order in which the leases lapse.
+//! Stores leases, with an index that orders them by expiry time.
 //!
 //! # Model
 //!
 //! A lease either belongs to one master ([`masters`](crate::masters)) or is only for locks. A lease lives until the
-//! cluster clock reaches its deadline. Each renewal is numbered and sets a new deadline. A lease with a *grace* period
-//! can be *shrunk*: its remaining time is then cut to the grace period. A request to shrink a lease must give the
-//! number of the lease's last renewal. An index orders leases by deadline.
+//! cluster clock reaches its deadline. Each renewal is numbered and sets a new deadline. When its holder's connection
+//! breaks, a lease with a *grace* period can be *shrunk*: its remaining time is cut to that period. A request to shrink
+//! a lease must give the number of the lease's last renewal. An index orders leases by deadline.
 //!
 //! # Invariants
 //!
 //! - Each lease has exactly one row in the index, keyed by the lease's deadline.
 //! - A lease has lapsed once the clock reaches its deadline, even if its rows still exist.
-//! - Lease ids are revisions, so they increase and are never reused. A late renewal therefore cannot revive a lease.
+//! - Lease ids are revisions, so they increase and are never reused. A late renewal thus cannot revive an ended lease.
 //! - Only a renewal extends a deadline. A request to shrink a lease carries a renewal number, and does nothing if the
 //!   lease has been renewed since. A renewal shortens the deadline only if the holder asks to renew for just the grace
 //!   period.
@@ -31,7 +31,7 @@ const LEASES: Table<u64, Lease> = Table::new(0x32, "lease");
 /// Leases by deadline and id.
 const DEADLINES: Table<(u64, u64), ()> = Table::new(0x33, "lease deadline");
 
-/// The master id stored in a lease that is only for locks. Such a lease activates no master.
+/// The placeholder master id of a lease that is only for locks, and so belongs to no master.
 pub(crate) const NO_MASTER: i64 = 0;
 
 /// A lease. Renewing changes the last three fields, and shrinking changes the deadline. The other fields never change.
@@ -41,7 +41,7 @@ pub(crate) struct Lease {
     pub(crate) namespace: String,
     /// The master that the lease makes active, or [`NO_MASTER`].
     pub(crate) master: i64,
-    /// The only instance that may open another lease for the master while the current lease lives.
+    /// The installation that opened the lease. While the lease lives, no other may open one for the same master.
     pub(crate) instance: Instance,
     /// How long the lease lives without a renewal.
     pub(crate) ttl_ms: u64,
@@ -49,7 +49,7 @@ pub(crate) struct Lease {
     pub(crate) grace_ms: u64,
     /// The number of the last renewal, initially 0. A request to shrink the lease must carry this number.
     pub(crate) renewal: u64,
-    /// The cluster time at which the lease lapses. Claims depend on this deadline.
+    /// The cluster time at which the lease expires. The claims held under the lease end at the same time.
     pub(crate) deadline_ms: u64,
     /// The wall-clock time of the last renewal. For display only.
     pub(crate) renewed_wall_ms: u64,
@@ -156,17 +156,17 @@ pub(crate) fn remove(txn: &mut Txn<'_>, id: u64, lease: &Lease) {
     Owned::Lease.forget(txn, id);
 }
 
-/// A lease that still has its rows, even if it has lapsed.
+/// Looks up a lease. Also returns an expired lease, as long as its row has not been removed.
 pub(crate) fn get(view: View<'_>, id: u64) -> Result<Option<Lease>, Fault> {
     LEASES.get(view, id)
 }
 
-/// A lease that must exist because another row refers to it. It may have lapsed.
+/// Looks up a lease that another row refers to, so a missing lease is a `Fault`. The lease may have expired.
 pub(crate) fn named(view: View<'_>, id: u64) -> Result<Lease, Fault> {
     LEASES.get(view, id)?.ok_or(Fault::Contradiction { what: "no row for lease", id })
 }
 
-/// Returns a lease. Refused unless the lease is live and belongs to this namespace.
+/// Looks up a lease. Refuses the request unless the lease is unexpired and belongs to this namespace.
 pub(crate) fn live(view: View<'_>, namespace: &str, id: u64) -> Result<Lease, Stop> {
     let lease = get(view, id)?.filter(|lease| lease.lives_in(namespace, view.clock_ms));
     Ok(lease.ok_or(Refusal::LeaseLost { lease: id })?)
@@ -177,7 +177,7 @@ pub(crate) fn is_live(view: View<'_>, namespace: &str, id: u64) -> Result<bool, 
     Ok(get(view, id)?.is_some_and(|lease| lease.lives_in(namespace, view.clock_ms)))
 }
 
-/// The master of a lease. Refused unless the lease is live and has a master.
+/// Returns the id of a lease's master. Refuses the request if the lease has ended or is only for locks.
 pub(crate) fn master(view: View<'_>, namespace: &str, id: u64) -> Result<i64, Stop> {
     match live(view, namespace, id)?.master {
         NO_MASTER => Err(Refusal::LeaseWithoutMaster { lease: id }.into()),

@@ -6,11 +6,11 @@
 //! clock reaches the lease's deadline. A keep-alive extends that deadline. A master can also be set active without a
 //! lease. Such a master stays active until a command makes it inactive.
 //!
-//! A lease may have a *grace* period. A node that sees the holder's connection break can then shrink the lease's
-//! remaining time to the grace period. The node's command includes the number of the last renewal that the holder
-//! reported to that node. If the lease has a later renewal, the holder has moved to another node, so the lease is not
-//! shrunk. Until the holder is attached to the other node, no node would notice the holder's death. So while the holder
-//! is not attached, it renews the lease only for the grace period.
+//! A lease may have a *grace* period. Its holder is *attached* to a node while that node watches its connection. If the
+//! connection breaks, the node can shrink the lease's remaining time to the grace period. The node's command includes
+//! the number of the last renewal that the holder reported to it. A later renewal means that the holder has moved to
+//! another node, so the lease is not shrunk. While the holder is not attached, no node would notice its death, so it
+//! renews the lease only for the grace period.
 //!
 //! # Invariants
 //!
@@ -18,8 +18,8 @@
 //! - A lease ends when it is closed, lapses or is replaced, or when its master is set inactive. In the same step, the
 //!   master becomes inactive and loses all claims. A lease starts with no claims, so if a master has a lease, all the
 //!   master's claims belong to that lease.
-//! - A lease has lapsed once the clock reaches its deadline. No command renews a lapsed lease, and no read shows one. A
-//!   lapsed lease is ended before any command touches it. Expiry only removes the lease's rows.
+//! - A lease has lapsed once the clock reaches its deadline. No command renews a lapsed lease, and no read shows one.
+//!   Its rows are removed later as mere cleanup, but always before a command touches the lease.
 //! - While a lease lives, only the instance that opened the lease can replace it.
 
 use serde::{Deserialize, Serialize};
@@ -44,16 +44,15 @@ const MASTER_IDS: Table<(String, String), i64> = Table::new(0x31, "master id");
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Never changes.
+    /// The master's name. Never changes.
     pub(crate) name: String,
-    /// Changes at the client's request, and when a lease opens or ends. Claims do not depend on this flag.
+    /// Whether the master is active. Set by `SetState`, and when a lease opens or ends. Claims do not depend on it.
     active: bool,
     /// The lease that makes the master active. The master's claims end with this lease.
     lease: Option<u64>,
     /// When the master was last active, not counting its current lease. Wall-clock time, for display only.
     last_active_ms: u64,
-    /// Number of change sources that the master owns. Claims and releases update this number, and it is checked against
-    /// the claim limit.
+    /// Number of change sources that the master owns. Updated by claims and releases, to enforce the claim limit.
     pub(crate) claims: u32,
 }
 
@@ -62,7 +61,7 @@ impl Value for Record {
     type At<'a> = Record;
 }
 
-/// A write.
+/// A command on masters and their leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
@@ -88,17 +87,17 @@ pub enum Command {
     /// Caps a lease's remaining time at its grace period, unless the lease was renewed after `renewal`. Nodes send this
     /// command without a session, because repeating it changes nothing.
     ShrinkLease { namespace: String, lease: u64, renewal: u64 },
-    /// Renews a lease for only its grace period, even if the lease had more time left. Used while the holder is not
-    /// attached to a node, because no node would notice the holder's death.
+    /// Renews a lease for only its grace period, even if the lease had more time left. The holder uses this while no
+    /// node watches its connection, because no node would then shorten the lease if the holder died.
     KeepWithinGrace { namespace: String, lease: u64 },
 }
 
-/// What a write did.
+/// The result of a command on masters and their leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The master's id.
     Id(i64),
-    /// Whether the master's state has changed.
+    /// Whether the command switched the master between active and inactive.
     Changed(bool),
     /// The lease is open.
     Lease {
@@ -109,7 +108,7 @@ pub enum Reply {
         /// How long the lease lives without a renewal.
         ttl_ms: u64,
     },
-    /// Another instance holds a live lease for the named master. Nothing changed.
+    /// Another running installation holds a live lease for a master of this name. Nothing changed.
     HeldBy {
         /// The master.
         master: i64,
@@ -416,7 +415,7 @@ fn end_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<(Record, u
     Ok((Record { active: false, lease: None, claims: 0, last_active_ms, ..record }, freed))
 }
 
-/// The earliest lapsed lease that still has its rows.
+/// Returns the id of the lease that expired first, among those whose rows have not been removed yet.
 pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<u64>, Fault> {
     let first = leases::first_deadline(view)?;
     #[cfg(feature = "plant")]
@@ -430,7 +429,7 @@ pub(crate) fn expire(txn: &mut Txn<'_>, lease: u64) -> Result<(), Fault> {
     end_lease(txn, lease, &row).map(drop)
 }
 
-/// A master's lease, if it has lapsed and still has its rows.
+/// Returns the id of a master's lease if it has expired and its rows have not been removed yet.
 pub(crate) fn lapsed_lease(
     view: View<'_>,
     namespace: &str,
@@ -516,7 +515,7 @@ pub fn alive_count(state: &State) -> Result<u64, Fault> {
     leases::live_count(state.view())
 }
 
-/// A master as readers see it at the current time.
+/// Reads a master as of the current cluster time, treating an expired lease as already removed.
 pub(crate) fn read(view: View<'_>, namespace: &str, id: i64) -> Result<Option<Master>, Fault> {
     record(view, namespace, id)?.map(|record| present(view, id, record)).transpose()
 }
@@ -569,7 +568,7 @@ pub fn is_event(key: &[u8]) -> bool {
     MASTERS.has(key)
 }
 
-/// The event for a changed row; `None` if the change is not an event of this connector.
+/// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     MASTERS.row(key, value).map(|row| {
         let ((namespace, id), record) = row?;

@@ -1,4 +1,4 @@
-//! Leases, and the resources that are owned under them.
+//! Leases, and the resources that a client owns only while its lease lives: change sources and locks.
 
 pub mod changesources;
 pub(crate) mod claims;

@@ -1,4 +1,4 @@
-//! First-come, first-served queues for resources that are owned under leases.
+//! First-come, first-served queues in which leases wait for a resource (a change source or a lock).
 //!
 //! # Model
 //!
@@ -10,9 +10,9 @@
 //!
 //! # Invariants
 //!
-//! - A lease has at most one place per resource, and its places are removed when the lease ends.
+//! - A lease is in each resource's queue at most once, and is removed from all queues when it ends.
 //! - A resource is recorded as freed if and only if it has a queue and is available to the first waiter.
-//! - No request overtakes a waiter: a freed resource's queue is served before a command touches the resource.
+//! - No request overtakes a waiter: a freed resource is granted to its waiters before a command touches it.
 //!
 //! # What it leaves out
 //!
@@ -30,7 +30,7 @@ use crate::ground::limits::{PLACES_PER_LEASE_MAX, WAITERS_PER_SOURCE_MAX};
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Described, Table, Txn, Value, View};
 
-/// The queues for change sources. A group has one queue, kept at the group's head.
+/// The queues for change sources. A group shares one queue, stored under its lowest change source id.
 pub(crate) const SOURCES: Queues<i64> = Queues {
     places: Table::new(0x43, "place"),
     tickets: Table::new(0x44, "ticket"),
@@ -45,9 +45,9 @@ pub(crate) const SOURCES: Queues<i64> = Queues {
 
 /// The queues for one kind of resource. A key of type `K` identifies a resource within a namespace.
 pub(crate) struct Queues<K> {
-    /// Places by namespace, resource and ticket.
+    /// The waiting leases, keyed by namespace, resource and ticket. Tickets give the order within a queue.
     pub(crate) places: Table<(String, K, u64), Place>,
-    /// Tickets by lease and resource.
+    /// Each waiter's ticket (its sort key in the queue), keyed by lease id and resource.
     pub(crate) tickets: Table<(u64, K), u64>,
     /// Resources that are free and have waiters.
     pub(crate) freed: Table<(String, K), ()>,
@@ -55,7 +55,7 @@ pub(crate) struct Queues<K> {
     pub(crate) too_many_places: fn(u64, u64, u64) -> Refusal,
 }
 
-/// A place in a queue. Never changes.
+/// One waiter's row in a queue. It is never modified.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Place {
     pub(crate) lease: u64,
@@ -91,7 +91,7 @@ where
         Ok(self.ahead(txn.view(), (namespace, thing), ticket, WAITERS_PER_SOURCE_MAX)?)
     }
 
-    /// Adds a lease to a queue of the given length, and returns the lease's ticket. The lease must not be waiting yet.
+    /// Adds a lease that is not waiting yet to a queue of the given length. Returns its ticket (sort key in the queue).
     pub(crate) fn insert(
         &self,
         txn: &mut Txn<'_>,
@@ -119,7 +119,7 @@ where
         self.places.keys(view, (namespace, thing)).count() as u64
     }
 
-    /// Counts the places ahead of a ticket, up to `at_most`.
+    /// Counts the waiters that are queued ahead of the waiter with this ticket. Stops counting at `at_most`.
     pub(crate) fn ahead(
         &self,
         view: View<'_>,
@@ -173,7 +173,7 @@ where
             return Ok(false);
         };
         if !self.places.contains(txn.view(), (namespace, thing, ticket)) {
-            // The ticket is for a resource with the same id in another namespace. An import can create such ids.
+            // The lease waits for a resource with the same id in another namespace. An import can create such ids.
             return Ok(false);
         }
         self.remove(txn, (namespace, thing), ticket, lease);
@@ -246,7 +246,7 @@ where
         self.freed.delete(txn, (namespace, thing));
     }
 
-    /// The ticket and the lease of the first place in a queue. The lease may have lapsed.
+    /// Returns the ticket and the lease id of the first waiter in a queue. The lease may have expired.
     pub(crate) fn first(
         &self,
         view: View<'_>,
@@ -274,7 +274,7 @@ where
         Ok(waiting)
     }
 
-    /// The number of places in all queues, including those of leases that have just lapsed.
+    /// Counts the waiters in all queues, including expired leases that have not been removed yet.
     pub(crate) fn places(&self, view: View<'_>) -> u64 {
         self.places.rows(view)
     }

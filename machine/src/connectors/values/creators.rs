@@ -1,4 +1,4 @@
-//! The right to create a value. Only one caller in the cluster has this right at a time.
+//! Chooses the one caller in the cluster that may compute and create a missing value, while other callers wait.
 //!
 //! # Model
 //!
@@ -12,10 +12,10 @@
 //! # Invariants
 //!
 //! - An item that has a value has no queue.
-//! - In a non-empty queue, one caller has the right. Tokens increase from one creator to the next.
-//! - A place in a queue has expired once the clock reaches its deadline, even if its rows still exist. Before a command
-//!   touches a queue, the first live caller gets the right.
-//! - A write under a token that does not currently have the right changes nothing.
+//! - In a non-empty queue, one caller has the right to create. Tokens increase from one creator to the next.
+//! - A caller's *place* (its row in a queue) has expired once the clock reaches its deadline, even if the row still
+//!   exists. Before a command touches a queue, the first unexpired caller gets the right to create.
+//! - A write that carries a token changes nothing unless it is the current creator's token.
 //!
 //! # What it leaves out
 //!
@@ -37,20 +37,20 @@ use crate::ground::refusal::{Field, Refusal, check_bounds, check_id, check_name}
 use crate::ground::rows::State;
 use crate::ground::table::{self, Described, Table, Txn, Value, View};
 
-/// Places by namespace, object, name and token.
+/// The callers that create or wait to create a value, keyed by namespace, object, item name and token.
 const QUEUES: Table<(String, i64, String, u64), Place> = Table::new(0x23, "creation place");
-/// The item that each place waits for, keyed by the place's deadline and token.
+/// An expiry index: maps each queued caller's deadline and token to the item that it wants to create.
 const DEADLINES: Table<(u64, u64), Subject> = Table::new(0x24, "creation deadline");
 /// The current creator's token, keyed by namespace, object and name.
 const CREATORS: Table<(String, i64, String), u64> = Table::new(0x25, "creator");
 
-/// A place in a queue.
+/// One caller's row in the queue for creating a value.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Place {
-    /// How long the right lasts without a renewal. Never changes.
+    /// How long the caller's right to create lasts without a renewal. Never changes.
     ttl_ms: u64,
-    /// The cluster time at which the place expires. This time is reset when the caller gets the right to create, and at
-    /// each renewal.
+    /// The cluster time at which the caller is dropped from the queue. It is reset when the caller gets the right to
+    /// create, and at each renewal.
     deadline_ms: u64,
 }
 
@@ -59,7 +59,7 @@ impl Value for Place {
     type At<'a> = Place;
 }
 
-/// The item that a place waits for. Never changes.
+/// The item whose value a queued caller wants to create. Never changes.
 #[derive(Debug, Serialize, Deserialize)]
 struct Subject {
     namespace: String,
@@ -75,7 +75,7 @@ impl Value for Subject {
 /// An item: its namespace, object and name.
 type Item<'a> = (&'a str, i64, &'a str);
 
-/// A write.
+/// A command that asks for, renews or gives up the right to create a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
@@ -84,9 +84,9 @@ pub enum Command {
         namespace: String,
         object: i64,
         name: String,
-        /// How long the right lasts without a renewal.
+        /// How long the right to create lasts without a renewal.
         ttl_ms: u64,
-        /// How long to wait for the right.
+        /// How long to stay in the queue while another caller has the right to create.
         wait_ms: u64,
     },
     /// Renews the right to create. If the caller is still waiting, returns the caller's position in the queue.
@@ -95,7 +95,7 @@ pub enum Command {
     Abandon { namespace: String, object: i64, name: String, token: u64 },
 }
 
-/// What a write did.
+/// The result of a command on the right to create a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The value already exists.
@@ -115,7 +115,7 @@ pub enum Reply {
     },
     /// Another caller has the right to create the value, so this caller waits.
     Waiting {
-        /// The token under which the caller will get the right.
+        /// Identifies the caller in the queue, and proves its right to create once its turn comes.
         token: u64,
         /// How many callers are ahead in the queue, including the caller that has the right.
         ahead: u64,
@@ -213,7 +213,7 @@ pub(crate) fn check(view: View<'_>, item: Item<'_>, token: u64) -> Result<(), St
     }
 }
 
-/// Ends the queue of an item that gets its value in this step.
+/// Removes the creator and all waiters of an item, because the item's value is being written.
 pub(crate) fn dismiss(txn: &mut Txn<'_>, item: Item<'_>) -> Result<(), Fault> {
     if !CREATORS.delete(txn, item) {
         return Ok(());
@@ -224,19 +224,19 @@ pub(crate) fn dismiss(txn: &mut Txn<'_>, item: Item<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The deadline and token of the place that expires first. Includes expired places that still have rows.
+/// Returns the earliest deadline of any queued caller, even if it has passed, and that caller's token.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, _)| key))
 }
 
-/// The deadline and token of the earliest expired place that still has rows.
+/// Returns the earliest deadline of any queued caller and that caller's token, if the deadline has passed.
 pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     Ok(first_deadline(view)?.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms))
 }
 
-/// Removes an expired place from its queue. If the place was first in the queue, also removes the expired places
-/// directly behind it. Returns how many places were removed.
+/// Removes an expired caller from its queue. If it was first in the queue, also removes the expired callers directly
+/// behind it. Returns how many callers were removed.
 pub(crate) fn expire(txn: &mut Txn<'_>, deadline: (u64, u64)) -> Result<u64, Fault> {
     let (_, token) = deadline;
     let missing =
@@ -303,8 +303,8 @@ fn abandon(txn: &mut Txn<'_>, item: Item<'_>, token: u64) -> Result<bool, Fault>
     Ok(place.deadline_ms > txn.clock_ms)
 }
 
-/// Gives the right to the first live caller in a queue, and removes the expired callers ahead of that caller. Returns
-/// how many callers were removed.
+/// Gives the right to create to the first unexpired caller in a queue, and removes the expired callers ahead of it.
+/// Returns how many callers were removed.
 fn settle(txn: &mut Txn<'_>, item: Item<'_>) -> Result<u64, Fault> {
     let mut gone = 0;
     while let Some((token, place)) = first(txn.view(), item)? {
@@ -323,7 +323,7 @@ fn settle(txn: &mut Txn<'_>, item: Item<'_>) -> Result<u64, Fault> {
     Ok(gone)
 }
 
-/// Starts or restarts the ttl of a caller's right.
+/// Sets the deadline of a caller's right to create to one ttl from now.
 fn give(txn: &mut Txn<'_>, item: Item<'_>, token: u64, place: Place) -> Result<(), Fault> {
     DEADLINES.delete(txn, (place.deadline_ms, token));
     let deadline_ms = txn.clock_ms.saturating_add(place.ttl_ms);
@@ -348,7 +348,7 @@ fn first(view: View<'_>, item: Item<'_>) -> Result<Option<(u64, Place)>, Fault> 
     Ok(first.map(|((_, _, _, token), place)| (token, place)))
 }
 
-/// The live callers in queue order. The first caller has the right to create the item's value.
+/// Returns the tokens of the unexpired callers in queue order. The first has the right to create the item's value.
 pub fn callers(state: &State, namespace: &str, object: i64, name: &str) -> Result<Vec<u64>, Fault> {
     let view = state.view();
     let mut callers = Vec::new();
@@ -366,7 +366,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     CREATORS.has(key)
 }
 
-/// The event for a changed row; `None` if the change is not an event of this module.
+/// Decodes a changed row into a watch event; `None` if this module reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<values::Event, Fault>> {
     CREATORS.row(key, value).map(|row| {
         let ((namespace, object, name), token) = row?;

@@ -1,4 +1,4 @@
-//! Edits: changes to a value that are computed when they are applied.
+//! Edits: atomic additions and appends. The state machine computes the new value when it applies the edit.
 //!
 //! The caller does not read the value first, so an edit never conflicts with another write. All edits take effect, in
 //! log order.
@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - A number is stored as the JSON text of an [`i64`]. Surrounding whitespace is accepted but not kept.
-//! - An edit that is not valid for the value changes nothing.
+//! - An invalid edit, such as adding to a value that is not a number, is refused and changes nothing.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ use crate::ground::Bytes;
 use crate::ground::encoding::raw;
 use crate::ground::refusal::{Refusal, check_value};
 
-/// Maximum length of a number in bytes.
+/// Maximum length of an `i64` as decimal text, including its sign.
 const NUMBER_BYTES_MAX: usize = 20;
 
 /// A change of a value.

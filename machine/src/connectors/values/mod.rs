@@ -12,10 +12,10 @@
 //!
 //! - The same (name, class) pair always has the same id. Ids are positive and never reused for another object.
 //! - Until an item is deleted, exactly one `Create` is told that it created the item.
-//! - If one `Set` was acknowledged before a second `Set` began, the second is never skipped because of the first. A
-//!   session never races with itself.
-//! - A fenced write changes nothing once its claim is lost. A `Create` with a token creates nothing unless that token
-//!   has the right to create.
+//! - If one `Set` was acknowledged before a second `Set` began, the second is never skipped because of the first. Nor
+//!   is a `Set` ever skipped because of a write from its own session.
+//! - A write with a `fence` changes nothing once the writer has lost that claim on a change source. A `Create` with a
+//!   token creates nothing unless it is the token of the caller that has the right to create.
 //! - Writing a value equal to the current one changes no row and no revision.
 //!
 //! # What it leaves out
@@ -43,13 +43,13 @@ use crate::ground::spell::{self, Clash};
 use crate::ground::table::{self, Counter, Txn, View};
 use crate::ground::{Bytes, level};
 
-/// A write.
+/// A command that creates an object or changes its values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields that all variants share are described here once")]
 pub enum Command {
     /// Finds an object, or creates it.
     GetObjectId { namespace: String, name: String, class_name: String },
-    /// Overwrites a value, unless a concurrent write wins the race.
+    /// Overwrites a value. Skipped if another session's concurrent write to the value is applied first.
     Set {
         namespace: String,
         object: i64,
@@ -58,7 +58,7 @@ pub enum Command {
         value: Bytes,
         /// Write only if the item has this revision; 0 requires the item to be absent. Overrides `noted_revision`.
         if_revision: Option<u64>,
-        /// The write is refused if this claim is no longer held.
+        /// If set, the write is refused unless the writer still holds this claim on a change source.
         fence: Option<Fence>,
         /// The state's revision when the leader admitted the write, filled in by `State::admit`. The write is skipped
         /// if another session has written the item since that revision.
@@ -71,7 +71,7 @@ pub enum Command {
         name: String,
         #[serde(with = "raw")]
         value: Bytes,
-        /// The write is refused if this claim is no longer held.
+        /// If set, the write is refused unless the writer still holds this claim on a change source.
         fence: Option<Fence>,
         /// If the item has no value, the write is refused unless this token has the right to create the value.
         token: Option<u64>,
@@ -81,21 +81,21 @@ pub enum Command {
         namespace: String,
         object: i64,
         name: String,
-        /// The write is refused if this claim is no longer held.
+        /// If set, the write is refused unless the writer still holds this claim on a change source.
         fence: Option<Fence>,
     },
-    /// Computes a new value from the current one. Requires level 2 ([`level::EDITS`]).
+    /// Adds to or appends to the current value. Requires feature level 2 ([`level::EDITS`]).
     Edit {
         namespace: String,
         object: i64,
         name: String,
         edit: Edit,
-        /// The write is refused if this claim is no longer held.
+        /// If set, the write is refused unless the writer still holds this claim on a change source.
         fence: Option<Fence>,
     },
 }
 
-/// What a write did.
+/// The result of a command on an object or its values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The object's id.
@@ -130,7 +130,7 @@ pub enum Reply {
         mod_revision: u64,
         /// The length of the value, in bytes.
         length: u64,
-        /// The sum, if the edit was an addition.
+        /// The new number, if the edit was an addition.
         sum: Option<i64>,
     },
 }
@@ -420,7 +420,7 @@ pub(crate) fn judge(view: View<'_>, session: u64, command: &Command) -> Result<V
             let reply = item.is_none().then_some(Reply::Deleted(false));
             (item, reply)
         }
-        // An edit is never answered in advance, because its result depends on all earlier log entries.
+        // An edit always goes through the Raft log, because its result depends on all earlier entries.
         Command::Edit { namespace, object, name, fence, .. } => {
             (item_to_write(view, (namespace, *object, name), *fence)?, None)
         }
@@ -528,7 +528,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     OBJECTS.has(key) || ITEMS.has(key) || creators::is_event(key)
 }
 
-/// The event for a changed row; `None` if the change is not an event of this connector.
+/// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     let object = OBJECTS.row(key, value).map(|row| {
         let ((namespace, object), named) = row?;

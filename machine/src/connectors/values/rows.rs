@@ -27,7 +27,7 @@ impl Value for Named {
     type At<'a> = Named;
 }
 
-/// A value and its writer. Each write changes all fields. The writer and the revisions decide who wins a race.
+/// A value's row, rewritten by each write. The writer and the revisions decide if a concurrent `Set` is skipped.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Item<'a> {
     /// The revision that wrote the value.

@@ -1,7 +1,7 @@
 //! Grants locks: acquiring, waiting, serving the queue and releasing.
 //!
-//! Invariant: a lock is recorded as freed if and only if the first lease in its queue can get the lock. To maintain
-//! this invariant, every change to a lock's holders or queue ends with [`settle`].
+//! Invariant: a lock is marked as *freed* (ready to be granted) if and only if the first lease in its queue can get it.
+//! To maintain this invariant, every change to a lock's holders or queue ends with [`settle`].
 
 use super::parties::{self, Role};
 use super::queue_length;
@@ -26,7 +26,7 @@ pub(super) struct Asked<'a> {
     pub(super) lease: u64,
     pub(super) waits: bool,
     pub(super) first_lease: u64,
-    /// `None` for `Command::Acquire`, which must not write a party row because older nodes cannot read it.
+    /// Who asks, and for what weight. `None` for `Command::Acquire`, because older nodes cannot read such a row.
     pub(super) party: Option<Party>,
 }
 
@@ -37,7 +37,7 @@ pub(super) enum Outcome {
     Taken,
 }
 
-/// Grants a lock, or adds the lease to its queue. The queue must already have been served.
+/// Grants a lock, or adds the lease to its queue. Earlier waiters that can get the lock must already have got it.
 pub(super) fn acquire(txn: &mut Txn<'_>, key: Key<'_>, asked: Asked<'_>) -> Result<Outcome, Stop> {
     let (Asked { want, lease, waits, first_lease, party }, (namespace, name)) = (asked, key);
     let view = txn.view();
@@ -77,11 +77,11 @@ pub(super) fn acquire(txn: &mut Txn<'_>, key: Key<'_>, asked: Asked<'_>) -> Resu
     if party.is_some() {
         queue_length::keep_length(txn, key)?;
     }
-    // A returning waiter keeps its turn: a lease id is a revision, so `first_lease` shows when its wait began.
+    // A waiter that rejoins keeps its position. Lease ids are revisions, so `first_lease` shows when its wait began.
     let since = if first_lease == 0 { txn.revision } else { first_lease };
     let ahead = queue_length::join(txn, key, lease, since)?;
-    // A returning waiter may now be first. Its weight may fit into the lock, even if the weight of the previous first
-    // waiter did not.
+    // A waiter that rejoins may now be first in the queue. The lock may have enough free units for it, even if it had
+    // too few for the previous first waiter.
     settle(txn, key)?;
     Ok(Outcome::Waiting { ahead })
 }
@@ -157,8 +157,8 @@ fn first_free_slot(view: View<'_>, key: Key<'_>, held: u64) -> Result<u64, Fault
     Ok(slot)
 }
 
-/// Finds a lapsed lease that still has its rows and blocks the lock. Such a lease either holds the lock or keeps later
-/// waiters from taking free units.
+/// Finds an expired lease that has not been removed yet and blocks the lock. Such a lease either holds the lock, or is
+/// queued ahead of waiters that could take free units.
 pub(super) fn lapsed_in_the_way(view: View<'_>, key: Key<'_>) -> Result<Option<u64>, Fault> {
     if leases::first_deadline(view)?.is_none_or(|(deadline_ms, _)| deadline_ms > view.clock_ms) {
         return Ok(None);
@@ -182,7 +182,7 @@ pub(crate) fn has_freed(view: View<'_>) -> Result<bool, Fault> {
     Ok(QUEUES.first_freed(view)?.is_some())
 }
 
-/// Makes one grant for the first lock that can be granted.
+/// Finds the first lock that can be granted, and grants it to one waiter.
 pub(crate) fn serve_freed(txn: &mut Txn<'_>) -> Result<usize, Fault> {
     let Some((namespace, name)) = QUEUES.first_freed(txn.view())? else { return Ok(0) };
     serve(txn, (&namespace, &name)).map(|()| 1)
@@ -237,7 +237,7 @@ pub(super) fn stop_waiting(txn: &mut Txn<'_>, key: Key<'_>, lease: u64) -> Resul
     Ok(waited)
 }
 
-/// Ends the grant with this token. Returns false if there is none.
+/// Releases the slot that is held under this fencing token. Returns false if no holder has the token.
 pub(super) fn release(txn: &mut Txn<'_>, key: Key<'_>, token: u64) -> Result<bool, Fault> {
     let mut held = None;
     for row in GRANTS.scan(txn.view(), key) {
@@ -280,7 +280,7 @@ pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, lease: u64) -> Result
     held.iter().try_for_each(|(name, slot)| free(txn, (namespace, name), *slot, lease))
 }
 
-/// Refuses a writer whose grant no longer holds the lock.
+/// Refuses a write unless `token` is the fencing token of a current holder of the lock.
 pub(crate) fn check(view: View<'_>, namespace: &str, name: &str, token: u64) -> Result<(), Stop> {
     #[cfg(feature = "plant")]
     if plant::is(Plant::LockNotChecked) {

@@ -2,9 +2,9 @@
 //!
 //! # Model
 //!
-//! A lock has one slot, unless its first caller asks for more. A lease takes a free slot, or queues for one. The
-//! grant's *token* is the revision of the grant. The token proves ownership to writes ([`fenced`](crate::fenced)) and
-//! to external systems that compare tokens. Slots are numbered from 0, and may have names.
+//! A lock has one slot, unless its first caller asks for more. A lease takes a free slot, or queues for one. The holder
+//! gets a fencing *token*: the revision of the grant. It proves ownership by presenting the token with its writes
+//! ([`fenced`](crate::fenced)) or to external systems. Slots are numbered from 0, and may have names.
 //!
 //! A lock with one unnamed slot can be shared. To share it, a lease specifies the lock's *capacity* in units, and takes
 //! some of those units. The number of units taken is the lease's *weight*. Each such holder also has a slot number and
@@ -29,8 +29,8 @@
 //! - A lock has rows only while it has holders or waiters, and its slots do not change in that time. The capacity is
 //!   fixed until all holders and waiters that specified it have left.
 //! - Only the first lease in the queue can get the lock, even if the lock has room for a later lease.
-//! - From [`level::WEIGHTS`] on, no command reads a whole queue. The exception is a queue from before that level, which
-//!   is counted once.
+//! - From feature level [`level::WEIGHTS`] on, no command scans a whole queue. The exception is a queue created before
+//!   that level, which is scanned once to find its length.
 //!
 //! # What it leaves out
 //!
@@ -65,11 +65,11 @@ pub use want::{
     Want,
 };
 
-/// A write.
+/// A command on locks and their leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are what their names say; the others are described")]
 pub enum Command {
-    /// Opens a lease that is only for locks, and activates no master.
+    /// Opens a lease that is only for locks, and belongs to no master.
     OpenLease {
         namespace: String,
         /// How long the lease lives without a renewal.
@@ -86,12 +86,12 @@ pub enum Command {
         lease: u64,
         /// Whether the lease joins the queue if no slot is free.
         waits: bool,
-        /// The id of the lease with which the caller first joined the queue for this grant; 0 for a new waiter.
+        /// If the caller rejoins the queue, the lease that it first waited with, to keep its position. Otherwise 0.
         first_lease: u64,
     },
     /// Releases a slot, if it is held under this token.
     Release { namespace: String, name: String, token: u64 },
-    /// Leaves the queue.
+    /// Removes the lease from the lock's queue of waiters.
     StopWaiting { namespace: String, name: String, lease: u64 },
     /// Takes a slot or units of a lock, and records who asked and when. Fields are as in [`Command::Acquire`].
     Ask {
@@ -105,7 +105,7 @@ pub enum Command {
     },
 }
 
-/// What a write did.
+/// The result of a lock command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The lease is open.
@@ -115,7 +115,7 @@ pub enum Reply {
     },
     /// The lease holds the lock.
     Granted {
-        /// The fence: the revision of the grant.
+        /// The fencing token: the revision at which the lock was granted.
         token: u64,
         /// The slot that the lease holds.
         slot: u64,
@@ -128,9 +128,9 @@ pub enum Reply {
     },
     /// The lock cannot be granted now; nothing changed.
     Taken,
-    /// Whether the lock was held under the given token.
+    /// Whether the lock was released. False if it was not held under the given token.
     Released(bool),
-    /// Whether the lease was waiting.
+    /// Whether the lease was removed from the queue. False if it was not waiting.
     Stopped(bool),
 }
 
@@ -201,8 +201,8 @@ impl Operation for Command {
             {
                 table::of_rows(6, 5 * self.text_bytes())
             }
-            // Unlike masters' leases, lock leases are not limited in number. The extra row accounts for the lease's
-            // secret.
+            // Lock leases count against the quota because, unlike masters' leases, their number has no limit. The third
+            // row is for the lease's secret.
             Command::OpenLease { .. } => table::of_rows(3, self.text_bytes()),
             Command::Acquire { .. }
             | Command::Release { .. }
@@ -239,8 +239,9 @@ impl Operation for Command {
                 Ok(Reply::Released(grants::release(txn, (namespace, name), *token)?))
             }
             Command::StopWaiting { namespace, name, lease } => {
-                // Places in different namespaces can have equal tickets. Older nodes ignore this case, so it is checked
-                // only from `level::WEIGHTS` on. Otherwise the nodes would diverge.
+                // Waiters in different namespaces can have equal tickets (queue positions), so check that the lease
+                // waits in this one. Older nodes lack the check, so using it below `level::WEIGHTS` would make the
+                // nodes' states diverge.
                 let may_wait = context.level < level::WEIGHTS
                     || QUEUES.has_place(txn.view(), namespace, name, *lease)?;
                 Ok(Reply::Stopped(

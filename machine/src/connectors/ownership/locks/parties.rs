@@ -1,13 +1,13 @@
 //! The rows that describe a lock's holders and waiters, and that track how much of the lock's capacity is used.
 //!
-//! A party is added when its lease first holds or waits for a lock. It is removed when the lease does neither.
+//! A *party* is a holder or waiter. Its row exists for as long as its lease holds the lock or waits for it.
 
 use super::rows::{CAPACITIES, Capacity, Key, PARTIES, Party};
 use super::want::Requester;
 use crate::ground::fault::Fault;
 use crate::ground::table::{Txn, View};
 
-/// Records a new party, and the capacity that it specifies.
+/// Records a new holder or waiter, and the lock capacity that its request specifies.
 pub(super) fn enter(
     txn: &mut Txn<'_>,
     key: Key<'_>,
@@ -23,7 +23,7 @@ pub(super) fn enter(
     PARTIES.put(txn, (lease, key.1), party)
 }
 
-/// Returns a copy of the party with the new requester; `None` if nothing would change.
+/// Returns a holder's or waiter's row with a new requester (host, process, label); `None` if nothing would change.
 pub(super) fn renamed(
     view: View<'_>,
     name: &String,
@@ -54,7 +54,7 @@ pub(super) enum Role {
     Waiter,
 }
 
-/// Removes a party, and frees its units if it was a holder.
+/// Removes the row of a holder or waiter. A holder's units of the lock's capacity become free.
 pub(super) fn leave(txn: &mut Txn<'_>, key: Key<'_>, lease: u64, role: Role) -> Result<(), Fault> {
     let Some(party) = PARTIES.get(txn.view(), (lease, key.1))? else { return Ok(()) };
     PARTIES.delete(txn, (lease, key.1));
@@ -73,7 +73,7 @@ pub(super) fn leave(txn: &mut Txn<'_>, key: Key<'_>, lease: u64, role: Role) -> 
     }
 }
 
-/// The capacity that a lease has specified.
+/// Reads the lock's capacity row, which must exist because `lease` asked for the lock with a capacity.
 fn named_capacity(view: View<'_>, key: Key<'_>, lease: u64) -> Result<Capacity, Fault> {
     CAPACITIES.get(view, key)?.ok_or_else(|| miscounted(lease))
 }

@@ -1,6 +1,6 @@
 //! Stores the length of a lock's queue, so that a lease can join the queue without counting the other waiters.
 //!
-//! Invariant: a stored length equals the number of places in the queue, and is never 0. A queue has no stored length
+//! Invariant: a stored length equals the number of waiters in the queue, and is never 0. A queue has no stored length
 //! until a lease joins through [`Command::Ask`](super::Command::Ask).
 
 use super::rows::{Key, LENGTHS, QUEUES};

@@ -17,7 +17,7 @@ pub struct Held {
     /// [`SLOTS_MAX`].
     pub slots: Slots,
     /// The lock's capacity in units, if a current holder or waiter has specified one. In a lock with a capacity, a
-    /// party without a weight takes all units.
+    /// holder that gave no weight (number of units) takes all units.
     pub capacity: Option<u64>,
     /// The lock's holders, in slot order.
     pub holders: Vec<Holder>,
@@ -36,7 +36,7 @@ pub struct Holder {
     pub token: u64,
     /// The lease's remaining time by the cluster clock.
     pub remaining_ms: u64,
-    /// The holder's weight and requester, and when the holder got the lock.
+    /// How many units the holder takes, who it says it is, and when it got the lock.
     pub party: Party,
 }
 
@@ -45,7 +45,7 @@ pub struct Holder {
 pub struct Waiter {
     /// The lease that waits.
     pub lease: u64,
-    /// The waiter's weight and requester, and when the wait began.
+    /// How many units the waiter wants, who it says it is, and when its wait began.
     pub party: Party,
 }
 
@@ -65,7 +65,7 @@ pub fn holder(
     lease_of(state.view(), namespace, name, token)
 }
 
-/// The lease that holds a lock under this token. Like [`holder`], but for use within a step.
+/// Returns the lease that holds a lock under this token. Like [`holder`], but usable while a command is applied.
 pub(crate) fn lease_of(
     view: View<'_>,
     namespace: &str,
@@ -118,7 +118,7 @@ pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
     LOCKS.namespaces(state.view()).take(limit).collect()
 }
 
-/// Lock usage in all namespaces. Leases that have just lapsed still count.
+/// Lock usage in all namespaces. Includes expired leases that have not been removed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counts {
     /// Number of locks that have holders or waiters.

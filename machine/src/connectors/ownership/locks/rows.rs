@@ -1,4 +1,4 @@
-//! The rows of locks, their events, and their audit.
+//! The tables that store locks, the watch events derived from them, and the check of their invariants.
 //!
 //! The tables with prefix 0x76 and above were added with [`level::WEIGHTS`](crate::level::WEIGHTS). Only
 //! [`Command::Ask`](super::Command::Ask) creates rows in those tables, but all commands keep the rows up to date.
@@ -18,7 +18,7 @@ use crate::ground::table::{Described, Table, Value, View};
 pub(super) const LOCKS: Table<(String, String), Lock> = Table::new(0x70, "lock");
 /// Grants by namespace, lock and slot.
 pub(super) const GRANTS: Table<(String, String, u64), Grant> = Table::new(0x71, "grant of a lock");
-/// Slots by lease and lock.
+/// The number of the slot that a lease holds, keyed by lease id and lock name.
 pub(super) const HELD: Table<(u64, String), u64> = Table::new(0x72, "held lock");
 /// The queues for locks.
 pub(super) const QUEUES: Queues<String> = Queues {
@@ -45,13 +45,13 @@ pub(super) type Key<'a> = (&'a str, &'a String);
 /// A lock that is in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lock {
-    /// Never changes while this row exists. `Count(1)` if the lock has a capacity.
+    /// The number or names of the lock's slots; `Count(1)` if it has a capacity. Fixed while this row exists.
     pub(super) slots: Slots,
     /// Number of leases that hold the lock.
     pub(super) held: u64,
 }
 
-/// A grant. Never changes.
+/// The lease that holds a slot, and its fencing token. Neither changes while the slot is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
     pub(super) lease: u64,
@@ -61,9 +61,9 @@ pub(super) struct Grant {
 /// The capacity of a lock. The row exists until all holders and waiters that specified the capacity have left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Capacity {
-    /// Never changes while this row exists.
+    /// The total number of units that holders can share. Never changes while this row exists.
     pub(super) units: u64,
-    /// The sum of the holders' weights; 0 if the lock's only holder is exclusive. Grants depend on this sum.
+    /// The units that the holders have taken; 0 with an exclusive holder. Decides whether another lease fits.
     pub(super) used: u64,
     /// Number of holders and waiters that have specified the capacity. The row is removed when the last one leaves.
     pub(super) named_by: u64,
@@ -73,7 +73,8 @@ pub(super) struct Capacity {
 /// [`level::WEIGHTS`](crate::level::WEIGHTS).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
-    /// The party's units; `None` if the party asked for a slot. The weight never changes, and grants depend on it.
+    /// How many units of the capacity the party holds or waits for; `None` if it asked for a slot. Never changes, and
+    /// decides whether the party can get the lock.
     pub weight: Option<u64>,
     /// The party's self-reported identity, for display only. A repeated request replaces the identity.
     pub requester: Option<Requester>,
@@ -103,7 +104,7 @@ impl Value for Party {
 }
 
 impl Lock {
-    /// Whether the lock has room for one more holder with this weight.
+    /// Returns whether the lock can take one more holder that wants `weight` units, or a slot if `weight` is `None`.
     pub(super) fn has_room(&self, capacity: Option<Capacity>, weight: Option<u64>) -> bool {
         let (Some(Capacity { units, used, .. }), Some(weight)) = (capacity, weight) else {
             let count = self.slots.count();
@@ -118,12 +119,12 @@ impl Lock {
     }
 }
 
-/// The weight that a holder or waiter has specified.
+/// Returns how many units of the lock a holder or waiter asked for; `None` if it asked for a slot.
 pub(super) fn weight(view: View<'_>, lease: u64, name: &String) -> Result<Option<u64>, Fault> {
     Ok(PARTIES.get(view, (lease, name))?.and_then(|party| party.weight))
 }
 
-/// Whether the lock has room for this waiting lease.
+/// Returns whether the lock has a free slot, or enough free units, for this waiting lease.
 pub(super) fn fits(view: View<'_>, key: Key<'_>, lock: &Lock, lease: u64) -> Result<bool, Fault> {
     Ok(lock.has_room(CAPACITIES.get(view, key)?, weight(view, lease, key.1)?))
 }
@@ -152,7 +153,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
     GRANTS.has(key)
 }
 
-/// The event for a changed row; `None` if the change is not an event of this connector.
+/// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
     GRANTS.row(key, value).map(|row| {
         let ((namespace, name, slot), grant) = row?;

@@ -84,7 +84,7 @@ impl Slots {
 }
 
 impl std::fmt::Display for Slots {
-    /// Writes a human-readable form. The text is stored with refusals, so it must never change.
+    /// Writes a human-readable form. Refusals in the replicated state contain this text, so it must never change.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Slots::Count(1) => f.write_str("1 slot"),
@@ -148,7 +148,7 @@ impl Requester {
     }
 }
 
-/// Formats a lock's size for humans. The text is stored with refusals, so it must never change.
+/// Formats a lock's slots or capacity. Refusals in the replicated state contain this text, so it must never change.
 pub(super) fn spell_size(slots: &Slots, capacity: Option<u64>) -> String {
     match capacity {
         None => slots.to_string(),
@@ -157,7 +157,7 @@ pub(super) fn spell_size(slots: &Slots, capacity: Option<u64>) -> String {
     }
 }
 
-/// Formats a weight for humans. The text is stored with refusals, so it must never change.
+/// Formats a weight for humans. Refusals in the replicated state contain this text, so it must never change.
 pub(super) fn spell_weight(weight: Option<u64>) -> String {
     weight.map_or("exclusively".to_owned(), |weight| format!("with weight {weight}"))
 }
