@@ -1,5 +1,5 @@
-//! Two clerks move money between two accounts, each with a different API. The total stays the same.
-//! Needs a cluster at these endpoints: run `holdfast up`.
+//! Two concurrent clerks move money between two accounts, each with a different API. The total stays the same. The
+//! example needs a running local cluster: start one with `holdfast up`.
 
 #![expect(clippy::print_stdout, reason = "it shows what came of it")]
 
@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Transfers with a function, which is retried after each conflict.
+/// Transfers money with `Store::transact`, which runs the closure again after each conflict.
 async fn by_function(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn Error>> {
     for _ in 0..TRANSFERS {
         store
@@ -47,7 +47,7 @@ async fn by_function(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn 
     Ok(())
 }
 
-/// The same transfer by hand: takes copies, changes them and commits them.
+/// Transfers money with a manual retry loop: reads local copies of both accounts, changes them and commits them.
 async fn by_copies(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn Error>> {
     for _ in 0..TRANSFERS {
         'anew: loop {
@@ -64,7 +64,7 @@ async fn by_copies(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn Er
                     Err(CommitError::ConcurrentUpdate(_)) => break,
                     // Nothing was written.
                     Err(CommitError::BusyRetry { .. }) => {}
-                    // Committing again resolves the outcome. The commit is applied at most once.
+                    // The commit may have been applied. A retry finds out, and never applies it twice.
                     Err(CommitError::CommitUncertain { .. }) => {}
                     Err(CommitError::Refused(error)) => return Err(error.into()),
                 }

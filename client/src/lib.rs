@@ -37,11 +37,11 @@
 //!
 //! 1. [`persistence`], [`stm`]: stores of objects, and variables with transactions
 //! 2. `lease`: leases, locks and the right to create a value, kept alive in the background
-//! 3. `api`: one facade for each service, and watches
+//! 3. `api`: a typed wrapper for each gRPC service, and watches
 //! 4. `engine`: [`Client`], with its calls, sessions and connections
 //! 5. `ground`: errors, settings, clocks and deadlines
 //!
-//! Not included: encoding of values (the cluster stores bytes).
+//! The cluster stores values as plain bytes, so encoding them is up to the application.
 
 mod api;
 mod engine;
@@ -50,7 +50,7 @@ mod lease;
 pub mod persistence;
 pub mod stm;
 
-/// The messages of [`Cluster::health`].
+/// The protobuf types that [`Cluster::health`] returns.
 pub mod health {
     pub use holdfast_proto::v1::{
         BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Verdict,

@@ -63,7 +63,7 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
     Ok(config)
 }
 
-/// The first directory in `$STATE_DIRECTORY` (systemd.exec(5)). Falls back to the user's data directory.
+/// Returns the first directory in `$STATE_DIRECTORY` (systemd.exec(5)), or else one in the user's data directory.
 fn default_data_dir() -> Outcome<PathBuf> {
     let absolute = |name: &str| {
         let first = env::var(name).ok()?.split(':').next()?.to_owned();

@@ -1,4 +1,4 @@
-//! This program's binary, async runtime and limit of open files.
+//! Finds this program's executable, builds its async runtime, and raises its limit of open files.
 
 use std::path::PathBuf;
 

@@ -4,7 +4,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::output::{Exit, Failure, Outcome};
 
-/// Catches SIGINT and SIGTERM from the creation of this value until the process ends.
+/// Catches SIGINT and SIGTERM. The signal handlers stay installed until the process ends, even if this is dropped.
 pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
@@ -20,7 +20,7 @@ impl StopSignals {
         Ok(StopSignals { interrupt, terminate: listen(SignalKind::terminate())? })
     }
 
-    /// Waits for the next signal, and returns its exit code.
+    /// Waits for SIGINT or SIGTERM, and returns the exit code that the program should use for that signal.
     pub(crate) async fn next(&mut self) -> Exit {
         tokio::select! {
             _ = self.interrupt.recv() => Exit::Interrupted,

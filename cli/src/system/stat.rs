@@ -7,13 +7,13 @@ use std::str::FromStr;
 pub(crate) struct Stat(String);
 
 impl Stat {
-    /// Reads the fields of a process. Returns `None` if the process has exited.
+    /// Reads the `stat` file of process `pid`. Returns `None` if the process has exited.
     pub(crate) fn read(pid: impl Display) -> Option<Stat> {
         Stat::parse(&std::fs::read(format!("/proc/{pid}/stat")).ok()?)
     }
 
-    /// The second field is a name in parentheses. The name may contain any bytes, so the remaining fields start after
-    /// the last closing parenthesis.
+    /// Parses a `stat` line. Its second field is the process name in parentheses. That name may itself contain
+    /// parentheses, so the third field starts after the last closing parenthesis of the line.
     pub(crate) fn parse(line: &[u8]) -> Option<Stat> {
         let name_end = line.iter().rposition(|byte| *byte == b')')?;
         Some(Stat(str::from_utf8(&line[name_end + 1..]).ok()?.to_owned()))

@@ -1,6 +1,6 @@
-//! Names, durations and counts, as users type and read them.
+//! Parses names, durations and counts from the command line, and formats them for output.
 //!
-//! The wording that the status page also uses is defined in the node, and re-exported here.
+//! Formatting functions shared with the web status page are defined in the node crate, and re-exported here.
 
 mod names;
 mod nearest;

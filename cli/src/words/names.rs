@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use super::node_name;
 
-/// A node: `n2`, `2`, or the current leader.
+/// A command-line argument that selects a node: by id (`n2` or `2`), or as the current leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeRef {
     /// The leader at the time of the call.
@@ -38,7 +38,7 @@ impl fmt::Display for NodeRef {
     }
 }
 
-/// An object: `class/name`, or `name` in the class `cli`.
+/// A command-line argument that names an object, written `class/name`. A bare `name` means `cli/name`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ObjectName {
     /// The class; `cli` if it was left out.

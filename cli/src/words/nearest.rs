@@ -1,6 +1,6 @@
 //! Suggests a correction for a mistyped name.
 
-/// The known name closest to a mistyped one, if any is close.
+/// Returns the entry of `names` that is most similar to the mistyped `word`; `None` if all differ too much.
 pub(crate) fn nearest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = (word.chars().count() / 3).max(1);
     names

@@ -5,7 +5,7 @@ use holdfast_proto::v1 as proto;
 use crate::engine::{Client, Parts, numbered};
 use crate::ground::Error;
 
-/// Backups of all namespaces. Cloning is cheap.
+/// The API for backups, which cover all namespaces of the cluster. Cloning is cheap.
 #[derive(Debug, Clone)]
 pub struct Backups {
     client: Client,
@@ -36,7 +36,7 @@ impl Client {
 }
 
 impl Backups {
-    /// Begins a backup at one revision, while writes continue. Linearizable.
+    /// Begins a backup of the state as of a single revision, without blocking writes. The read is linearizable.
     ///
     /// # Errors
     /// The common read errors (see `Client`).

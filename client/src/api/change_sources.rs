@@ -1,6 +1,6 @@
-//! Change sources: each is owned by at most one live master.
+//! The API for change sources. A change source is owned by at most one live master (a client) at a time.
 //!
-//! Every grant has a *token*: the revision that granted it. Tokens rise with every grant and are never reused. A write
+//! Each granted claim has a *token*: the revision at which it was granted. Tokens rise and are never reused. A write
 //! that carries the token as its [`Fence`](crate::Fence) is refused once that claim has ended.
 //!
 //! The change sources of one *group* have the same owner. They are granted and freed together, in one step and under
@@ -39,7 +39,7 @@ pub struct Claimant {
     pub master: i64,
     /// The owner's name.
     pub master_name: String,
-    /// The revision that granted the claim.
+    /// The fencing token: the revision at which the claim was granted.
     pub token: u64,
     /// The lease that the claim depends on; `None` for a claim without a lease.
     pub lease: Option<u64>,
@@ -50,9 +50,9 @@ pub struct Claimant {
 /// The result of a claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Claimed {
-    /// The change source was granted under this token.
+    /// The caller now owns the change source.
     Granted {
-        /// Proof of the claim, for [`Fence`](crate::Fence) and [`ChangeSources::release`].
+        /// The claim's fencing token. Use it in a [`Fence`](crate::Fence), or pass it to [`ChangeSources::release`].
         token: u64,
     },
     /// Another lease or master owns the change source; nothing changed.
@@ -62,14 +62,14 @@ pub enum Claimed {
 /// The result of a claim that queues if the change source is already owned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Awaited {
-    /// The change source was granted under this token.
+    /// The caller now owns the change source.
     Granted {
-        /// Proof of the claim, for [`Fence`](crate::Fence) and [`ChangeSources::release`].
+        /// The claim's fencing token. Use it in a [`Fence`](crate::Fence), or pass it to [`ChangeSources::release`].
         token: u64,
     },
     /// Another lease or master owns the change source, and the caller's lease is queued.
     Waiting {
-        /// The number of leases ahead of this one.
+        /// The number of leases ahead of the caller's lease in the queue.
         ahead: u64,
     },
 }
@@ -83,7 +83,7 @@ impl Client {
 }
 
 impl ChangeSources {
-    /// Returns the id of a change source. A change source that does not exist is created without an owner.
+    /// Returns the id of the change source with this name. If there is none, creates it without an owner.
     ///
     /// # Errors
     /// The common write errors (see `Client`).
@@ -207,7 +207,7 @@ impl ChangeSources {
         Ok(self.await_claim_at(lease, change_source).await?.0)
     }
 
-    /// Like [`ChangeSources::await_claim`], but also returns the revision of the answer.
+    /// Like [`ChangeSources::await_claim`], but also returns the cluster revision from the response header.
     pub(crate) async fn await_claim_at(
         &self,
         lease: u64,
@@ -232,7 +232,7 @@ impl ChangeSources {
         }
     }
 
-    /// Leaves the queue, and returns whether the lease was waiting. A claim granted in the meantime is kept.
+    /// Removes the lease from the queue, and returns whether it was queued. A claim already granted is not released.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`.

@@ -1,7 +1,7 @@
 //! Cluster status and membership.
 //!
-//! Membership changes use no session. They are idempotent, and are retried while their outcome is unknown. If a retry
-//! is refused, an earlier unanswered attempt may still have taken effect, so the outcome is reported as unknown.
+//! Membership changes are idempotent, so the client retries them, without a session, until it gets an answer. A refused
+//! retry is reported as an unknown outcome, because an earlier unanswered attempt may have taken effect.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use holdfast_proto::v1 as proto;
 use crate::engine::{Client, numbered};
 use crate::ground::{Error, Header};
 
-/// The cluster that a client talks to.
+/// The API for reading the cluster's status and changing its membership.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     client: Client,
@@ -33,9 +33,9 @@ pub struct NodeStatus {
     pub purged_index: u64,
     /// The cluster clock in the node's applied state, in milliseconds.
     pub clock_ms: u64,
-    /// The members in the node's applied state.
+    /// The cluster's members, according to the log entries that this node has applied.
     pub members: Vec<Member>,
-    /// Active alarms, one line each.
+    /// The problems that the node currently reports, each as one line of text.
     pub alarms: Vec<String>,
     /// Number of change sources in all namespaces.
     pub change_sources: u32,
@@ -43,17 +43,17 @@ pub struct NodeStatus {
     pub change_sources_owned: u32,
     /// Number of masters with a live lease.
     pub masters_alive: u32,
-    /// Version of the node.
+    /// The Holdfast version that the node runs.
     pub version: String,
     /// Digest of the state at `applied_index`, 32 bytes.
     pub state_digest: Vec<u8>,
     /// Wall-clock time of the leader's election, in milliseconds since 1970; 0 if unknown. For display only.
     pub leader_since_unix_ms: u64,
-    /// Number of log syncs since the node started.
+    /// Number of times that the node has synced its Raft log to disk since it started.
     pub log_syncs: u64,
     /// Number of log entries appended since the node started.
     pub log_entries: u64,
-    /// Number of requests proposed since the node started.
+    /// Number of requests that the node has proposed to Raft since it started.
     pub requests_proposed: u64,
     /// Number of snapshots sent since the node started.
     pub snapshots_sent: u64,
@@ -68,11 +68,11 @@ pub struct NodeStatus {
 pub enum Role {
     /// A role that this library does not know.
     Unknown,
-    /// Proposes entries.
+    /// Appends writes to the Raft log, and replicates them to the other nodes.
     Leader,
     /// Replicates the leader's log, and votes.
     Follower,
-    /// Asks for votes.
+    /// Asks the voters to elect it as the leader.
     Candidate,
     /// Replicates the leader's log, but does not vote.
     Learner,
@@ -102,11 +102,11 @@ pub struct Member {
 pub struct Members {
     /// The response header: the answering node, its cluster, the term and the leader.
     pub header: Header,
-    /// The members, by node id.
+    /// The members, sorted by node id.
     pub members: Vec<Member>,
 }
 
-/// A node that wants to join.
+/// A request to add a node to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinRequest {
     /// The requested node id; 0 lets the cluster choose.
@@ -121,7 +121,7 @@ pub struct JoinRequest {
     pub learner_only: bool,
 }
 
-/// A node that has joined.
+/// The result of a successful join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
     /// The id of the node.
@@ -139,8 +139,8 @@ impl Client {
 }
 
 impl Cluster {
-    /// Asks the node at this address (`host:port`) for its status. The address need not be a known endpoint. Makes one
-    /// attempt, within the client's call time-out, and tries no other node.
+    /// Asks the node at this address (`host:port`) for its status, even if it is not one of the client's endpoints.
+    /// Makes one attempt, within the client's call time-out, and tries no other node.
     ///
     /// # Errors
     /// [`Error::Unavailable`] with the reason why the node did not answer.
@@ -195,7 +195,7 @@ impl Cluster {
     /// Removes a node from the cluster.
     ///
     /// # Errors
-    /// The common write errors (see `Client`). Refused as `QUORUM_AT_RISK` if the remaining nodes could not commit.
+    /// The common write errors (see `Client`). Refused as `QUORUM_AT_RISK` if the remaining nodes would lack a quorum.
     pub async fn remove(&self, node_id: u64) -> Result<(), Error> {
         self.client.administer(proto::RemoveMemberRequest { node_id }).await.map(drop)
     }
@@ -276,7 +276,7 @@ impl From<proto::Member> for Member {
 numbered! {
     OpenSessionRequest {}
     OpenSessionResponse {}
-    // Session ids need no check here, because the caller sends these requests only to the session's cluster.
+    // Session ids are not listed: these requests go only to the cluster that opened the session, so need no check.
     KeepSessionRequest {}
     KeepSessionResponse {}
     CloseSessionRequest {}

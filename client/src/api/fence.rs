@@ -7,9 +7,9 @@ use crate::engine::{Field as _, Numbered, Sort};
 /// Proof of ownership of a change source, checked when a write is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fence {
-    /// The change source.
+    /// The id of the claimed change source.
     pub change_source: i64,
-    /// The token of the claim.
+    /// The fencing token that the cluster returned when it granted the claim.
     pub token: u64,
 }
 
@@ -18,7 +18,7 @@ pub struct Fence {
 pub struct LockFence {
     /// The name of the lock.
     pub lock: String,
-    /// The token of the grant.
+    /// The fencing token that the cluster returned when it granted the lock.
     pub token: u64,
 }
 

@@ -1,8 +1,8 @@
-//! The secret of a running installation, which lets the cluster distinguish a restart from a second instance.
+//! A secret that identifies one installation of a master, so that the cluster can tell a restart from a second copy.
 //!
-//! A restarted master gets the lease for its name at once, because it presents the secret of the live lease. Another
-//! installation with the same name has to wait. Two running programs with the same secret could take each other's
-//! lease, so they must never share a secret, even if a directory was copied or a second program was started in it.
+//! A restarted master takes over the lease for its name at once, by presenting the secret that opened that lease.
+//! Another installation with the same name must wait until the lease ends. Two running programs must never share a
+//! secret, or they could take each other's lease. This holds even if one runs in the other's directory or a copy of it.
 //!
 //! The secret file records where it was created: machine id, device and inode. The program holds an exclusive lock
 //! (`flock(2)`) on the file while it runs. If the file is locked by another program, or is not where it was created,
@@ -27,7 +27,7 @@ use rustix::fs::{FlockOperation, flock};
 const SECRET_BYTES: usize = 32;
 /// Maximum file size to read, in bytes. A valid file has about 250 bytes.
 const FILE_BYTES_MAX: u64 = 4096;
-/// How many times to reopen a file that other programs keep replacing.
+/// Maximum attempts to open and lock the secret file, which another program may replace between those two steps.
 const TRIES_MAX: u32 = 16;
 const MAGIC: &str = "holdfast-instance 1";
 
@@ -45,9 +45,9 @@ pub struct Instance {
 /// or has to wait until that lease expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
-    /// Random, and not stored.
+    /// The secret was generated at random, and is not stored.
     Random,
-    /// Given by the program.
+    /// The program passed the secret to `Instance::from_bytes`.
     Given,
     /// Read from the file, and unchanged since the previous run.
     Kept,
@@ -68,14 +68,14 @@ pub enum InstanceError {
     /// A file system operation failed.
     #[error("{act} {}: {source}", path.display())]
     Io {
-        /// The operation.
+        /// The operation that failed, such as "open" or "read".
         act: &'static str,
         /// The file.
         path: PathBuf,
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Other programs kept replacing the file.
+    /// On every attempt, another program replaced the secret file before this program had locked it.
     #[error("other programs keep replacing {}", path.display())]
     Unsteady {
         /// The file.
@@ -106,7 +106,7 @@ impl Instance {
         Instance::from_file_on(path.as_ref(), &machine_id())
     }
 
-    /// The origin of the secret.
+    /// Returns where the secret came from, for example whether it was kept from the previous run.
     #[must_use]
     pub fn origin(&self) -> Origin {
         self.origin
@@ -147,7 +147,7 @@ impl Instance {
 }
 
 impl fmt::Debug for Instance {
-    /// Omits the secret.
+    /// Formats the instance without revealing its secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Instance").field("origin", &self.origin).finish_non_exhaustive()
     }
@@ -197,7 +197,7 @@ fn format(place: &Place, secret: &[u8; SECRET_BYTES]) -> String {
     format!("{body}crc32 {checksum:08x}\n")
 }
 
-/// Returns `None` unless the text is exactly what [`format`] produces.
+/// Parses a secret file. Returns `None` unless the text is exactly what [`format`] produces.
 fn parse(text: &str) -> Option<Found> {
     let mut lines = text.lines();
     if lines.next()? != MAGIC {
@@ -221,7 +221,7 @@ fn parse(text: &str) -> Option<Found> {
 }
 
 fn open(path: &Path) -> Result<File, InstanceError> {
-    // Reject a device or a pipe, because a later step may replace the file.
+    // Reject a device or a pipe: storing a new secret would rename a regular file over it.
     if path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(failed("open", path, std::io::Error::other("it is not a regular file")));
     }
@@ -235,7 +235,7 @@ fn open(path: &Path) -> Result<File, InstanceError> {
         .map_err(|e| failed("open", path, e))
 }
 
-/// Puts a new file at `path` and returns it, locked.
+/// Atomically replaces the file at `path` with one that contains `secret`. Returns the new file, open and locked.
 fn replace(path: &Path, machine: &str, secret: &[u8; 32]) -> Result<File, InstanceError> {
     // If the path is a symlink, replace the target and keep the link.
     let path = &path.canonicalize().map_err(|e| failed("write", path, e))?;
@@ -326,7 +326,7 @@ mod tests {
         let second = Instance::from_file(&path)?;
         assert_eq!(second.origin(), Origin::Unlocked);
         assert_ne!(secret(&first), secret(&second));
-        // A clone holds the lock as well.
+        // The clone keeps the file locked after the original `Instance` is dropped.
         drop(first);
         assert_eq!(Instance::from_file(&path)?.origin(), Origin::Unlocked);
         let kept = secret(&clone);
@@ -346,7 +346,7 @@ mod tests {
         let second = Instance::from_file(&copy)?;
         assert_eq!(second.origin(), Origin::Copied);
         assert_ne!(secret(&first), secret(&second));
-        // From then on the copy is a separate installation.
+        // The copied file now has its own secret, and keeps it across restarts.
         let own = secret(&second);
         drop(second);
         let third = Instance::from_file(&copy)?;

@@ -1,4 +1,4 @@
-//! Masters, and low-level calls on their leases.
+//! The API for masters (the clients that own change sources), with low-level calls to open, renew and close leases.
 //!
 //! A master that owns change sources must renew its lease in time, and must stop when the lease is lost.
 //! [`LeaseHolder`](crate::LeaseHolder) handles both, using these calls.
@@ -24,7 +24,7 @@ pub struct Master {
     pub id: i64,
     /// The master's name, unique within the namespace.
     pub name: String,
-    /// Whether the master is active. A master becomes active through a lease or [`Masters::set_state`].
+    /// Whether the master is marked as running. Opening a lease sets this flag, and so can [`Masters::set_state`].
     pub active: bool,
     /// The master's live lease, if any.
     pub lease: Option<u64>,
@@ -39,9 +39,9 @@ pub struct Master {
 /// A granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lease {
-    /// The id of the lease. Lease ids are revisions, so they always increase and are never reused.
+    /// The id of the lease: the revision at which it was opened. Ids therefore increase and are never reused.
     pub id: u64,
-    /// The master that the lease makes active.
+    /// The id of the master that holds the lease. The master is active while the lease is live.
     pub master: i64,
     /// How long the lease lasts after each renewal.
     pub ttl: Duration,
@@ -50,7 +50,7 @@ pub struct Lease {
 /// A renewal of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Renewal {
-    /// How long the lease lasts, counted from before the renewal was sent.
+    /// How long the lease now lasts. The caller must count this from a time before it sent the renewal request.
     pub ttl: Duration,
     /// The sequence number of the renewal. The first renewal of each lease has number 1.
     pub number: u64,
@@ -65,14 +65,14 @@ pub enum OpenedLease {
     HeldBy(HeldBy),
 }
 
-/// The current holder of the lease for a name.
+/// Describes the live lease that another instance holds for the requested master name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldBy {
     /// The id of the master.
     pub master: i64,
     /// The name of the master.
     pub name: String,
-    /// The live lease.
+    /// The id of the other instance's lease.
     pub lease: u64,
     /// Time until the lease expires by the cluster clock, unless it is renewed.
     pub remaining: Duration,
@@ -87,7 +87,7 @@ impl Client {
 }
 
 impl Masters {
-    /// Returns the id of a master. A master that does not exist is created as inactive.
+    /// Returns the id of the master with this name. If there is none, creates an inactive master.
     ///
     /// # Errors
     /// The common write errors (see `Client`).
@@ -139,11 +139,11 @@ impl Masters {
         Ok(response.masters.into_iter().map(Master::from).collect())
     }
 
-    /// Opens a lease for the named master, which is active while the lease is live. An earlier lease of the same
-    /// instance ends at once, with all its claims. A lease of another instance has to expire first. `ttl` is 500 ms to
-    /// 24 h, in whole milliseconds.
+    /// Opens a lease for the named master, which is active while the lease is live. If the same instance already has a
+    /// lease for the name, that lease ends at once, with all its claims. If another instance has one, the call returns
+    /// `HeldBy` until that lease ends. `ttl` is 500 ms to 24 h, in whole milliseconds.
     ///
-    /// The caller must measure the ttl from a time before it sent this call.
+    /// To compute when the lease may expire, count the ttl from before this call was sent, not from the reply.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `BAD_TTL` if `ttl` is out of range.
@@ -198,7 +198,7 @@ impl Masters {
         }
     }
 
-    /// Renews this lease. Nothing more is sent once the future is dropped.
+    /// Renews this lease. Dropping the future stops all further attempts to send the renewal.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `LEASE_LOST` once the lease has ended.
@@ -206,8 +206,8 @@ impl Masters {
         self.renew(lease, false).await
     }
 
-    /// Renews this lease for its grace period only, even if the lease gets shorter as a result. A holder uses this call
-    /// while its lease is not attached to a node, because no node would notice the holder's death.
+    /// Renews this lease for its grace period instead of its ttl, even if that shortens the lease. A holder uses this
+    /// while no node monitors its connection, so that the lease still ends within the grace period if the holder dies.
     ///
     /// # Errors
     /// The same errors as [`Masters::keep_alive`]. Refused as `NO_GRACE` if the lease has no grace.

@@ -1,6 +1,6 @@
 //! One facade for each service of the cluster, with the types of its arguments and results.
 //!
-//! A facade makes individual calls and runs no background renewals. The `lease` module adds the methods that do.
+//! The methods defined here only make calls. The `lease` module adds methods that also renew leases in the background.
 
 mod backups;
 mod change_sources;

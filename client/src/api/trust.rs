@@ -1,4 +1,4 @@
-//! Credentials, invitations, the seed and the CA of a secured cluster.
+//! Manages access to a secured cluster: client credentials, the CA, and the invitations and seed that let nodes join.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::ground::{Error, millis};
 
 /// The calls behind `holdfast clients`, `holdfast trust` and `holdfast members invite`. Cloning is cheap.
 ///
-/// All calls except [`Trust::security`] need an admin credential. Only the hashes of tokens are sent.
+/// All calls except [`Trust::security`] need an admin credential. A new token is sent only as its hash.
 #[derive(Debug, Clone)]
 pub struct Trust {
     client: Client,
@@ -54,7 +54,7 @@ impl Trust {
             .map(drop)
     }
 
-    /// Removes a credential, and ends its streams.
+    /// Removes a credential. The nodes end all streams, such as watches, that were opened with it.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CREDENTIAL` or `LAST_ADMIN`.
@@ -65,7 +65,7 @@ impl Trust {
             .map(drop)
     }
 
-    /// Gives a credential an additional token. All tokens of the credential share its sessions and leases.
+    /// Adds a new token to a credential. Sessions and leases opened with an older token also work with the new one.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CREDENTIAL`, `MEMBER_AWAY` or `UPGRADE_PENDING`.
@@ -85,7 +85,7 @@ impl Trust {
             .map(drop)
     }
 
-    /// Invites one node to join with this join line. The invitation is valid for at most an hour.
+    /// Allows one new node to join by presenting the secret in `line`. The invitation lasts `ttl`, at most an hour.
     ///
     /// # Errors
     /// The common write errors (see `Client`).
@@ -103,7 +103,7 @@ impl Trust {
         self.client.administer(proto::RevokeInvitationRequest { id }).await.map(drop)
     }
 
-    /// Secures a cluster. This call sends the CA's key in plain text, so replace the CA with [`Trust::renew`] next.
+    /// Turns on TLS and credentials. The CA's key is sent unencrypted, so replace the CA with [`Trust::renew`] next.
     ///
     /// # Errors
     /// The common write errors (see `Client`). The nodes close this client's connections, possibly before the call is
@@ -113,7 +113,7 @@ impl Trust {
         self.client.administer(proto::SecureRequest { authority, token_hash }).await.map(drop)
     }
 
-    /// Replaces the CA. Each credential's token is replaced by the token in the new credential file.
+    /// Replaces the CA, and gives each credential the new token from its entry in `files`.
     ///
     /// # Errors
     /// The common write errors (see `Client`). The nodes close this client's connections, possibly before the call is
@@ -128,8 +128,8 @@ impl Trust {
         self.client.administer(proto::RenewTrustRequest { authority, token_hashes }).await.map(drop)
     }
 
-    /// Asks one node to create the cluster that the node's seed describes. Makes only one attempt. Changes nothing if a
-    /// cluster exists.
+    /// Asks one node to create a new cluster of the nodes that its seed file lists. Makes only one attempt. Changes
+    /// nothing if the cluster already exists.
     ///
     /// # Errors
     /// [`Error::Unavailable`] while any node listed in the seed does not answer; refused as `INIT_REFUSED`. The call is
@@ -138,7 +138,7 @@ impl Trust {
         self.client.ask(endpoint, proto::InitRequest::default()).await
     }
 
-    /// Returns the names of the nodes that may join with the cluster's seed. Linearizable.
+    /// Returns the names of the nodes that may join by presenting the secret in the cluster's seed file. Linearizable.
     ///
     /// # Errors
     /// The common read errors (see `Client`). Refused as `UNIMPLEMENTED` by a release without seeds.
@@ -146,7 +146,7 @@ impl Trust {
         self.client.read(proto::GetSeedRequest {}).await
     }
 
-    /// Changes the list of names that the seed admits. Also replaces the seed's secret if a new secret is given.
+    /// Adds and removes names of nodes that may join with the seed file. A given `secret` replaces the seed's secret.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.

@@ -4,7 +4,7 @@
 //! - A status is a definite answer only if it carries Holdfast's `ErrorInfo` with `applied = no`, or is `UNIMPLEMENTED`
 //!   (the server has no such method). Any other failure, such as a broken connection, leaves the outcome of the attempt
 //!   unknown.
-//! - Nothing is guessed from message texts.
+//! - The client never infers an attempt's outcome from the text of an error message.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub(crate) enum Answer {
     NotSent { message: String },
 }
 
-/// A refusal as received, and what it implies for other attempts of the same write.
+/// A node's refusal of one attempt. `reach` says whether it also holds for other attempts of the same write.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) reach: Reach,
@@ -47,11 +47,11 @@ pub(crate) struct Refusal {
 pub(crate) enum Reach {
     /// The refusal depends only on the request, so every attempt is refused.
     Request,
-    /// The refusal was decided when the write was applied. If the refused attempt went through the log, the cluster
-    /// stores the refusal under the write's seq and returns it for every attempt. A resent attempt always goes through
-    /// the log, but a first attempt may not.
+    /// The refusal is the result of applying the write. If the refused attempt went through the Raft log, the cluster
+    /// stores the refusal under the write's sequence number, and returns it for every attempt. A resent attempt always
+    /// goes through the log, but the leader may refuse a first attempt without logging it.
     Outcome,
-    /// The cluster has forgotten the session or the seq, so no further attempt can return the write's outcome.
+    /// The cluster has dropped the session or this write's stored reply, so no retry can learn the write's outcome.
     Forgotten,
     /// The refusal applies only to this attempt. Another attempt may have a different outcome.
     Copy,
@@ -106,8 +106,8 @@ impl Answer {
         }
     }
 
-    /// Reinterprets an answer from a node of another cluster. If that node did not execute the call, nothing changed in
-    /// the client's cluster either.
+    /// Converts an answer from a node of the wrong cluster to `FOREIGN_CLUSTER`. A refusal becomes `Elsewhere`, since
+    /// the attempt changed nothing and another node can be tried. An unknown outcome stays unknown.
     pub(crate) fn in_foreign_cluster(self, message: String) -> Answer {
         let reason = "FOREIGN_CLUSTER".to_owned();
         match self {
@@ -144,13 +144,13 @@ impl Answer {
                 header: None,
             });
         }
-        // Client and server report a timeout with these codes.
+        // A gRPC timeout appears as one of these two codes, whether the client or the server noticed it.
         let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
         Answer::unknown(if is_late { SILENCE.to_owned() } else { deepest_cause(status) })
     }
 }
 
-/// Infers a safe `Reach` for a refusal from an older node, which does not report the reach.
+/// Infers which attempts a refusal applies to (its `Reach`). Needed for older nodes, which do not report this.
 fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     match (reason, code) {
         ("OVERLOADED" | "OTHER_CLUSTER", _) | (_, Code::Unavailable) => "node",
@@ -168,7 +168,7 @@ pub(crate) fn spoils_connection(status: &Status) -> bool {
             && !has_source::<tonic::TimeoutExpired>(status))
 }
 
-/// tonic uses `ConnectError` only for failures before a connection exists, so the request was never sent.
+/// Whether connecting failed. tonic reports `ConnectError` only before a connection exists, so nothing was sent.
 fn is_connect_error(status: &Status) -> bool {
     has_source::<tonic::ConnectError>(status)
 }

@@ -6,14 +6,14 @@
 //! are normal, because a node without a leader holds a call until a leader is elected.
 //!
 //! Invariants:
-//! - All attempts of a write carry the same seq. All but the first are flagged as resent.
+//! - All attempts of a write carry the same sequence number (seq). All but the first are flagged as resent.
 //! - The leader may answer the first attempt without a log entry. It then has no record of the write, and would apply a
 //!   resent attempt that arrives later. So the answer to the first attempt is final only if no other attempt can be in
 //!   flight. Otherwise the call waits for the answer to a resent attempt.
 //! - *Definitely not applied* is reported only if every attempt got a definite answer, or if one refusal holds for all
 //!   attempts (`answer::Reach`). An attempt counts as sent once it is handed to a connection, even if no byte has left.
-//! - Nothing is sent after the deadline. After a refusal, nothing is sent while attempts are still in flight. Shortly
-//!   before the deadline, a write is sent again only if an attempt was lost.
+//! - No attempt starts after the deadline. Once a node has refused the call, no new attempt starts while others are in
+//!   flight. Shortly before the deadline, a write is sent again only if an attempt was lost.
 //! - A call that is bound to one cluster ends when the client switches to another cluster. The call is refused as
 //!   `OTHER_CLUSTER` if it certainly changed nothing; otherwise its outcome is unknown.
 
@@ -36,24 +36,24 @@ use super::retry::backoff;
 use super::rpc::{self, Call};
 use crate::ground::{Deadline, Error};
 
-/// Maximum size in bytes of a request that is hedged early. A larger request may be slow merely because of its size.
+/// Largest request, in bytes, that gets an early parallel attempt when slow. Larger ones may be slow due to size alone.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// Fraction of a first run's time in which nodes may execute an attempt. A node without a leader holds the attempt for
-/// almost this whole period. The rest of the run leaves time for the node's "not applied" answer to arrive. Without
-/// that answer, the outcome would be unknown.
+/// The timeout given to nodes in a `Run::First`, as a fraction of the run's duration. A node without a leader holds an
+/// attempt for almost this whole timeout, and then answers "not applied". The rest of the run leaves time for that
+/// answer to arrive. Without it, the outcome would be unknown.
 const FIRST_SHARE: f64 = 0.8;
-/// Fraction of a run, at its end, in which a write is resent only if an attempt was lost. Capped at `CLOSING_MAX`. The
-/// rejection of such a late attempt might arrive after the deadline, which would make the outcome *unknown* instead of
-/// *definitely not applied*.
+/// Length of the quiet period before a run's deadline, as a fraction of the run, capped at `CLOSING_MAX`. In this
+/// period, a write is resent only if an attempt was lost. The rejection of a late attempt might arrive after the
+/// deadline, which would make the outcome *unknown* instead of *definitely not applied*.
 const CLOSING_SHARE: f64 = 0.1;
 const CLOSING_MAX: Duration = Duration::from_millis(100);
 
-/// Which run of the retry loop is being made. A call may take several runs.
+/// A run is one execution of the retry loop, with its own deadline. This says which of a call's runs is being made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Run {
     /// The call's only run, which keeps trying until the deadline.
     Only,
-    /// A short first run, without hedging. Attempts time out before the run ends, so that a rejection arrives in time.
+    /// A short first run, without parallel attempts. Nodes get a shorter timeout, so that rejections arrive in time.
     First,
     /// A later run. Attempts of an earlier run may be in flight or may have been executed.
     Further,
@@ -184,7 +184,7 @@ pub(crate) async fn run_at<C: Call>(
     }
 }
 
-/// Returns the call's latency class, or `None` if the latency depends on the call's size or on the work involved.
+/// Returns the class of calls with comparable latency. `None` for admin, streaming and large calls, which vary widely.
 fn class<C: Call>(kind: Kind, request: &C) -> Option<Class> {
     let class = match kind {
         Kind::Read => Class::Read,
@@ -231,8 +231,8 @@ struct Round {
 }
 
 impl Round {
-    /// Returns the next endpoint that was not tried in this round and has no attempt in flight. The order is recomputed
-    /// each time, so that a leader hint takes effect at once.
+    /// Returns the next endpoint that was not tried in this round and has no attempt in flight. The endpoints are
+    /// sorted anew each time, so that a leader named in the last answer is tried next.
     fn next(&mut self, pool: &Pool) -> Option<Arc<Endpoint>> {
         let endpoint = pool.in_order().into_iter().find(|endpoint| {
             let address = endpoint.address();

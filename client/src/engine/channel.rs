@@ -1,4 +1,4 @@
-//! The gRPC channel of a connection, and the generated clients on it.
+//! The authenticated gRPC channel of a connection, and a macro that creates tonic's service stubs on it.
 
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::interceptor::{InterceptedService, Interceptor};
@@ -9,7 +9,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 260 << 20;
 /// A connection whose calls carry the client's token, if it has one.
 pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
 
-/// Adds the token to a call.
+/// An interceptor that puts the client's token into the `authorization` header of each request.
 #[derive(Clone, Default)]
 pub(crate) struct Bearer(pub(super) Option<AsciiMetadataValue>);
 
@@ -25,7 +25,7 @@ impl Interceptor for Bearer {
     }
 }
 
-/// A generated client, with the response limit raised.
+/// Creates a tonic service stub on a channel, with its response size limit raised to `RESPONSE_BYTES_MAX`.
 macro_rules! stub {
     ($module:ident::$client:ident, $channel:expr) => {
         holdfast_proto::v1::$module::$client::new($channel)

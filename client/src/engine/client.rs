@@ -1,4 +1,4 @@
-//! The client: the state shared by its APIs, and the paths for reads and writes.
+//! `Client`: the connections and sessions that all service APIs share, and the methods that send reads and writes.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::rpc::{Call, Write};
 use super::session::{Session, Sessions};
 use crate::ground::{BootTime, ClientConfig, Deadline, Error, locked};
 
-/// Maximum number of spare sessions. Each new lease reuses a spare, so a few spares can serve many tasks.
+/// Maximum number of sessions kept from closed leases. A new lease reuses such a spare instead of opening a session.
 const SPARES_MAX: usize = 16;
 
 /// A client of one cluster. Clones are cheap, and share connections and the session.
@@ -49,13 +49,13 @@ pub struct Client {
 struct Shared {
     pool: Arc<Pool>,
     sessions: Sessions,
-    /// Orders the transactions of this client and its clones.
+    /// Makes transactions of this client and its clones take turns when they use the same keys.
     queue: Arc<KeyQueue>,
     /// Sessions of closed leases, kept for reuse. A std lock, held only for a push or a pop.
     spares: Mutex<Vec<Arc<Session>>>,
     /// Tracks the tasks that are freeing locks. Each such task holds a receiver.
     closing: watch::Sender<()>,
-    /// The time at which the runtime first dropped a task that was freeing a lock.
+    /// When runtime shutdown was first noticed, which happens when the runtime drops a task that is freeing a lock.
     exit_began: OnceLock<BootTime>,
 }
 
@@ -96,14 +96,14 @@ impl Client {
         Client { shared, namespace, call_timeout, reads_locally: false }
     }
 
-    /// Returns the same client with another time-out for each call; see [`ClientConfig::call_timeout`].
+    /// Returns a clone of this client with a different time-out for each call; see [`ClientConfig::call_timeout`].
     #[must_use]
     pub fn with_timeout(&self, call_timeout: Duration) -> Client {
         Client { call_timeout, ..self.clone() }
     }
 
-    /// Returns the same client for another namespace. If the credential is limited to one namespace, an empty name
-    /// means that namespace. Otherwise an empty name means `default`.
+    /// Returns a clone that shares this client's connections, but uses another namespace. An empty name selects the
+    /// namespace to which the credential is limited, or `default` if there is no such limit.
     #[must_use]
     pub fn with_namespace(&self, namespace: &str) -> Client {
         let credential = namespace.is_empty().then(|| self.shared.pool.credential()).flatten();
@@ -119,7 +119,7 @@ impl Client {
         Client { reads_locally: true, ..self.clone() }
     }
 
-    /// Returns the same client with a separate session, shared only with its clones.
+    /// Returns a client that shares this client's connections, but has a separate session for itself and its clones.
     pub(crate) fn with_own_session(&self) -> Client {
         let pool = self.shared.pool.clone();
         let spare = locked(&self.shared.spares).pop();
@@ -127,7 +127,7 @@ impl Client {
         Client { shared: Shared::new(pool, sessions, self.shared.queue.clone()), ..self.clone() }
     }
 
-    /// Keeps the session of a client from [`Client::with_own_session`] as a spare, unless there are enough spares.
+    /// Saves the session of `own` (made by [`Client::with_own_session`]) for reuse, unless `SPARES_MAX` are saved.
     pub(crate) fn keep_session_of(&self, own: &Client) {
         let mut spares = locked(&self.shared.spares);
         if spares.len() < SPARES_MAX {
@@ -135,7 +135,7 @@ impl Client {
         }
     }
 
-    /// Returns a guard. [`Client::close`] waits until the guard is dropped.
+    /// Returns a guard for a task to hold while it frees a lock. [`Client::close`] waits until the guard is dropped.
     pub(crate) fn begin_closing(&self) -> watch::Receiver<()> {
         self.shared.closing.subscribe()
     }
@@ -145,7 +145,7 @@ impl Client {
         *self.shared.exit_began.get_or_init(BootTime::now)
     }
 
-    /// Returns a client for another runtime. The new client takes over the session and talks only to `cluster`.
+    /// Moves this client's session to a new client for use on another tokio runtime. It talks only to `cluster`.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Client {
         let pool = Arc::new(self.shared.pool.reconnected(cluster));
         let sessions = Sessions::new(pool.config().session_idle, self.shared.sessions.take());
@@ -198,7 +198,7 @@ impl Client {
         self.reads_locally.then_some(proto::ReadOptions { local: true })
     }
 
-    /// Makes a call that is safe to repeat.
+    /// Sends a read or another idempotent request, and retries it until a node answers or the call times out.
     pub(crate) async fn read<C: Call>(&self, request: C) -> Result<C::Response, Error> {
         self.read_by(Deadline::after(self.call_timeout), request).await
     }
@@ -267,10 +267,10 @@ impl Client {
         self.session(Deadline::after(self.call_timeout)).await.map(drop)
     }
 
-    /// Makes a write, exactly once.
+    /// Sends a write, with retries. The session lets the cluster detect duplicates, so it applies the write only once.
     pub(crate) async fn write<W: Write>(&self, request: W) -> Result<W::Response, Error> {
         let deadline = Deadline::after(self.call_timeout);
-        // The seq is abandoned if this future is dropped or the outcome is unknown.
+        // If this future is dropped or the outcome stays unknown, dropping `pending` abandons the sequence number.
         let mut pending = Pending::begin(self, request, deadline).await?;
         match pending.send(Run::Only, deadline).await {
             Sent::Decided(result) => result,

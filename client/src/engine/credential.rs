@@ -1,6 +1,6 @@
 //! A client's credential, and the connections that use it.
 //!
-//! Invariant: the token is sent only over TLS, to a node verified against the CA in the same file.
+//! Invariant: the token is sent only over TLS, to a node verified against the CA in the token's credential file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ impl Credential {
 
     /// Opens one connection. The channel never reconnects, so that every new connection reads the file again.
     pub(crate) async fn connect(&self, address: &str, target: &Endpoint) -> io::Result<Channel> {
-        // Fall back to the first content read: a pipe can be read only once, and a file may briefly be missing.
+        // Reuse the cached content if the path is a pipe, which can be read only once, or if the file is missing.
         let file = match self.path.is_file() {
             true => CredentialFile::read(&self.path)?,
             false => self.file().clone(),

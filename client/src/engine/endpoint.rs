@@ -30,15 +30,15 @@ const AVOID_MAX: Duration = Duration::from_secs(10);
 /// Flow-control window of a stream, in bytes. Large enough to receive a page of values, each up to 1 MiB, without a
 /// window update.
 const STREAM_WINDOW_BYTES: u32 = 3 << 19;
-/// The largest possible connection window (RFC 9113, section 6.9.1). Unread bytes count against the window. The window
-/// has room for 1,024 unread watches, 256 other unread streams, and further responses.
+/// HTTP/2 flow-control window of a connection: the maximum of RFC 9113, section 6.9.1. Unread streams use up the
+/// window. At this size, responses still arrive when 1,024 watches and 256 other streams are left unread.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const _: () = assert!((1024 + 256 + 1) * STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);
 
 /// A connection attempt, shared by all callers that wait for it.
 type Connecting = Shared<BoxFuture<'static, Result<Connection, Arc<io::Error>>>>;
 
-/// An open channel, with a number that distinguishes it from this endpoint's other channels.
+/// An open gRPC channel. `generation` tells it apart from earlier and later connections to the same endpoint.
 #[derive(Clone)]
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
@@ -74,7 +74,7 @@ struct State {
     silent_until: Option<Instant>,
     /// The cluster that last answered at this address.
     cluster: Option<ClusterId>,
-    /// Like `cluster`, but updated only by answers from the cluster that the client is using at the time.
+    /// The last cluster that answered at this address while it was the client's current cluster.
     own_cluster: Option<ClusterId>,
 }
 
@@ -111,7 +111,7 @@ impl Endpoint {
         self.is_learned
     }
 
-    /// The reason why this endpoint can never connect, if any.
+    /// Returns the configuration error, such as an invalid address, if one keeps this endpoint from ever connecting.
     pub(crate) fn fault(&self) -> Option<&str> {
         self.target.as_ref().err().map(String::as_str)
     }
@@ -172,7 +172,7 @@ impl Endpoint {
         connection.boxed().shared()
     }
 
-    /// Records how long a call waited for the current connection. Later reports for that connection are ignored.
+    /// Records when connecting began and ended. If several calls waited for the connection, only the first counts.
     pub(crate) fn note_connecting(&self, connecting: Range<Instant>) {
         locked(&self.state).connecting.get_or_insert(connecting);
     }
@@ -204,7 +204,7 @@ impl Endpoint {
         }
     }
 
-    /// Records an answer, so that the endpoint is used again without delay.
+    /// Records that the endpoint answered. Clears its failure count, so that calls no longer avoid it.
     pub(crate) fn mark_good(&self) {
         let mut state = locked(&self.state);
         state.failures = 0;
@@ -256,7 +256,7 @@ impl Endpoint {
         locked(&self.state).cluster.clone()
     }
 
-    /// Like `cluster`, but considers only answers from the cluster that the client was using at the time.
+    /// Returns the last cluster that answered at this address while it was the client's current cluster.
     pub(crate) fn own_cluster(&self) -> Option<ClusterId> {
         locked(&self.state).own_cluster.clone()
     }

@@ -5,8 +5,8 @@
 //! slow disks the delay is longer, which avoids most needless attempts.
 //!
 //! Invariants:
-//! - `attempt_timeout` sets the latest time for each attempt. With a non-default value, no attempt is sent early.
-//! - Only the second attempt can be sent early.
+//! - `attempt_timeout` determines when each further attempt is due. Only at its default value may one be sent sooner.
+//! - Measured latency can bring forward only the second attempt, which is then called an *early* attempt.
 //! - An endpoint is marked as failed only after `attempt_timeout` without an answer.
 
 use std::sync::{Arc, Mutex};
@@ -22,10 +22,10 @@ const ATTEMPTS_MAX: usize = 4;
 /// Shortest delay before an early attempt. A shorter delay would not help, because a follower holds the attempt until a
 /// new leader is elected.
 const EARLY_MIN: Duration = Duration::from_millis(350);
-/// An early attempt is sent once a call has waited this many times the peak latency.
+/// The second attempt is sent early once the first has waited this many times the highest recent latency.
 const MARGIN: u32 = 3;
-/// Each answer lowers the peak latency by 1/`DECAY`. A recurring slow answer thus causes an extra attempt at most once
-/// in 35 calls. The peak does not decay with time, because an idle client would then forget that its nodes are distant.
+/// Each answer lowers the recorded peak latency by 1/`DECAY`, so recurring slow answers cause an extra attempt at most
+/// once in 35 calls. Time alone does not lower the peak, or an idle client would forget that its nodes are distant.
 const DECAY: u32 = 32;
 
 /// A class of calls with similar latency.
@@ -38,7 +38,7 @@ pub(crate) enum Class {
 /// The latencies that a client has measured.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies {
-    // A std lock: held for a few comparisons.
+    // A blocking mutex is enough, because it is held only for a few comparisons.
     peaks: Mutex<Peaks>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Latencies {
 struct Peaks {
     read: Option<Duration>,
     write: Option<Duration>,
-    /// The term of the last answer.
+    /// The Raft term in the last answer. A higher term in the next answer reveals an election.
     term: Option<u64>,
 }
 
@@ -78,7 +78,7 @@ impl Latencies {
 /// The attempts of one call that are in flight, and when the next one is due.
 pub(crate) struct Hedge<'a> {
     latencies: &'a Latencies,
-    /// `None` if the duration of the call depends on its size.
+    /// Which measured latency to expect for this call; `None` if its duration depends on its size or its work.
     class: Option<Class>,
     attempt_timeout: Duration,
     /// How many attempts may be in flight.
@@ -114,7 +114,7 @@ impl<'a> Hedge<'a> {
         self.since = now;
     }
 
-    /// Records that an attempt has finished. `term` is the Raft term in the answer or refusal, if any.
+    /// Records that an attempt has finished. `term` is the Raft term in the node's reply; `None` if there is none.
     pub(crate) fn land(&mut self, endpoint: &Arc<Endpoint>, term: Option<u64>, now: Instant) {
         let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
         let position = found.expect("only an attempt that was sent lands");
@@ -167,7 +167,7 @@ mod tests {
         Arc::new(Endpoint::new("node:1".into(), false, &ClientConfig::default(), None))
     }
 
-    /// A write that has just been sent, with the default time-outs.
+    /// Returns the hedging state of a write whose first attempt has just been sent, with the default time-outs.
     fn write<'a>(latencies: &'a Latencies, to: &Arc<Endpoint>, now: Instant) -> Hedge<'a> {
         let mut hedge = Hedge::new(latencies, Some(Class::Write), ATTEMPT_TIMEOUT, ms(30_000));
         hedge.sent_to(to, now);

@@ -1,9 +1,9 @@
 //! Orders the transactions of one program that touch the same variables.
 //!
-//! Each variable has a local read-write lock. A transaction takes the locks of all variables it touched, in key order
-//! to avoid deadlock. Locks are granted first come, first served. A transaction normally takes its locks after it has
-//! run, because only then are its variables known. The exception is its first read: if that variable is locked for
-//! writing, the transaction queues for the lock before reading.
+//! Each variable has an in-process read-write lock, granted first come, first served. A transaction locks all variables
+//! that it touched, in key order to avoid deadlock. It normally does so between running its closure and committing,
+//! because only then are its variables known. The exception is the first variable that it reads: if another transaction
+//! has locked that variable for writing, it queues for the lock before reading.
 //!
 //! The locks are only an optimisation, since the cluster decides whether a transaction is applied. A transaction that
 //! has waited too long therefore continues without its locks.
@@ -17,12 +17,12 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use crate::ground::locked;
 
 /// Maximum time to wait for locks: long enough for a few round trips of earlier transactions. Without a limit, a nested
-/// transaction would deadlock.
+/// transaction would wait forever for a lock that its outer transaction holds.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// An encoded key.
+/// The key of a variable, in its encoded form.
 type Key = Arc<[u8]>;
-/// A variable: namespace and key.
+/// The full name of a variable: its namespace and its key.
 type Name = (Arc<str>, Key);
 
 /// How a transaction accesses a variable.
@@ -58,7 +58,7 @@ enum Guard {
 }
 
 impl KeyQueue {
-    /// Takes a transaction's locks. Returns `None` on timeout.
+    /// Locks every variable in `footprint`. Returns `None` if that takes longer than `WAIT_MAX`.
     pub(crate) async fn take(
         self: &Arc<KeyQueue>,
         namespace: &Arc<str>,
@@ -99,7 +99,7 @@ impl KeyQueue {
         self.take(namespace, &alone).await
     }
 
-    /// Takes a variable's lock if it is available without waiting.
+    /// Tries to take a variable's lock without waiting. If it is busy, returns the lock as `Err`, to wait on.
     fn take_now(&self, name: &Name, touch: Touch) -> Result<Guard, Arc<RwLock<()>>> {
         let place = locked(&self.places).entry(name.clone()).or_default().clone();
         let held = match touch {
@@ -126,7 +126,7 @@ impl Drop for Turn {
         let names: Vec<Name> = self.held.drain(..).map(|(name, ..)| name).collect();
         let mut places = locked(&self.queue.places);
         for name in names {
-            // Every holder and waiter has a reference to the lock, so a count of 1 means that the lock is unused.
+            // Every holder and waiter has a clone of the `Arc`, so a count of 1 means that only the map refers to it.
             if places.get(&name).is_some_and(|place| Arc::strong_count(place) == 1) {
                 places.remove(&name);
             }

@@ -3,10 +3,10 @@
 //! - Calls: `client` is the entry point. `call` sends attempts until `progress` has a result. `hedge` schedules the
 //!   attempts, and `answer` parses their statuses. `rpc` defines the calls as types, and `parts` reads streamed
 //!   answers. `retry` holds the retry state that calls share with watches and uploads.
-//! - Sessions: `session` gives each write a seq, and `pending` resends a write under its seq.
+//! - Sessions: `session` gives each write a sequence number (seq), and `pending` resends a write under the same seq.
 //! - Connections: `pool` chooses an `endpoint`, which connects with a `credential`. A connection consists of a
 //!   `channel` and a `pipeline`. The pipeline carries many calls on one stream.
-//! - `cluster_id` binds the client to one cluster, and `key_queue` orders the transactions of the client's clones.
+//! - `cluster_id` binds the client to one cluster. `key_queue` makes its transactions on the same variables take turns.
 
 mod answer;
 mod call;

@@ -1,4 +1,4 @@
-//! Responses that are streamed in parts, all from one revision.
+//! Large responses that a node streams in several messages, all read from the state at one revision.
 //!
 //! A broken stream is not resumed on another node, because that node is at a different revision.
 
@@ -33,7 +33,7 @@ impl<R: Part> Parts<R> {
         Parts { what, header, next: Some(first), rest, pool }
     }
 
-    /// The answering node, and the revision of all parts.
+    /// Returns the response header, which names the answering node and the revision at which all parts were read.
     pub(crate) fn header(&self) -> &Header {
         &self.header
     }

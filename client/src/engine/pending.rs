@@ -1,12 +1,12 @@
-//! A write that has a seq, and can be resent under that seq until its outcome is decided.
+//! A write in progress. It keeps its sequence number (seq), so it can safely be resent until its outcome is known.
 //!
 //! Invariants:
-//! - The seq is held until the write is decided or the `Pending` is dropped. Dropping a send future does not release
-//!   the seq. The cluster keeps the outcome while the seq is held.
+//! - The seq stays reserved until the write's outcome is known or the `Pending` is dropped. Cancelling `send` does not
+//!   release the seq. While the seq is reserved, the cluster keeps the write's reply for retries.
 //! - When the write is sent again, every attempt is flagged as resent. The write is thus executed only once, regardless
 //!   of earlier attempts.
 //! - If the session's cluster is replaced and certainly did not apply the write, the write restarts in the new cluster.
-//!   A write that carries numbers from the old cluster does not restart.
+//!   A write that contains ids or revisions from the old cluster does not restart.
 
 use std::sync::Arc;
 
@@ -23,11 +23,11 @@ pub(crate) struct Pending<W> {
     client: Client,
     request: W,
     session: Arc<Session>,
-    /// Whether the write carries numbers that belong to its session's cluster.
+    /// Whether the request contains ids or revisions, which are valid only in its session's cluster.
     has_numbers: bool,
-    /// The write's seq; `None` once the write is decided.
+    /// The write's sequence number in its session; `None` once the outcome is known.
     seq: Option<Seq>,
-    /// Whether an earlier run may have sent the write.
+    /// Whether an earlier call of `send` may have transmitted the write.
     may_have_left: bool,
 }
 
@@ -44,10 +44,10 @@ pub(crate) enum Sent<R> {
 }
 
 impl<W: Write> Pending<W> {
-    /// Assigns the write a seq. Sends nothing, except to open a session if needed.
+    /// Reserves a sequence number for the write, opening a session first if needed. Does not send the write.
     ///
     /// # Errors
-    /// [`Error::NotApplied`] if there is no session by the deadline, or too many writes are undecided.
+    /// [`Error::NotApplied`] if no session could be opened by the deadline, or too many writes still await an outcome.
     pub(crate) async fn begin(
         client: &Client,
         request: W,
@@ -83,7 +83,7 @@ impl<W: Write> Pending<W> {
             Run::Further => Run::Only,
             Run::First | Run::Only => nth,
         };
-        // Set the flag before sending, in case the future is dropped.
+        // Set the flag first: if this future is dropped mid-send, the next `send` must mark its attempts as resent.
         self.may_have_left = true;
         let stamp = |attempt: &mut W, resent| attempt.set_context(seq.context(resent));
         let deadline = deadline.at_most(self.session.call_timeout_max());
@@ -112,9 +112,9 @@ impl<W: Write> Pending<W> {
         self.client.pool().other_cluster(self.session.cluster.as_ref()).is_some()
     }
 
-    /// Sends the write. Gives up when `budget` expires if the write was definitely not applied, and otherwise keeps
-    /// trying until `deadline`. May be called again until the write is decided. An undecided write does not block later
-    /// writes, because they use a new session.
+    /// Sends the write with two time limits. At `budget`, gives up if the write was definitely not applied. Otherwise
+    /// keeps trying until `deadline`. If the outcome is still unknown, the method may be called again, and the client
+    /// moves later writes to a new session so that this write cannot block them.
     pub(crate) async fn send_within(
         &mut self,
         budget: Deadline,
@@ -145,8 +145,8 @@ impl<W: Write> Pending<W> {
     }
 }
 
-/// A guard that switches to a new session if the write is undecided, even when the future is dropped. Otherwise the
-/// undecided write would block the session, which issues only 256 seqs starting at its oldest pending seq.
+/// On drop, moves the client to a new session if the write's outcome is still unknown. The write would otherwise block
+/// later writes, because a session issues only 256 sequence numbers, counted from its oldest pending write.
 struct LeaveIfOpen<'a, W> {
     pending: &'a mut Pending<W>,
 }

@@ -4,7 +4,7 @@
 //! the connection can send, so calls queued in the meantime are batched. If the stream ends or breaks, its unanswered
 //! calls count as lost, and the call engine (`call`) retries them.
 //!
-//! If a node does not support these streams, each call is sent separately.
+//! If a node does not support pipelining, each call is sent as an ordinary gRPC request.
 //!
 //! A stream carries the id of its target cluster, which the node checks when the stream opens. Calls for another
 //! cluster use a separate stream.
@@ -27,17 +27,17 @@ use super::channel::{Channel, stub};
 use super::cluster_id::{ClusterId, meant_for};
 use crate::ground::{locked, millis};
 
-/// Maximum concurrent calls on one stream, matching the node's limit. Further calls are sent separately.
+/// Maximum concurrent calls on one stream, matching the node's limit. Further calls become ordinary gRPC requests.
 const CALLS_MAX: usize = 256;
 /// Maximum size of a request on a stream, in bytes. A large request delays the requests queued behind it.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of calls in one message.
 const MESSAGE_CALLS_MAX: usize = 64;
 
-/// An encoded response or an error status. `None` means that the call must be sent separately.
+/// An encoded response or an error status. `None` tells the caller to use an ordinary gRPC request instead.
 type Answer = Option<Result<Vec<u8>, Status>>;
 
-/// The stream of one connection.
+/// Sends the calls of one connection over a single shared gRPC stream.
 #[derive(Debug, Clone)]
 pub(crate) struct Pipeline {
     shared: Arc<Shared>,
@@ -46,7 +46,7 @@ pub(crate) struct Pipeline {
 #[derive(Debug)]
 struct Shared {
     channel: Channel,
-    /// Set if the node does not support these streams.
+    /// Set once the node has answered that it does not implement the pipeline service.
     is_unknown: AtomicBool,
     // A std lock, held briefly and never across an await.
     stream: Mutex<Option<OpenStream>>,
@@ -74,7 +74,7 @@ impl Pipeline {
         Pipeline { shared: Arc::new(Shared { channel, is_unknown, stream }) }
     }
 
-    /// Makes a call on the stream. Returns `None` if it must be sent separately.
+    /// Makes a call on the shared stream. Returns `None` if the caller must use an ordinary gRPC request instead.
     pub(crate) async fn call(
         &self,
         method: String,
@@ -172,8 +172,8 @@ async fn run(
         unanswered.ended = Some(end.clone());
         std::mem::take(&mut unanswered.calls)
     };
-    // An unknown method fails only the call that uses it. If the whole stream is unimplemented, the node does not
-    // support pipelining.
+    // `UNIMPLEMENTED` as the stream's final status means that the node does not support pipelining. A call to an
+    // unknown method inside the stream would fail only that call.
     let is_unknown = end.code() == Code::Unimplemented;
     if let Some(shared) = shared.upgrade()
         && is_unknown
@@ -181,7 +181,7 @@ async fn run(
         shared.is_unknown.store(true, Ordering::Relaxed);
     }
     for call in calls.into_values() {
-        // The caller may have cancelled the call.
+        // Ignore a send error: it means that the caller has cancelled the call.
         let _ = call.send((!is_unknown).then(|| Err(end.clone())));
     }
 }
@@ -210,7 +210,7 @@ fn deliver(answers: Vec<proto::PipedAnswer>, unanswered: &Mutex<Unanswered>) {
                 Err(Status::with_details(code, answer.error, answer.details.into()))
             }
         };
-        // The caller may have cancelled the call.
+        // Ignore a send error: it means that the caller has cancelled the call.
         let _ = call.send(Some(result));
     }
 }

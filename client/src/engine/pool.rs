@@ -1,7 +1,7 @@
 //! The endpoints of one cluster, and which of them to ask next.
 //!
 //! Invariants:
-//! - A leader hint from an older term never replaces a hint from a newer term.
+//! - Answers name the current leader. Such a hint never replaces a hint from a newer Raft term.
 //! - Answers from any cluster other than the client's (`cluster_id`) are discarded, because sessions, ids and revisions
 //!   are valid in one cluster only.
 
@@ -21,8 +21,8 @@ use super::hedge::Latencies;
 use super::retry::Attempts;
 use crate::ground::{ClientConfig, Error, Header, locked};
 
-/// Maximum number of endpoints to remember. A cluster has only a few nodes, so the limit is reached only if members
-/// have changed. Learned endpoints that no longer answer are then replaced.
+/// Maximum number of endpoints to remember; only many membership changes can reach it. At the limit, a new endpoint
+/// replaces one that was learned from a node (not configured) and no longer answers.
 const ENDPOINTS_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl Pool {
         endpoints
     }
 
-    /// If no endpoint is usable, returns the reason why each endpoint is unusable.
+    /// Returns each endpoint's configuration error if all endpoints have one; `None` if any endpoint could connect.
     pub(crate) fn faults(&self) -> Option<Attempts> {
         let mut faults = Attempts::default();
         for endpoint in &locked(&self.known).endpoints {
@@ -108,7 +108,7 @@ impl Pool {
         Some(faults)
     }
 
-    /// Returns the endpoint for this address, even if it is not in the pool.
+    /// Returns the pool's endpoint for this address. For an unknown address, creates one without adding it to the pool.
     pub(crate) fn at(&self, address: &str) -> Arc<Endpoint> {
         let present =
             locked(&self.known).endpoints.iter().find(|e| &**e.address() == address).cloned();
@@ -117,7 +117,7 @@ impl Pool {
         })
     }
 
-    /// Addresses of all endpoints, as configured and learned.
+    /// Returns the addresses of all endpoints: the configured ones, and those learned from answers.
     pub(crate) fn addresses(&self) -> Vec<String> {
         locked(&self.known)
             .endpoints
@@ -167,7 +167,7 @@ impl Pool {
         self.check.run(self, first_took).await
     }
 
-    /// Returns an error for a call bound to `cluster`, unless `cluster` is the client's current cluster.
+    /// Returns an `OTHER_CLUSTER` error if a call is bound to `cluster`, but the client now uses a different cluster.
     pub(crate) fn other_cluster(&self, cluster: Option<&ClusterId>) -> Option<Error> {
         let meant = cluster?;
         let known = locked(&self.known);
@@ -175,11 +175,11 @@ impl Pool {
         Some(other_cluster(meant, present))
     }
 
-    /// Returns the cluster that issued the numbers in a request. The request may go only to that cluster. Returns
-    /// `None` if the request has no such numbers.
+    /// Returns the cluster that issued the ids and revisions in a request. The request may go only to that cluster.
+    /// Returns `None` if the request contains no ids or revisions.
     ///
     /// # Errors
-    /// Refused as `OTHER_CLUSTER` if the numbers belong to a cluster that was replaced.
+    /// Refused as `OTHER_CLUSTER` if the request's ids or revisions come from a cluster that was replaced.
     pub(crate) fn cluster_of(&self, request: &impl Numbered) -> Result<Option<ClusterId>, Error> {
         locked(&self.known).tracker.of(request)
     }
@@ -197,13 +197,13 @@ impl Pool {
         locked(&self.known).tracker.of_watch(watched, request)
     }
 
-    /// Records the numbers in an answer. Needed only after the client has switched clusters.
+    /// Records the ids and revisions in an answer as valid. Needed only after the client has switched clusters.
     pub(crate) fn learn(&self, header: &Header, answer: &impl Numbered) {
         locked(&self.known).tracker.learn(header, answer);
     }
 
-    /// Records the answer of a node that did not execute the call. Returns the answer, which is reinterpreted if the
-    /// node belongs to another cluster.
+    /// Records the cluster id and the leader from the answer to an unsuccessful attempt. Returns the answer unchanged,
+    /// or with the reason `FOREIGN_CLUSTER` if the node belongs to another cluster.
     pub(crate) fn hear(&self, from: &Endpoint, answer: Answer) -> Answer {
         match answer.header().map(|header| self.observe(from, header, false)) {
             Some(Err(message)) => answer.in_foreign_cluster(message),
@@ -211,8 +211,8 @@ impl Pool {
         }
     }
 
-    /// Records a node's view of the cluster, and whether the node executed the call. Fails if the node belongs to
-    /// another cluster.
+    /// Records the cluster id and the leader that `header` reports. `has_answered` says whether the node executed the
+    /// call. Fails if the node belongs to another cluster.
     pub(crate) fn observe(
         &self,
         from: &Endpoint,

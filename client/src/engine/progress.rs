@@ -1,6 +1,6 @@
 //! Tracks the outcomes of one call's attempts, and decides when the call has a result.
 //!
-//! `call` lists the invariants.
+//! The documentation of the `call` module lists the invariants that these decisions keep.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use super::retry::Attempts;
 use super::rpc::Headed;
 use crate::ground::{Attempt, Cause, Error, Header};
 
-/// The message recorded for a node whose answer is not final.
+/// The message recorded for a node that answered a write while a resent attempt could still change the outcome.
 const STRAY: &str = "answered, but another copy of the write may still be in flight";
 
-/// The kind of a call, which determines how a lost attempt is handled.
+/// The kind of a call, which determines how to handle a *lost* attempt: one that was sent, with an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A call that is safe to repeat. It does not matter whether a lost attempt was executed.
     Read,
-    /// A write whose lost attempt may have been applied. Further attempts with the same seq return the outcome.
+    /// A write. A lost attempt may have been applied, and a retry with the same sequence number reveals the outcome.
     Write,
     /// An admin call, whose lost attempt may have been executed. Retrying is safe, but a refused retry does not prove
     /// that the call had no effect. At most one attempt is in flight.
@@ -75,7 +75,7 @@ pub(super) struct Progress<'a, R> {
 }
 
 impl<'a, R: Headed> Progress<'a, R> {
-    /// Any attempts already counted in `sent` come from an earlier run, and are treated as lost.
+    /// Starts tracking a call. Attempts already counted in `sent` were sent earlier, and their outcome is unknown.
     pub(super) fn new(
         pool: &'a Pool,
         kind: Kind,
@@ -110,7 +110,7 @@ impl<'a, R: Headed> Progress<'a, R> {
             || self.attempts.by_address.values().any(|attempt| attempt.reason.is_some())
     }
 
-    /// Whether the credential matches none of the endpoints, in which case retrying cannot help.
+    /// Whether every node tried so far failed TLS verification against the credential. Retrying cannot help then.
     pub(super) fn trusts_nobody(&self) -> bool {
         let is_untrusted = |address: &String| self.pool.at(address).is_untrusted();
         self.undecided() == 0
@@ -163,7 +163,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         let header = response.header().map(Header::from).unwrap_or_default();
         self.pool.observe(endpoint, &header, true)?;
         if let Some(error) = self.pool.other_cluster(self.cluster) {
-            // Nodes of older releases do not check which cluster a call is meant for.
+            // The wrong cluster executed the call. That can happen because older nodes ignore a call's target cluster.
             return Err(error.to_string());
         }
         self.pool.learn(&header, response);
@@ -216,7 +216,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         }
     }
 
-    /// Returns the call's error if the last refusal is enough to end the call.
+    /// Returns the call's error if the last refusal ends the call; `None` if other attempts may yet change the result.
     fn refusal_stands(&mut self) -> Option<Error> {
         let (refusal, was_resent) = self.refused.as_ref()?;
         let reach = refusal.reach;
@@ -256,7 +256,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         self.attempts.note(address, reason, message);
     }
 
-    /// The result of a call whose deadline has passed.
+    /// Builds the error for a call that has run out of time or cannot usefully be retried.
     pub(super) fn give_up(&mut self) -> Error {
         if self.trusts_nobody()
             && let Some(Attempt { endpoint, message, .. }) =

@@ -1,4 +1,4 @@
-//! The retry state that calls, watches and uploads share: the pause between rounds, and a record of the attempts.
+//! Retry helpers for calls, watches and uploads: back-off between passes over the endpoints, and a record of attempts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,21 +12,21 @@ const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between rounds: about the duration of an election.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// Returns the pause after a round; rounds count from 0. The pause has jitter, so that clients that failed together do
-/// not retry together.
+/// Returns the pause after pass number `round` (from 0) over the endpoints. The pause has jitter, so that clients that
+/// failed together do not retry together.
 pub(crate) fn backoff(round: u32) -> Duration {
     let longest = (PAUSE_FIRST * (1 << round.min(8))).min(PAUSE_MAX);
     longest.mul_f64(rand::random_range(0.5..1.0))
 }
 
-/// The last attempt at each endpoint.
+/// How the last attempt at each endpoint failed, for the call's error message.
 #[derive(Default)]
 pub(crate) struct Attempts {
     pub(super) by_address: BTreeMap<String, Attempt>,
 }
 
 impl Attempts {
-    /// Records an answer, and marks the endpoint as failed if the answer is not definite.
+    /// Records a failed attempt. Also marks the endpoint as failed if it was unreachable or the outcome is unknown.
     pub(crate) fn take_in(&mut self, endpoint: &Endpoint, answer: &Answer) {
         if matches!(answer, Answer::Unknown { .. } | Answer::NotSent { .. }) {
             endpoint.mark_bad();

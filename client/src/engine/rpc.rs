@@ -1,4 +1,4 @@
-//! The gRPC calls as types, so that one engine can send any of them.
+//! Traits that describe each gRPC request and response type, so that one generic retry loop can send any of them.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(crate) trait Call: prost::Message + Numbered + Clone + Send + Sync + 'static
     const HAS_PARTS: bool = false;
     fn send(channel: Channel, request: Request<Self>) -> impl Future<Output = Sent<Self>> + Send;
 
-    /// Sends the request on the shared stream. Returns `None` if it must be sent separately.
+    /// Sends the request on the connection's shared stream. Returns `None` if it needs an ordinary gRPC call instead.
     fn send_piped(
         &self,
         _: &Pipeline,
@@ -34,7 +34,7 @@ pub(crate) trait Call: prost::Message + Numbered + Clone + Send + Sync + 'static
     }
 }
 
-/// Sends a request with a timeout, bound to `cluster` if one is given.
+/// Sends a request once, with a timeout. If `cluster` is given, nodes of any other cluster refuse the request.
 pub(crate) async fn send<C: Call>(
     connection: &Connection,
     request: C,
@@ -49,7 +49,7 @@ pub(crate) async fn send<C: Call>(
     Ok(C::send(connection.channel.clone(), request).await?.into_inner())
 }
 
-/// A request that is executed at most once for each combination of session and seq.
+/// A write request. It carries a session id and a sequence number, with which the cluster detects duplicates.
 pub(crate) trait Write: Call {
     fn set_context(&mut self, context: proto::WriteContext);
 }
@@ -95,7 +95,7 @@ impl<R: Part> Headed for Opened<R> {
     }
 }
 
-// Implements the traits above for one gRPC call. Other kinds of stream are implemented by hand.
+// Implements the traits above for one gRPC call. Skips calls of kind `stream`, which have hand-written code.
 macro_rules! call {
     (stream $($rest:tt)*) => {};
     ($kind:ident $path:literal $name:literal $server:ident::$service:ident $module:ident::$client:ident

@@ -1,19 +1,19 @@
 //! Client sessions, which ensure that each write is executed at most once.
 //!
-//! A session gives each write a sequence number (seq). The cluster keeps the outcome of every seq from
-//! `first_incomplete` on, so it can answer a retry of a write that it has already executed.
+//! A session gives each write a sequence number (seq). The cluster keeps the outcome of every write from the oldest
+//! pending seq (`first_incomplete`) on, so it can answer a retry of a write that it has already executed.
 //!
 //! Invariants:
 //! - A seq is issued once. `first_incomplete` is the lowest seq whose write is still pending. A write is pending until
 //!   it is cancelled or returns to its caller, even with an unknown outcome.
-//! - Each write reports `first_incomplete`, and the cluster then refuses delayed attempts with a lower seq. The report
-//!   takes effect only if the write goes through the log, which the resent flag forces. So if a finished write may
-//!   still have attempts in flight, later writes are flagged as resent until one of them is answered.
+//! - Each write carries `first_incomplete`, and the cluster then refuses delayed attempts with a lower seq. The cluster
+//!   records that value only if the write goes through the Raft log, as writes flagged as resent always do. So while an
+//!   abandoned write may still be in flight, later writes get that flag, until one of them is answered.
 //! - At most [`UNDECIDED_MAX`] seqs lie between `first_incomplete` and the next seq.
-//! - A write begins only if its session will outlive the write's maximum duration. The session's age is measured on
-//!   CLOCK_BOOTTIME, starting just before the first attempt of the last open or keep-alive call. Writes do not reset
-//!   the age, because they may be answered without a log entry. The cluster clock never runs faster than the client's
-//!   clock by more than the margin for clock drift.
+//! - A write begins only if its session cannot expire before the write times out. The session's age is measured on
+//!   CLOCK_BOOTTIME, from just before the last open or keep-alive call was first sent. Writes do not reset the age,
+//!   because the leader may answer them without a log entry, which does not refresh the session. The cluster clock is
+//!   assumed to gain on the client's clock by no more than the margin in `Session::age_max`.
 //! - A write that may have been sent is never moved to another session.
 //! - A session is used only in the cluster that opened it.
 
@@ -31,23 +31,23 @@ use super::pool::Pool;
 use super::progress::Kind;
 use crate::ground::{BootTime, Cause, Deadline, Error, locked, millis};
 
-/// Maximum number of undecided writes in one session. The cluster refuses more.
+/// Maximum number of writes that may await their outcome in one session. The cluster refuses more.
 pub(crate) const UNDECIDED_MAX: u64 = 256;
-/// One permit for each undecided write.
+/// Size of a session's semaphore. Each pending write holds one permit.
 const PERMITS: usize = 256;
 
 /// The session of a client and all its clones; opened when first needed.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     idle: Duration,
-    // A std lock: held to read or replace a pointer.
+    // A blocking mutex is enough, because it is held only to clone or replace the `Arc`.
     current: Mutex<Option<Arc<Session>>>,
     // Held while a session is being opened, so that other callers wait for the result.
     opening: tokio::sync::Mutex<()>,
 }
 
 impl Sessions {
-    /// Reuses `session` for as long as it is usable. No other client may use that session.
+    /// Starts with `session`, if given, instead of opening a new one. No other client may still use that session.
     pub(crate) fn new(idle: Duration, session: Option<Arc<Session>>) -> Sessions {
         Sessions { idle, current: Mutex::new(session), opening: tokio::sync::Mutex::new(()) }
     }
@@ -95,7 +95,7 @@ impl Sessions {
             return None;
         }
         if age >= session.idle / 3 && !session.is_being_kept.swap(true, Ordering::AcqRel) {
-            // The task has its own deadline. It is not awaited, because the session is still usable.
+            // Send the keep-alive in the background, with its own deadline: the session is still usable meanwhile.
             tokio::spawn(session.clone().keep(pool.clone()));
         }
         Some(session)
@@ -125,7 +125,7 @@ struct Window {
     next: u64,
     /// Seqs that are issued but not yet answered.
     open: BTreeSet<u64>,
-    /// Writes with a lower seq may still have attempts in flight, which the cluster would not yet refuse.
+    /// Abandoned writes below this seq may still be in flight, and the cluster would apply them. 0 if there are none.
     strays_below: u64,
 }
 
@@ -155,13 +155,13 @@ impl Session {
         }
     }
 
-    /// Longest time that a write in this session may take: half of the session's idle time.
+    /// Longest time that a write in this session may take: half of the session's idle time-out.
     pub(crate) fn call_timeout_max(&self) -> Duration {
         self.idle / 2
     }
 
-    /// How long after the session's last use a write may still begin. The limit is the session's idle time, minus the
-    /// maximum duration of a write, minus a margin. The margin allows for clock drift and is 1 % plus 10 ms.
+    /// How long after the session's opening or last keep-alive a write may still begin. The limit is the idle time-out,
+    /// minus the maximum duration of a write, minus a margin for clock drift of 1 % plus 10 ms.
     fn age_max(&self) -> Duration {
         let margin = self.idle / 100 + Duration::from_millis(10);
         self.idle.saturating_sub(self.call_timeout_max()).saturating_sub(margin)
@@ -188,8 +188,8 @@ impl Session {
         })
     }
 
-    /// Returns a new seq. If the write must go through the log, also returns the lowest `first_incomplete` that the
-    /// write will report.
+    /// Allocates the next seq; `None` if too many writes are pending. If an abandoned write may still be in flight,
+    /// also returns the current `first_incomplete`, which the new write must report through the Raft log.
     fn next_seq(&self) -> Option<(u64, Option<u64>)> {
         let mut window = locked(&self.window);
         let number = window.next;
@@ -244,12 +244,12 @@ impl Session {
     }
 }
 
-/// The seq of one write, held until the write is answered or cancelled.
+/// The sequence number of one write in its session, reserved until the write is answered or cancelled.
 #[derive(Debug)]
 pub(crate) struct Seq {
     number: u64,
     session: Arc<Session>,
-    /// The value of `first_incomplete` when the seq was allocated. Set only if all attempts go through the log.
+    /// `first_incomplete` when this seq was allocated, if the write must report that value through the Raft log.
     told: Option<u64>,
     /// Whether the write has a definite result, so that none of its attempts can still be executed.
     is_decided: bool,
@@ -257,7 +257,7 @@ pub(crate) struct Seq {
 }
 
 impl Seq {
-    /// The write context for an attempt that is sent now.
+    /// Builds the session fields of a request, with the current `first_incomplete`. Call this for each attempt.
     pub(crate) fn context(&self, resent: bool) -> proto::WriteContext {
         proto::WriteContext {
             session_id: self.session.id,
@@ -283,13 +283,13 @@ impl Drop for Seq {
     }
 }
 
-/// Opens a session. Safe to retry, because an unused session expires.
+/// Opens a session. A retry may open a second session, which is harmless because an unused session expires.
 async fn open(pool: &Pool, idle: Duration, deadline: Deadline) -> Result<Session, Error> {
     let began = BootTime::now();
     let idle_ms = millis(idle);
     let request = proto::OpenSessionRequest { idle_ms };
     let opened = call::run(pool, Kind::Read, None, deadline, &request).await;
-    // The write that needs the session was not sent.
+    // Report a failure as "not applied", because the write that needs this session has not been sent yet.
     let opened = opened.map_err(Error::before_sending)?;
     let cluster = opened.header.map(|header| header.cluster_id).filter(|id| !id.is_empty());
     let (cluster, idle) = (cluster.map(ClusterId::from), Duration::from_millis(opened.idle_ms));
@@ -347,12 +347,12 @@ mod tests {
         let given_up = allot(&session).await?;
         assert!(!given_up.context(false).resent);
         drop(given_up);
-        // The first write is still pending, so the third write cannot report that the second has ended.
+        // The pending first write holds `first_incomplete` back, so the third write cannot invalidate the second.
         let third = allot(&session).await?;
         assert!(third.context(false).resent);
         third.decide(true);
         first.decide(true);
-        // A refusal may not have gone through the log.
+        // The fourth write is refused, perhaps without a log entry, so the fifth must still be flagged as resent.
         let fourth = allot(&session).await?;
         assert!(fourth.context(false).resent);
         fourth.decide(false);
@@ -370,7 +370,7 @@ mod tests {
         let session = session(600 * SECOND);
         let first = allot(&session).await?;
         for _ in 2..=UNDECIDED_MAX {
-            // All later writes are answered, but the cluster still keeps their outcomes.
+            // Each later write finishes at once, but still counts against the limit while the first is pending.
             drop(allot(&session).await?);
         }
         let error = session.allot(Deadline::after(Duration::from_millis(20))).await;

@@ -18,7 +18,7 @@ pub struct ClientConfig {
     /// namespace, both an empty name and `default` mean that namespace.
     pub namespace: String,
     /// Time-out of a call, including retries, elections and queueing. For writes, the time-out is limited to half of
-    /// the session's idle time, so that the session outlives the write.
+    /// `session_idle`, so that the session cannot expire during the write.
     pub call_timeout: Duration,
     /// Time-out of one attempt to connect to one node.
     pub connect_timeout: Duration,
@@ -30,9 +30,9 @@ pub struct ClientConfig {
     pub attempt_timeout: Duration,
     /// How long the cluster keeps an unused session of this client; 10 s to 24 h, in whole milliseconds.
     pub session_idle: Duration,
-    /// How often open connections are probed, including idle ones.
+    /// How often the client sends an HTTP/2 ping on each open connection, including idle ones.
     pub keepalive_interval: Duration,
-    /// How long a probe may stay unanswered before the connection is considered broken.
+    /// How long a ping may stay unanswered before the connection is considered broken.
     pub keepalive_timeout: Duration,
 }
 

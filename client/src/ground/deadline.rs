@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::boottime::BootTime;
 use super::config::CALL_TIMEOUT_MAX;
 
-/// Longest sleep between checks of CLOCK_BOOTTIME, which keeps running during suspend.
+/// Longest single sleep. tokio's timers stop during a suspend, so a waiter rechecks CLOCK_BOOTTIME this often.
 const TICK: Duration = Duration::from_secs(1);
 
 /// A call's deadline on two clocks. Timers use tokio's clock. CLOCK_BOOTTIME ensures that a call sends nothing more if
@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_secs(1);
 pub(crate) struct Deadline {
     timer: Instant,
     boot: BootTime,
-    /// When to give up if no node has answered and none can be reached.
+    /// An optional earlier deadline, which applies only while the call has not reached any node.
     reach_by: Option<Instant>,
 }
 

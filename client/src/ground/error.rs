@@ -107,7 +107,7 @@ impl Error {
         }
     }
 
-    /// What happened at each endpoint, for errors about reaching the cluster.
+    /// Returns what happened at each endpoint if the call failed to get an answer; `None` for a refusal or lost lease.
     #[must_use]
     pub fn cause(&self) -> Option<&Cause> {
         match self {
@@ -118,7 +118,7 @@ impl Error {
         }
     }
 
-    /// The header of the last answer about this call.
+    /// Returns the header of the last response that any node sent for the failed call.
     #[must_use]
     pub fn header(&self) -> Option<&Header> {
         match self {
@@ -131,7 +131,7 @@ impl Error {
         }
     }
 
-    /// A refusal that the client makes itself, without a node.
+    /// Builds an `Error::Refused` for a call that the client library itself rejects.
     pub(crate) fn refused(
         reason: &str,
         code: Code,
@@ -143,7 +143,7 @@ impl Error {
         Error::Refused { reason: reason.to_owned(), code, message, fields, header: None }
     }
 
-    /// Converts the error of a preparatory call into an error for the write, which was never sent.
+    /// Maps `Unavailable` to `NotApplied`. Use it if a step before a write failed, so that the write was never sent.
     pub(crate) fn before_sending(self) -> Error {
         if let Error::Unavailable { cause, header } = self {
             return Error::NotApplied { cause, header };
@@ -167,7 +167,7 @@ impl Error {
         matches!(self.reason(), Some("SESSION_EXPIRED" | "UNKNOWN_SESSION"))
     }
 
-    /// Whether the call belongs to a cluster other than the client's current one.
+    /// Whether the call was refused because it was meant for a different cluster than the client now uses.
     pub(crate) fn is_of_other_cluster(&self) -> bool {
         self.reason() == Some("OTHER_CLUSTER")
     }
@@ -185,8 +185,8 @@ impl Error {
         Error::OutcomeUnknown { cause: Cause { summary, attempts: Vec::new() }, header }
     }
 
-    /// Whether any node answered, even if only to report that it could not execute the call. On a failed call, true
-    /// indicates a cluster that cannot commit, and false indicates an unreachable cluster.
+    /// Whether any node answered, even if only to report that it could not execute the call. After a time-out, this
+    /// distinguishes a cluster that is reachable but cannot commit (true) from an unreachable one (false).
     #[must_use]
     pub fn has_answer(&self) -> bool {
         let is_answered = |attempt: &Attempt| attempt.reason.is_some();
@@ -197,9 +197,9 @@ impl Error {
 /// Why a call got no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
-    /// The name of the call, and how far the call got.
+    /// A line that names the call and says how it ended, for example that it got no answer.
     pub summary: String,
-    /// The last event at each endpoint that was tried, by address.
+    /// The outcome of the last attempt at each endpoint that was tried, sorted by address.
     pub attempts: Vec<Attempt>,
 }
 

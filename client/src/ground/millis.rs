@@ -1,4 +1,4 @@
-//! Durations on the wire.
+//! Converts durations to the milliseconds that protobuf messages use.
 
 use std::time::Duration;
 

@@ -1,23 +1,23 @@
-//! Attaches a lease to a node if the lease has a grace period, and tracks how long the holder may rely on the lease.
+//! *Attaches* a lease with a grace period to a node: keeps a stream open, so that the node notices if the holder dies.
 //!
-//! When the connection breaks, the node shortens an attached lease to its grace period. The holder must stop relying on
-//! the lease before it expires. The holder therefore sends several messages per grace period, and the node answers each
-//! one. An answer proves that the message was sent before the node saw a break. The holder then counts down the grace
-//! period, minus a margin, starting just before it sent that message.
+//! When the connection breaks, the node shortens the lease to its grace period. The holder must stop relying on the
+//! lease before that period ends. It therefore sends several heartbeats per grace period, and the node answers each
+//! one. An answer proves that the node had seen no break when the heartbeat was sent. The holder may thus rely on the
+//! lease for one grace period, minus a margin, from just before it sent that heartbeat. This is the *countdown*.
 //!
-//! A node can shorten the lease only if the holder has reported the latest renewal to that node. So after a broken
-//! connection, the holder first renews the lease. No node can shorten the lease after this unreported renewal, so the
-//! countdown stops. The countdown restarts when the holder reports the renewal to another node.
+//! Each heartbeat reports the number of the latest renewal, and a node needs that number to shorten the lease. So after
+//! a broken connection, the holder first renews the lease. No node has been told the new number, so none can shorten
+//! the lease, and the countdown stops. It restarts when the holder reports the new number to another node.
 //!
 //! While the lease is detached, no node would notice the holder's death. The holder therefore renews only for the grace
 //! period, as often as needed. Once another node has answered, the holder renews for the full TTL again.
 //!
 //! Invariants:
-//! - A lease has its full TTL only before it is first attached, or while a node that can shorten it is answering. The
-//!   exception is a renewal that was in flight when the connection broke.
+//! - A lease is given its full TTL only before it is first attached, or while the node that it is attached to answers
+//!   heartbeats. The exception is a renewal that was in flight when the connection broke.
 //! - A renewal is reported to only one node, and is not reported again after the stream to that node ends.
-//! - The countdown starts before a renewal is reported. Only an answer on the same stream, or an unreported renewal,
-//!   extends the countdown.
+//! - The countdown starts before a renewal is reported to a node. Only two things give the holder more time: an answer
+//!   on the same stream, or a newer renewal that has not been reported to any node.
 //! - A node that shuts down tells the holder and does not shorten the lease. The countdown then stops too.
 
 use std::collections::VecDeque;
@@ -34,10 +34,10 @@ use super::renewal::{Held, Span, pause};
 use crate::engine::{Answer, Endpoint, meant_for, stub};
 use crate::ground::BootTime;
 
-/// Number of messages sent per grace period. The holder tolerates a stall of one and a half message intervals before it
-/// switches nodes. More than half of the grace period is then left for the switch.
+/// Number of heartbeats per grace period. If answers stall for one and a half heartbeat intervals, the holder still
+/// stays with its node. When it does switch nodes, more than half of the grace period is left for the switch.
 const MESSAGES_PER_GRACE: u32 = 8;
-/// The grace period divided by this number is how long the holder waits for an answer before it switches nodes.
+/// The holder switches to another node after waiting `grace / SILENCE_SHARE` for an answer.
 const SILENCE_SHARE: u32 = 4;
 /// Maximum number of messages queued for the connection.
 const AHEAD_MAX: usize = 16;
@@ -56,9 +56,9 @@ pub(super) async fn keep(held: Arc<Held>) {
 struct Attachment {
     held: Arc<Held>,
     renewed: watch::Receiver<u64>,
-    /// The last renewal reported to any node.
+    /// The number of the last renewal that a heartbeat has reported to any node.
     told: Option<u64>,
-    /// The address of the last stream. Other endpoints are tried first.
+    /// The address of the node that the lease was last attached to. Other endpoints are tried first.
     last: Option<Arc<str>>,
 }
 
@@ -74,7 +74,7 @@ enum Ended {
     Unused,
     /// The node is shutting down and will not shorten the lease.
     Stopping,
-    /// The stream broke, and the node may have noticed.
+    /// The stream broke. The node may have noticed this and shortened the lease.
     Broken,
 }
 
@@ -143,14 +143,14 @@ impl Attachment {
         let is_foreign =
             matches!(&answer, Answer::Elsewhere { reason, .. } if reason == "OTHER_CLUSTER");
         match self.held.client.pool().hear(endpoint, answer) {
-            // The answer came from another cluster, so the lease's own cluster may still shorten the lease.
+            // A node of another cluster answered. That is no promise that our cluster will not shorten the lease.
             Answer::Elsewhere { .. } if is_foreign => Ended::Broken,
             Answer::Elsewhere { .. } => Ended::Stopping,
             Answer::Refused(_) | Answer::Unknown { .. } | Answer::NotSent { .. } => Ended::Broken,
         }
     }
 
-    /// Reports the latest renewal to the node. Returns false if the stream is full or closed.
+    /// Sends a heartbeat with the number of the latest renewal. Returns false if the stream is full or closed.
     fn tell(&mut self, link: &mut Link) -> bool {
         let renewal = *self.renewed.borrow_and_update();
         let Held { client, lease, grace, expiry, .. } = &*self.held;
@@ -167,8 +167,7 @@ impl Attachment {
         link.messages.try_send(message).is_ok()
     }
 
-    /// Keeps reporting renewals until the stream ends or the node is silent for too long. Returns the stream's error
-    /// status, if any.
+    /// Sends heartbeats until the stream ends or the node is silent for too long. Returns the error status, if any.
     async fn stay(
         &mut self,
         link: &mut Link,

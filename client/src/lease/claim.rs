@@ -1,4 +1,4 @@
-//! Waiting in the queue of a change source.
+//! Lets a lease wait in the queue of a change source until the claim is granted.
 
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
@@ -24,7 +24,7 @@ impl Grantable for Source {
     }
 
     fn grant_in(_: &Event) -> Option<u64> {
-        // The event lacks the lease id, so the grant could be for another lease of the same master.
+        // The event cannot prove a grant: it has no lease id, so it could be for another lease of the same master.
         None
     }
 

@@ -1,8 +1,8 @@
 //! Closes a lease in the background, even if the program exits first.
 //!
-//! A task closes the lease, and [`Client::close`](crate::Client::close) waits for that task. A runtime that shuts down
-//! drops its tasks and connections. The task's destructor then closes the lease, using a new thread and a new
-//! connection.
+//! A spawned task closes the lease, and [`Client::close`](crate::Client::close) waits for that task. If the runtime
+//! shuts down first, it drops the task and its connections. The task's destructor then closes the lease, using a new
+//! thread and a new connection.
 
 use std::io;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use super::expiry::Loss;
 use super::holder::LeaseHolder;
 use crate::ground::{BootTime, Error};
 
-/// Maximum total time for which a client's leases may delay runtime shutdown. Long enough for an election.
+/// Maximum total time for which closing a client's leases may delay runtime shutdown. Long enough for an election.
 const EXIT_MAX: Duration = Duration::from_secs(2);
 
 /// A lease that its holder has given up, but that the cluster has not ended yet.
 struct Closing {
     holder: LeaseHolder,
-    /// When the task started. Time spent waiting for an unresponsive cluster counts towards [`EXIT_MAX`].
+    /// When the task started. [`EXIT_MAX`] counts from here, so time already spent waiting shortens the wait at exit.
     began: Option<BootTime>,
     is_done: bool,
     _awaited: watch::Receiver<()>,
@@ -59,7 +59,7 @@ impl Closing {
         let close = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let closed = runtime.block_on(client.masters().close_lease(lease));
-            // A name lookup that hangs must not delay the exit.
+            // Do not wait for the runtime's threads: a hung DNS lookup must not delay the exit.
             runtime.shutdown_background();
             closed.map(drop).map_err(io::Error::other)
         };

@@ -1,13 +1,13 @@
 //! Exclusive create: creates a value with a callback that only one caller in the cluster runs at a time.
 //!
-//! A caller asks for the right to create a value. The caller gets the existing value, the right, or a place in the
-//! queue. A queued caller watches the key until the value appears or the caller's turn comes. The caller with the right
-//! runs the callback, renews the right meanwhile, and writes the result under the right's token. If that caller dies,
-//! the cluster passes the right to the next caller in the queue.
+//! A caller asks for the exclusive right to create a value. The cluster returns the existing value, grants the right,
+//! or queues the caller. A queued caller watches the key until the value appears or its turn comes. The caller with the
+//! right (the *creator*) runs the callback and keeps renewing the right. It then writes the result, with a token that
+//! proves the right. If the creator dies, the cluster passes the right to the next caller in the queue.
 //!
 //! Invariants:
-//! - The callback is started only by a caller that has the right. The right is timed like a lease (`lease`): its
-//!   countdown starts before the granting call is first sent, and is shortened by a margin. The callback is notified
+//! - Only a caller that has the right to create starts the callback. As with a lease, the caller counts the right's TTL
+//!   from before it first sent the request that was granted, and subtracts a safety margin. The callback is notified
 //!   when the right is lost.
 //! - The callback's result is written only if this caller still has the right when the write is applied. The cluster
 //!   makes this check; no clock is involved.
@@ -24,7 +24,7 @@ use crate::api::{Change, Created, Event, State, Watch, WatchFilter, WatchOptions
 use crate::engine::Client;
 use crate::ground::{BootTime, Deadline, Error, millis};
 
-/// Shortest wait that the cluster accepts.
+/// Shortest time for which a caller may ask to stay in the queue. The cluster refuses less.
 const WAIT_MIN: Duration = Duration::from_millis(10);
 
 /// Options of an exclusive create. Start from [`ExclusiveOptions::default`].
@@ -65,8 +65,8 @@ pub struct Creator {
 }
 
 impl Creator {
-    /// The token of the right to create. Each new creator of a value gets a higher token, so a lower token identifies a
-    /// late side effect of an earlier creator.
+    /// Returns this creator's fencing token. Each new creator of a value gets a higher token, so an external system can
+    /// recognise a delayed request from an earlier creator by its lower token.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.right.token
@@ -114,7 +114,7 @@ impl State {
     /// Callers get the right to create in the order in which they asked. A background task renews the right. If
     /// `create` fails, or its caller dies or is cut off, the next caller gets the right and runs its own `create`.
     /// [`Creator::lost`] tells a running `create` that it has lost the right. All waiting callers get the value once it
-    /// is written. Ordinary writes do not wait for the right, and take precedence.
+    /// is written. An ordinary write needs no right: if it sets the key first, all callers get its value.
     ///
     /// Dropping the future gives up the right, or the place in the queue.
     ///
@@ -229,9 +229,9 @@ enum Status {
 /// What a waiting caller learns from its watch.
 enum Observed {
     Value(Created),
-    /// The caller's status may have changed.
+    /// The right to create has changed hands, perhaps to this caller, which must ask the cluster again.
     Turn,
-    /// The watch was compacted and cannot continue.
+    /// The watch cannot continue, because the nodes no longer keep the changes that it would deliver next.
     Compacted,
 }
 
@@ -286,7 +286,7 @@ impl Caller {
                     }
                     place = Some(own);
                 }
-                // Even a zero wait queues for `WAIT_MIN`. The guard gives up a right that is granted in that time.
+                // A zero wait still queues us for `WAIT_MIN`. Dropping the guard releases any right granted meanwhile.
                 Status::Waiting { token } if self.options.wait.is_zero() => {
                     place = Some(self.place(token));
                 }
@@ -315,7 +315,7 @@ impl Caller {
         Ok(None)
     }
 
-    /// Returns the key with a client for one call. A non-zero wait limits the call's timeout to the time left.
+    /// Returns a copy of `key` whose calls time out by the end of the wait. A zero wait keeps the usual timeout.
     fn client(&self) -> Key {
         if self.options.wait.is_zero() {
             return self.key.clone();
@@ -372,7 +372,7 @@ impl Caller {
                 }
                 Err(error) => return Err(error),
             };
-            // The filter matches by prefix, so compare the full name.
+            // The watch also reports other keys that start with our key's name, so compare the full name.
             match event {
                 Event::StatePut { name, value, .. } if name == self.key.name => {
                     let mod_revision = revision;
@@ -472,7 +472,7 @@ async fn renew(right: Arc<Right>, mut began: BootTime) {
             status = key.keep(right.token) => status,
             _ = right.expiry.lost() => return,
         };
-        // Check the clock first: a late answer must be ignored.
+        // Ignore an answer that arrives after the right has expired locally: a lost right must stay lost.
         if right.expiry.loss().is_some() {
             return;
         }

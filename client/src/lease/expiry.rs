@@ -1,14 +1,14 @@
 //! The holder's own view of when a lease expires.
 //!
 //! Two deadlines are kept on CLOCK_BOOTTIME, and the lease is lost when the earlier one passes:
-//! - The renewal deadline is one TTL after the last renewal was first sent. If a renewal covers only the grace period,
-//!   this deadline is moved earlier before that renewal is sent.
+//! - The renewal deadline is one TTL after the last renewal was first sent. A renewal for only the grace period can
+//!   shorten the lease, so the holder moves this deadline earlier before it sends such a renewal.
 //! - The connection deadline is one grace period after the last answered message was sent. This deadline applies only
 //!   while the lease is attached to a node, because that node can shorten the lease.
 //!
 //! Each deadline is earlier than the cluster's deadline by a margin of 1 % plus 10 ms.
 //!
-//! Invariant: every operation checks the clock first, and a loss is permanent.
+//! Invariant: every operation first checks whether a deadline has passed, and a lost lease never becomes live again.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub enum Loss {
     Closed,
 }
 
-/// The part of a TTL that the holder may rely on.
+/// Returns how long the holder may rely on a lease with this TTL: the TTL minus the margin for clock drift.
 pub(super) fn counted(ttl: Duration) -> Duration {
     ttl.saturating_sub(ttl / 100).saturating_sub(MARGIN)
 }
@@ -42,16 +42,16 @@ pub(super) fn counted(ttl: Duration) -> Duration {
 /// Tracks when a lease expires by the holder's clock, and whether the lease is lost.
 #[derive(Debug)]
 pub(super) struct Expiry {
-    // A std lock: held for a comparison, never across an await.
+    // A blocking mutex, held only to compare or update the deadlines, and never across an await.
     status: Mutex<Status>,
     loss: watch::Sender<Option<Loss>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Status {
-    /// The renewal deadline.
+    /// The renewal deadline: the lease is lost at this time unless another renewal succeeds.
     until: BootTime,
-    /// The connection deadline; present only while a node can shorten the lease.
+    /// The connection deadline, by which the attached node must answer again. `None` if no node can shorten the lease.
     graced: Option<BootTime>,
     /// Why the lease was lost. Never changes once set.
     loss: Option<Loss>,
@@ -69,7 +69,7 @@ impl Expiry {
         Expiry { status: Mutex::new(status), loss: watch::Sender::new(None) }
     }
 
-    /// Whether the lease is lost at this moment.
+    /// Checks the clock, and returns why the lease was lost; `None` if it is still live.
     pub(super) fn loss(&self) -> Option<Loss> {
         self.loss_at(BootTime::now())
     }
@@ -88,7 +88,7 @@ impl Expiry {
         self.if_live(now, |status| status.until = status.until.min(until))
     }
 
-    /// Sets the connection deadline, if not yet set. Call this before a node is able to shorten the lease.
+    /// Sets the connection deadline, if not yet set. Call this before sending a heartbeat that attaches the lease.
     pub(super) fn attach(&self, until: BootTime) {
         locked(&self.status).graced.get_or_insert(until);
     }
@@ -121,7 +121,7 @@ impl Expiry {
         self.wait(None, TICK).await.expect("only a loss ends this wait")
     }
 
-    /// Like [`Expiry::lost`], but leaves polling the clock to another task, so that many waiters cost little.
+    /// Like [`Expiry::lost`], but does not wake every `TICK`, so many waiters are cheap. Another task polls the clock.
     pub(super) async fn found_lost(&self) -> Loss {
         self.wait(None, Duration::MAX).await.expect("only a loss ends this wait")
     }
@@ -156,7 +156,7 @@ impl Expiry {
         is_live
     }
 
-    /// The only place where the clock is compared with the deadline.
+    /// Marks the lease as expired if its deadline has passed by `now`; no other code does so. Returns the loss, if any.
     fn settle(&self, status: &mut Status, now: BootTime) -> Option<Loss> {
         if status.loss.is_none() && now >= status.end() {
             status.loss = Some(Loss::Expired);
@@ -187,7 +187,7 @@ mod tests {
         let end = start + Duration::from_secs(3600);
         let expiry = Expiry::new(end);
         assert_eq!(expiry.loss_at(start), None);
-        // The reply arrives at or after the expiry, before the clock was checked.
+        // A renewal's reply arrives exactly at the deadline, before any check has marked the lease as expired.
         assert!(!expiry.extend(end, end + Duration::from_secs(3600)));
         // The loss is permanent, even if a later check uses an earlier clock reading.
         assert_eq!(expiry.loss_at(start), Some(Loss::Expired));

@@ -11,9 +11,9 @@ use crate::ground::{Applied, Error};
 
 /// A lock that this program holds. A background task renews the lock, and logs a warning if the lock is lost.
 ///
-/// [`HeldLock::release`] frees the lock, and reports whether it was held to the end. Dropping a `HeldLock` frees the
-/// lock in the background. [`Client::close`](crate::Client::close) waits until the lock is free, and runtime shutdown
-/// waits for at most 2 s. After [`std::process::exit`] the lock stays taken until its ttl has passed.
+/// [`HeldLock::release`] frees the lock, and fails if it had already been lost. Dropping a `HeldLock` frees the lock in
+/// the background. [`Client::close`](crate::Client::close) waits until the lock is free, and runtime shutdown waits for
+/// at most 2 s. After [`std::process::exit`] the lock stays taken until its ttl has passed.
 #[derive(Debug)]
 pub struct HeldLock {
     name: String,
@@ -26,7 +26,7 @@ pub struct HeldLock {
 pub(super) struct LockLease {
     /// The lease holder. `None` only while the `LockLease` is being consumed.
     holder: Option<LeaseHolder>,
-    /// The handle is stored because the lease may be dropped on a thread without a runtime.
+    /// The runtime on which to close the lease. It is stored because `drop` may run on a thread without a runtime.
     runtime: Handle,
 }
 
@@ -42,7 +42,7 @@ impl HeldLock {
         &self.name
     }
 
-    /// The token and the slot.
+    /// Returns this holder's fencing token, and the slot of the lock that it occupies.
     #[must_use]
     pub fn grant(&self) -> Grant {
         self.grant
@@ -54,7 +54,7 @@ impl HeldLock {
         LockFence { lock: self.name.clone(), token: self.grant.token }
     }
 
-    /// The lease that holds the lock. The lease gives timely notice when the lock is lost.
+    /// Returns the lease under which the lock is held. Use it to find out when the lock will be or has been lost.
     #[must_use]
     pub fn lease(&self) -> &LeaseHolder {
         self.lease.holder()
@@ -102,7 +102,7 @@ impl LockLease {
         let lease = holder.lease().id;
         match holder.close_on(&self.runtime)?.await {
             Ok(closed) => closed,
-            // The runtime has stopped.
+            // The runtime shut down and cancelled the closing task, so the result is unknown.
             Err(_) => Err(Error::LeaseLost { lease, applied: Applied::Unknown }),
         }
     }
@@ -111,7 +111,7 @@ impl LockLease {
 impl Drop for LockLease {
     fn drop(&mut self) {
         if let Some(holder) = self.holder.take() {
-            // A lease that is already lost needs no closing.
+            // Ignore the result: `close_on` fails only if the lease is already lost and so needs no closing.
             drop(holder.close_on(&self.runtime));
         }
     }

@@ -1,4 +1,4 @@
-//! A lease that renews itself and gives timely notice when it is lost.
+//! A lease that is renewed in the background. Its holder learns of expiry before the cluster reassigns its claims.
 //!
 //! When a master's lease expires by the cluster clock, the cluster gives the master's change sources to another master.
 //! The holder must have stopped by then, even if it was partitioned, suspended or stopped by a signal. So the holder
@@ -6,15 +6,15 @@
 //!
 //! - The holder measures time on CLOCK_BOOTTIME, from *before the first transmission* of the last successful renewal.
 //! - The holder subtracts a margin of 1 % plus 10 ms for clock drift.
-//! - If the lease has a grace period, each answer on the lease's connection restarts a second countdown (`attach`).
+//! - With a grace period, the lease is also lost if heartbeats to a node go unanswered for that long (see `attach`).
 //!
 //! Invariants:
 //! - Once the local expiry has passed, the lease is lost permanently. Callers, the renewal task and reply handling all
 //!   check the clock first, so a late reply cannot revive the lease.
 //! - No renewal is sent for a lease that was reported lost.
-//! - [`LeaseHolder::is_live`] is exact. [`LeaseHolder::lost`] relies on tokio's timers, which stop during suspend and
-//!   may fire late on a busy runtime. That method therefore checks the clock at least every 100 ms. Check the lease
-//!   before any action that requires it.
+//! - [`LeaseHolder::is_live`] reads the clock, so it never reports expiry late. [`LeaseHolder::lost`] relies on tokio's
+//!   timers, which stop during suspend and may fire late on a busy runtime. That method therefore checks the clock at
+//!   least every 100 ms. Check the lease before any action that requires it.
 
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
@@ -43,7 +43,7 @@ const TTL_MIN: Duration = Duration::from_millis(500);
 pub struct LeaseHolder {
     pub(super) held: Arc<Held>,
     renewals: JoinHandle<()>,
-    /// The attachment task, if the lease has a grace period.
+    /// The task that sends heartbeats to a node (see `attach`). Only a lease with a grace period has one.
     attachment: Option<JoinHandle<()>>,
 }
 
@@ -91,7 +91,7 @@ impl LeaseHolder {
         LeaseHolder::open_as(client, Some((name, instance)), ttl, grace).await
     }
 
-    /// Opens a lease that holds only locks, and keeps it alive. A `grace` of zero means no grace period.
+    /// Opens a lease for holding locks, tied to no master, and keeps it alive. A `grace` of zero means no grace period.
     ///
     /// # Errors
     /// The same errors as [`LeaseHolder::open_with_grace`].
@@ -106,7 +106,7 @@ impl LeaseHolder {
         }
     }
 
-    /// Opens a lease for a master or for locks.
+    /// Opens a lease for `master`, or a lease that can hold only locks if `master` is `None`.
     async fn open_as(
         client: &Client,
         master: Option<(&str, &Instance)>,
@@ -116,7 +116,7 @@ impl LeaseHolder {
         // Use a separate session, so that renewals never queue behind the program's writes.
         let own = client.with_own_session();
         let deadline = Deadline::after(client.call_timeout());
-        // Set if a failed attempt may still have opened a lease. This error is returned in place of later errors.
+        // The error of an attempt that may have opened a lease anyway. It takes precedence over later errors.
         let mut doubt: Option<Error> = None;
         loop {
             if let Err(error) = own.with_timeout(deadline.remaining()).open_session().await {
@@ -173,13 +173,13 @@ impl LeaseHolder {
         }
     }
 
-    /// The lease itself.
+    /// Returns the lease's id, master and ttl.
     #[must_use]
     pub fn lease(&self) -> Lease {
         self.held.lease
     }
 
-    /// The master that the lease makes active.
+    /// Returns the id of the master that holds the lease.
     #[must_use]
     pub fn master(&self) -> i64 {
         self.held.lease.master
@@ -227,8 +227,8 @@ impl LeaseHolder {
     /// Waits in the queue of a change source, and then claims the change source. The queue is first come, first served.
     /// Waits as long as the lease is live, even while no node can be reached or the cluster has no leader.
     ///
-    /// Dropping the future leaves the queue, and releases the change source if it was granted at the same moment. So
-    /// while this call waits, do not use another call to claim the same change source or a member of its group.
+    /// Dropping the future leaves the queue, and releases the change source if this lease owns it by then. That could
+    /// undo another call's claim, so do not claim this change source or a member of its group while this call waits.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as `UNKNOWN_CHANGE_SOURCE`,
@@ -237,8 +237,8 @@ impl LeaseHolder {
         queue::wait(&self.held, Source(change_source)).await
     }
 
-    /// Waits until a lock is free, first come, first served, and holds it under this lease. Dropping the future leaves
-    /// the queue. [`Locks::hold`](crate::Locks::hold) opens a lease for one lock.
+    /// Waits for a lock, first come, first served, and holds it under this lease. Dropping the future leaves the queue.
+    /// To hold a lock under a separate, new lease, use [`Locks::hold`](crate::Locks::hold).
     ///
     /// # Errors
     /// The same errors as [`Locks::hold`](crate::Locks::hold).

@@ -1,4 +1,4 @@
-//! A request for a lock: the slots or units, the requester, and the calls that send and withdraw the request.
+//! Builds and sends the request for a lock, and withdraws it when the caller stops waiting.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,9 +13,9 @@ use crate::api::{Grant, Lease, Slots};
 use crate::engine::Client;
 use crate::ground::Error;
 
-/// The largest capacity that a lock can have. A shared lock without a limit has this capacity.
+/// The largest capacity (total weight of all holders) of a lock, and the default capacity of a shared lock.
 pub const UNLIMITED: u64 = 1 << 63;
-/// Maximum length of a host name or default label, in bytes. The cluster accepts this length for both.
+/// The host name and the default label are truncated to this many bytes, so that the cluster accepts them.
 const DEFAULT_BYTES_MAX: usize = 255;
 
 /// A lease's request for a lock.
@@ -27,11 +27,11 @@ pub(super) struct LockRequest {
     pub(super) share: Option<Share>,
     /// The requester's label; `None` means the name of the program.
     pub(super) label: Option<String>,
-    /// If the waiter lost its lease and is rejoining the queue, the lease that it first queued with; otherwise 0.
+    /// For a waiter that lost its lease, the id of its first lease, which restores its queue position. Otherwise 0.
     pub(super) first_lease: u64,
 }
 
-/// How many units of a lock a holder takes.
+/// How much of a lock's capacity a holder takes.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Share {
     All,
@@ -89,7 +89,7 @@ impl LockRequest {
         }
     }
 
-    /// Returns the capacity and the weight, or `None` if the request is sent as slots (one slot if exclusive).
+    /// Returns the capacity and weight to send. `None` for a lock with slots, or a plain exclusive lock (one slot).
     fn units(&self) -> Option<(u64, u64)> {
         match (self.capacity, self.share) {
             (None, None | Some(Share::All)) => None,
@@ -99,7 +99,7 @@ impl LockRequest {
         }
     }
 
-    /// Rejects options that specify both slots and a share of the lock, because a request cannot express both.
+    /// Rejects non-default slots combined with a capacity, weight or exclusive mode, which a request cannot express.
     pub(super) fn check(&self) -> Result<(), Error> {
         if self.slots == Slots::Count(1) || (self.capacity.is_none() && self.share.is_none()) {
             return Ok(());
@@ -159,7 +159,7 @@ impl Grantable for LockRequest {
     }
 }
 
-/// Converts an older node's refusal of a capacity into `UPGRADE_PENDING`, which newer nodes return during an upgrade.
+/// Reports `UPGRADE_PENDING` if a node that is too old for capacities has refused the request for its zero slots.
 fn explain_old_node(error: Error) -> Error {
     let is_about_slots = matches!(&error, Error::Refused { reason, fields, .. }
         if reason == "OUT_OF_BOUNDS" && fields.get("field").is_some_and(|field| field == "slots"));

@@ -1,10 +1,10 @@
-//! Rights that end unless they are renewed: leases, the claims and locks under them, and the right to create.
+//! Everything that expires unless renewed: leases with their claims and locks, and the right to create a value.
 //!
 //! - A lease: `holder` is the handle, `renewal` renews the lease, and `expiry` tracks when it expires. `attach` ties a
-//!   lease to a connection if the lease has a grace period. `closing` ends a lease in the background. `queue` waits
-//!   under a lease for a `claim` or a `lock_request`.
+//!   lease to a connection if the lease has a grace period. `closing` ends a lease in the background. `queue` lets a
+//!   lease wait for a change source (`claim`) or a lock (`lock_request`).
 //! - A lock with its own lease: `named_lock` asks for the lock, and `held_lock` holds it.
-//! - `exclusive` creates a value with a callback that runs in one place at a time.
+//! - `exclusive` creates a value with a callback that only one caller in the cluster runs at a time.
 
 mod attach;
 mod claim;

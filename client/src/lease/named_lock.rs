@@ -1,4 +1,4 @@
-//! Holding a lock by name.
+//! `NamedLock`: acquires a lock by name, and manages the lock's lease for the caller.
 //!
 //! The model: each acquisition of a lock has its own lease. The client asks for the lock once. If the lock is taken,
 //! the client waits for the event that reports the grant (`queue`). A waiter that loses its lease opens another lease
@@ -19,8 +19,8 @@ use crate::api::{LockOptions, Locks};
 use crate::engine::Client;
 use crate::ground::Error;
 
-/// A lock's name and the options for holding the lock; see [`Locks::lock`]. The lock can be held any number of times,
-/// and by several tasks. The tasks wait for each other just as separate programs do. The lock is not reentrant.
+/// A reusable handle with a lock's name and options; see [`Locks::lock`]. Several tasks may acquire the lock through
+/// one handle, and they wait for each other just as separate programs do. The lock is not reentrant.
 ///
 /// ```no_run
 /// # async fn example(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -43,8 +43,7 @@ pub struct NamedLock {
 }
 
 impl Locks {
-    /// Returns a handle for holding a lock any number of times. By default the lock is held exclusively, with a ttl of
-    /// 10 s. Does no IO.
+    /// Returns a reusable handle for acquiring a lock, by default exclusively and with a ttl of 10 s. Does no IO.
     pub fn lock(&self, name: &str) -> NamedLock {
         let LockOptions { slots, ttl, grace } = LockOptions::default();
         NamedLock {
@@ -55,7 +54,7 @@ impl Locks {
         }
     }
 
-    /// Holds a lock once; see [`NamedLock::hold`].
+    /// Waits for the named lock and acquires it. A shortcut for [`NamedLock::hold`].
     ///
     /// # Errors
     /// The same errors as [`NamedLock::hold`].
@@ -63,7 +62,7 @@ impl Locks {
         self.lock(name).options(options).hold().await
     }
 
-    /// Holds a lock once, if it is free within `wait`; see [`NamedLock::try_hold`].
+    /// Acquires the named lock if it becomes free within `wait`. A shortcut for [`NamedLock::try_hold`].
     ///
     /// # Errors
     /// The same errors as [`NamedLock::hold`].
@@ -76,7 +75,7 @@ impl Locks {
         self.lock(name).options(options).try_hold(wait).await
     }
 
-    /// Holds a lock once, if it is free before `give_up` completes; see [`NamedLock::hold_unless`].
+    /// Acquires the named lock unless `give_up` completes first. A shortcut for [`NamedLock::hold_unless`].
     ///
     /// # Errors
     /// The same errors as [`NamedLock::hold`].
@@ -102,8 +101,8 @@ impl NamedLock {
         self.weight(1)
     }
 
-    /// Takes all units of the lock. This mode is the default for a lock without a capacity. An exclusive request waits
-    /// for shared holders, regardless of the capacity that those holders specified.
+    /// Requests the lock's whole capacity, like a write lock. This is the default if no capacity is set. An exclusive
+    /// request waits until all shared holders have released the lock, whatever capacity they specified.
     pub fn exclusive(mut self) -> NamedLock {
         self.request.share = Some(Share::All);
         self
@@ -116,7 +115,7 @@ impl NamedLock {
         self
     }
 
-    /// Sets the number of units of the lock, from 1 to [`UNLIMITED`](crate::UNLIMITED). A holder takes one unit by
+    /// Sets how many units all holders together may take, from 1 to [`UNLIMITED`](crate::UNLIMITED). Each takes one by
     /// default. All concurrent callers that specify a capacity must specify the same number.
     pub fn capacity(mut self, capacity: u64) -> NamedLock {
         self.request.capacity = Some(capacity);
@@ -172,8 +171,8 @@ impl NamedLock {
         let (mut give_up, mut first_lease) = (pin!(give_up.fuse()), None);
         loop {
             let error = match self.attempt(&mut give_up, &mut first_lease).await {
-                // The waiter was partitioned or suspended for longer than the TTL. Rejoin the queue at the old place
-                // once a node answers.
+                // The waiter lost its lease, because it was partitioned or suspended for longer than the TTL. Retry
+                // with a new lease, which takes over the old queue position.
                 Err(error) if first_lease.is_some() && !matches!(error, Error::Refused { .. }) => {
                     error
                 }
@@ -187,7 +186,7 @@ impl NamedLock {
         }
     }
 
-    /// Waits for the lock under one lease.
+    /// Opens a new lease and waits for the lock until it is granted, `give_up` completes, or that lease is lost.
     async fn attempt(
         &self,
         give_up: &mut (impl Future<Output = ()> + Unpin),
@@ -211,7 +210,7 @@ impl NamedLock {
         if let Ok(Some(grant)) = grant {
             return Ok(Some(HeldLock::new(self.name(), grant, lease)));
         }
-        // After other errors the cluster may be unreachable, so the lease is closed in the background.
+        // Wait for the close only if the cluster is answering. Otherwise dropping `lease` closes it in the background.
         if matches!(grant, Ok(None) | Err(Error::Refused { .. })) {
             // If closing fails, the lease ends when its ttl has passed.
             let _ = lease.close().await;

@@ -1,8 +1,8 @@
 //! Queueing under a lease for a lock or change source that is taken.
 //!
-//! A lease asks for a resource, and gets either the resource or a place in the queue. Grants are pushed through a watch
-//! that starts at the revision of the answer. If the event lacks details of the grant, the client asks again. The lease
-//! keeps its place in the queue when the client asks again, for example after a cluster outage.
+//! The client asks for a resource for a lease. The cluster either grants it or queues the lease. A queued client learns
+//! of its grant from a watch that starts after the revision of that answer. If the watch event lacks details of the
+//! grant, the client asks again. Asking again, also after an outage, keeps the lease's place in the queue.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::ground::Error;
 /// The answer to a lease's request for a resource.
 pub(super) enum Asked<G> {
     Granted(G),
-    /// Not granted yet. A grant can only happen after this revision.
+    /// Not granted as of `revision`, so a watch for the grant can start at the next revision.
     NotYet {
         revision: u64,
     },
@@ -54,7 +54,7 @@ pub(super) trait Grantable: Send + Sync + 'static {
         lease: u64,
     ) -> impl Future<Output = Result<Asked<Self::Grant>, Error>> + Send;
 
-    /// Leaves the queue, and releases the resource if it was granted at the same moment.
+    /// Removes the lease from the queue. If the resource has meanwhile been granted to the lease, releases it.
     fn leave(&self, client: &Client, lease: u64) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
@@ -90,7 +90,7 @@ pub(super) async fn wait_in_place<T: Grantable>(
     }
 }
 
-/// Waits for the grant, as long as the cluster answers.
+/// Asks for the resource (unless `asked_at` is set) and waits for the grant. The caller retries if a call fails.
 async fn grant<T: Grantable>(
     held: &Held,
     wanted: &T,
@@ -142,7 +142,7 @@ struct Place<T: Grantable> {
 }
 
 impl<T: Grantable> Place<T> {
-    /// Disarms the guard after a grant.
+    /// Consumes the guard without its clean-up, which would release the resource that was just granted.
     fn keep(mut self) {
         self.is_left = false;
     }
@@ -151,7 +151,7 @@ impl<T: Grantable> Place<T> {
 impl<T: Grantable> Drop for Place<T> {
     fn drop(&mut self) {
         if !self.is_left || self.held.expiry.loss().is_some() {
-            // A lost lease is no longer in the queue.
+            // Nothing to undo: the caller keeps the grant, or the lease is lost and loses its queue position anyway.
             return;
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {

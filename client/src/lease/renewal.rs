@@ -1,6 +1,6 @@
 //! The task that renews a lease, and the state that the lease's holder shares with its tasks.
 //!
-//! `holder` lists the invariants.
+//! The documentation of the `holder` module lists the invariants that renewals must keep.
 
 use std::sync::{Once, OnceLock};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::ground::{Applied, BootTime, Error};
 
 /// Renewals stop this long before the lease expires, so that no renewal is sent after expiry.
 pub(super) const RENEWAL_MIN: Duration = Duration::from_millis(1);
-/// Longest pause after a renewal that failed early.
+/// Longest pause before a failed renewal, or another failed lease call, is retried.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// How long a renewal extends the lease.
@@ -38,15 +38,15 @@ pub(super) struct Held {
     /// The grace period; zero means that the lease has none.
     pub(super) grace: Duration,
     pub(super) expiry: Expiry,
-    /// The number of the last renewal that succeeded.
+    /// The sequence number that the cluster gave to the last successful renewal.
     pub(super) renewed: watch::Sender<u64>,
-    /// How long renewals extend the lease. Setting the span triggers a renewal at once.
+    /// Whether renewals ask for the full TTL or only the grace period. Setting this triggers a renewal at once.
     pub(super) span: watch::Sender<Span>,
     /// The name of the lock that the lease was opened for. Set once the lock is granted.
     pub(super) lock: OnceLock<String>,
     pub(super) loss_logged: Once,
-    /// Keeps the secret file locked while the lease is held. Another program with the secret could end this lease at
-    /// once, and the holder would not notice until the next renewal.
+    /// Keeps the instance's secret file locked while the lease is held. Otherwise another program could use the secret
+    /// to take over this lease, and the holder would not notice until the next renewal.
     pub(super) _instance: Option<Instance>,
 }
 
@@ -86,15 +86,14 @@ impl Held {
         });
     }
 
-    /// Ends the lease in the cluster. Also closes the lease's session, unless the next lock lease can reuse the
-    /// session.
+    /// Ends the lease in the cluster and closes its session. A lock lease's session may be kept for reuse instead.
     pub(super) async fn close(&self) -> Result<u32, Error> {
         let renewer = self.renewer.with_timeout(self.renewer.call_timeout().min(self.lease.ttl));
         let freed = renewer.masters().close_lease(self.lease.id).await?;
         if self.lease.master == 0 {
             self.client.keep_session_of(&renewer);
         }
-        // If closing fails, the session expires.
+        // Ignore a failure: a session that is not closed expires by itself.
         let _ = renewer.close().await;
         Ok(freed)
     }
@@ -129,7 +128,7 @@ impl Held {
             _ = self.expiry.lost() => return None,
         };
         self.end_if_cluster_replaced();
-        // Check the clock first: a late reply must be ignored.
+        // Ignore a reply that arrives after the lease has expired locally: a lost lease must stay lost.
         if self.expiry.loss().is_some() {
             return None;
         }
@@ -162,7 +161,7 @@ impl Held {
         self.check(Applied::No)?;
         let result = tokio::select! {
             result = call => result,
-            // The renewal task polls the clock.
+            // `found_lost` is enough here, because the renewal task polls the clock and wakes us on a loss.
             _ = self.expiry.found_lost() => {
                 return Err(Error::LeaseLost { lease: self.lease.id, applied: Applied::Unknown });
             }
@@ -197,8 +196,8 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
         let span = *wanted.borrow_and_update();
         wait = tokio::select! {
             biased;
-            // Cancel the renewal in flight, because it asks for the old span. Once the next renewal is answered, the
-            // cluster refuses the cancelled renewal as stale.
+            // The wanted duration (TTL or grace period) has changed, so cancel the renewal in flight. It cannot
+            // override the next renewal: once that is answered, the cluster refuses the cancelled one as stale.
             _ = wanted.changed() => {
                 wanted.mark_changed();
                 continue;
@@ -215,7 +214,7 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
     }
 }
 
-/// The pause after a failed lease call. Short enough for several retries in the remaining two thirds of the TTL.
+/// Returns the pause after a failed lease call. Several retries fit into the 2/3 of the TTL left when a renewal is due.
 pub(super) fn pause(ttl: Duration) -> Duration {
     (ttl / 20).min(PAUSE_MAX)
 }

@@ -32,7 +32,7 @@ pub enum Error {
         /// Whether a write may have been applied. Saving the same objects again is safe, because the objects keep their
         /// ids.
         applied: Applied,
-        /// The failed call, for a store on a cluster.
+        /// The underlying client error, if the store is on a cluster.
         source: Option<Box<crate::Error>>,
     },
     /// A stream of ids or records was interrupted, and could not resume because the store had changed. The items
@@ -76,7 +76,7 @@ pub enum Error {
         /// What is wrong with the URI, and what is allowed.
         reason: String,
     },
-    /// Something exceeds its limit; nothing was sent or written.
+    /// A size or count exceeds its limit (`what` says which); nothing was sent or written.
     #[error("{what} {}; the limit is {}", grouped(.actual), grouped(.allowed))]
     TooLarge {
         /// Describes what is too large. The error message starts with this text and continues with the size.
@@ -91,7 +91,7 @@ pub enum Error {
     Unstorable {
         /// The object's class.
         class_name: String,
-        /// The reason.
+        /// Why the object cannot be stored.
         reason: String,
     },
     /// An object to be saved has an id that this store never issued.
@@ -129,7 +129,7 @@ pub enum Error {
     /// A file system operation failed.
     #[error("{act} {}: {source}", .path.display())]
     Io {
-        /// The operation.
+        /// The file operation that failed, as a verb for the error message.
         act: &'static str,
         /// The file.
         path: PathBuf,
@@ -153,7 +153,7 @@ impl Error {
         matches!(self, Error::Load { .. })
     }
 
-    /// The error of the failed call to the cluster, if there was one.
+    /// Returns the underlying client error if this error came from a call to the cluster.
     #[must_use]
     pub fn of_call(&self) -> Option<&crate::Error> {
         match self {

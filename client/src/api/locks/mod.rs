@@ -1,4 +1,4 @@
-//! Locks: names that one or a few programs may hold at a time.
+//! Named, cluster-wide locks. A lock admits one holder at a time, or a fixed number of holders like a semaphore.
 
 pub(super) mod usage;
 pub(super) mod watch;
@@ -12,7 +12,7 @@ use super::masters::Lease;
 use crate::engine::{Client, Numbered, Sort, numbered};
 use crate::ground::{Error, millis};
 
-/// Default TTL: how long a lock outlives its holder.
+/// Default time to live: how long a lock stays taken after its holder has stopped renewing its lease.
 const TTL: Duration = Duration::from_secs(10);
 
 /// Locks of one namespace. Cloning is cheap.
@@ -24,7 +24,7 @@ pub struct Locks {
 /// How many holders a lock can have at a time. All users of a lock must specify the same slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Slots {
-    /// This number of slots, from 1 to 1,024.
+    /// The lock has this many unnamed slots, from 1 to 1,024.
     Count(u32),
     /// One slot for each name. The names must be distinct.
     Named(Vec<String>),
@@ -49,7 +49,7 @@ impl Default for LockOptions {
     }
 }
 
-/// A slot of a lock, as it was granted.
+/// The result of acquiring a lock: the slot that the holder got, and its fencing token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Grant {
     /// The fencing token. It rises with every grant of the lock.
@@ -74,7 +74,7 @@ pub struct Lock {
 /// The holder of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockHolder {
-    /// The grant.
+    /// The slot that this holder occupies, and its fencing token.
     pub grant: Grant,
     /// The lease that holds the slot.
     pub lease: u64,
@@ -136,7 +136,7 @@ impl Locks {
     }
 
     /// Frees the slot that is held under this token, and returns whether such a slot existed. The holder keeps its
-    /// lease, and learns of the loss only when a write under the token is refused.
+    /// lease, and learns that it lost the lock only when the cluster refuses a write fenced with this token.
     ///
     /// # Errors
     /// The common write errors (see `Client`).
@@ -166,7 +166,7 @@ numbered! {
     AcquireRequest { lease_id: Lease }
     AcquireResponse { ; outcome }
     LockGranted { token: Revision }
-    // A token identifies a grant only in the cluster that issued it.
+    // Check which cluster issued the token: in another cluster, the same number could identify an unrelated grant.
     ReleaseLockRequest { token: Revision }
     ReleaseLockResponse {}
     StopWaitingRequest { lease_id: Lease }

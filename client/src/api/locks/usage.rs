@@ -6,15 +6,15 @@ use holdfast_proto::v1 as proto;
 
 use super::{Grant, Lock, LockHolder, Slots};
 
-/// A lock that is held or waited for, with the details that its holders and waiters have supplied.
+/// A lock that is held or waited for, with details of each holder and waiter, such as its host and process id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockUse {
     /// The name of the lock.
     pub name: String,
-    /// Maximum number of holders. For a lock with a capacity, this number is the capacity, but at most 1,024.
+    /// Maximum number of holders. If `capacity` is set, this equals the capacity, capped at 1,024.
     pub slots: Slots,
-    /// The lock's number of units, if a current holder or waiter has specified a capacity.
+    /// Upper limit on the sum of the holders' weights; `None` unless a current holder or waiter has specified a limit.
     pub capacity: Option<u64>,
     /// The holders of the lock, ordered by slot.
     pub holders: Vec<(LockHolder, LockUser)>,
@@ -22,13 +22,13 @@ pub struct LockUse {
     pub waiting: Vec<LockUser>,
 }
 
-/// A holder or a waiter.
+/// A client that holds a lock or waits for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockUser {
     /// The lease of the holder or waiter.
     pub lease: u64,
-    /// The units held or waited for; an exclusive request takes all units. `None` if the lock has no capacity.
+    /// How much of the lock's capacity this user holds or wants (all, if exclusive). `None` if there is no capacity.
     pub weight: Option<u64>,
     /// Who asked for the lock. `None` if the client or a node ran an older release at the time of the request.
     pub requester: Option<Requester>,

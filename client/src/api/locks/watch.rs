@@ -1,4 +1,4 @@
-//! Watches locks: each grant and release of a slot.
+//! A watch that reports each time a slot of a lock is granted or released.
 
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::watch_event::Event;
@@ -27,7 +27,7 @@ pub struct LockChange {
 }
 
 impl Locks {
-    /// Watches one lock or all locks, starting at a revision. Without a revision, the watch starts now.
+    /// Watches the named lock, or all locks if `name` is `None`. Starts at `from_revision`, or now if that is `None`.
     ///
     /// # Errors
     /// The same errors as [`Client::watch`](crate::Client::watch).

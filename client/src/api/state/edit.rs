@@ -1,4 +1,4 @@
-//! Changes that the cluster computes from the present value: adding and appending.
+//! Atomic add and append: the cluster computes the new value from the stored value.
 
 use holdfast_proto::v1 as proto;
 use holdfast_proto::v1::edit_state_request::Edit;
@@ -23,7 +23,7 @@ impl State {
         Ok(response.sum.unwrap_or_default())
     }
 
-    /// Like [`State::add`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::add`], but takes effect only if the claim or lock named by `fence` is still held.
     ///
     /// # Errors
     /// The same errors as [`State::add`]. Refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST` once the
@@ -56,7 +56,7 @@ impl State {
         Ok(self.edit(object, name, Edit::Append(bytes.into()), None).await?.length)
     }
 
-    /// Like [`State::append`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::append`], but takes effect only if the claim or lock named by `fence` is still held.
     ///
     /// # Errors
     /// The same errors as [`State::append`]. Refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST` once

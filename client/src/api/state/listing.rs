@@ -5,7 +5,7 @@ use holdfast_proto::v1 as proto;
 use super::{State, StateItem};
 use crate::ground::Error;
 
-/// An object.
+/// A named object, which holds key/value pairs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
     /// The object's id, which is positive and never reused.

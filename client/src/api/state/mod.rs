@@ -21,10 +21,10 @@ use crate::ground::{Cause, Deadline, Error, grouped};
 
 /// Longest value, in bytes (1 MiB).
 const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Number of retries without a pause. After a failed comparison, the leader reserves the next write of the value for
-/// the caller, provided that the caller retries at once.
+/// How many times a failed compare-and-set is retried before back-off begins. Immediate retries pay off because the
+/// leader briefly reserves the next write of the value for a caller whose comparison failed.
 pub(crate) const ROUNDS_AT_ONCE: u32 = 3;
-/// Base of the random pause after a failed comparison in [`State::update`]. The limit doubles from 8 to 64 times this.
+/// Back-off unit of [`State::update`]. The longest random pause between retries doubles from 8 up to 64 units.
 const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 
 /// Object state of one namespace. See [`Client::state`](crate::Client::state).
@@ -47,14 +47,14 @@ pub struct Value {
 /// The result of a write that overwrites a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Written {
-    /// Whether the value was written. False if the comparison failed, or if a concurrent write of another session was
-    /// applied first. In both cases nothing changed.
+    /// Whether the value was written. False if the key did not have the expected revision (`set_if`), or if a
+    /// concurrent write of another session was applied first. In both cases this call changed nothing.
     pub written: bool,
     /// The current value, if `written` is false; `None` if the key does not exist.
     pub value: Option<Vec<u8>>,
     /// The revision of the current value; 0 if the key does not exist.
     pub mod_revision: u64,
-    /// The revision at which the write was decided.
+    /// The cluster's revision when it processed this call, whether or not the value was written.
     pub revision: u64,
 }
 
@@ -67,7 +67,7 @@ pub struct Created {
     pub value: Vec<u8>,
     /// The revision that wrote the value.
     pub mod_revision: u64,
-    /// The revision at which the write was decided.
+    /// The cluster's revision when it processed this call, whether or not the call created the value.
     pub revision: u64,
 }
 
@@ -130,8 +130,8 @@ impl State {
         self.get_with(object, name, true).await
     }
 
-    /// Reads up to 256 values of one object at one revision. Returns the values that exist, in the requested order.
-    /// Linearizable.
+    /// Reads up to 256 keys of one object from a single consistent snapshot. Returns the values in the order of
+    /// `names`, and omits missing keys. Linearizable.
     ///
     /// # Errors
     /// The common read errors (see `Client`). Refused if there are more than 256 names.
@@ -161,7 +161,7 @@ impl State {
         self.set_with(object, name, bytes.into(), None, None).await
     }
 
-    /// Overwrites a value only if the key has this `mod_revision`; 0 means that the key must not exist.
+    /// Overwrites a value only if the key's `mod_revision` equals `if_revision`; 0 means that the key must not exist.
     ///
     /// # Errors
     /// The same errors as [`State::set`].
@@ -175,7 +175,7 @@ impl State {
         self.set_with(object, name, bytes.into(), Some(if_revision), None).await
     }
 
-    /// Like [`State::set`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::set`], but takes effect only if the claim or lock named by `fence` is still held.
     ///
     /// # Errors
     /// The same errors as [`State::set`]. Refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST` once the
@@ -203,7 +203,7 @@ impl State {
         self.create_with(object, name, bytes.into(), None, None).await
     }
 
-    /// Like [`State::create`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::create`], but takes effect only if the claim or lock named by `fence` is still held.
     ///
     /// # Errors
     /// The same errors as [`State::set_fenced`].
@@ -284,7 +284,7 @@ impl State {
         self.delete_with(object, name, None).await
     }
 
-    /// Like [`State::delete`], but only if the caller still owns a change source, or holds a lock.
+    /// Like [`State::delete`], but takes effect only if the claim or lock named by `fence` is still held.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `STALE_FENCE` once the claim has ended, or as `LOCK_LOST`
@@ -361,7 +361,7 @@ impl State {
         })
     }
 
-    /// Creates a value. With a token, succeeds only while that token holds the right to create.
+    /// Creates a value. If given, `token` must prove that the caller still has the exclusive right to create it.
     pub(crate) async fn create_with(
         &self,
         object: i64,

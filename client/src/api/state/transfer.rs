@@ -1,4 +1,4 @@
-//! Export and import of rows between clusters, preserving their ids.
+//! Copies a namespace's masters, change sources, objects and values (its rows) between clusters, keeping their ids.
 //!
 //! An export streams the rows at one revision. A broken export is not resumed on another node, because that node is at
 //! a different revision. An import keeps the rows' ids, and is safe to repeat.
@@ -41,7 +41,7 @@ pub enum Row {
     },
     /// A value of an object.
     Value {
-        /// The object.
+        /// The id of the object that the value belongs to.
         object: i64,
         /// The value's name.
         name: String,
@@ -75,10 +75,10 @@ impl State {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as:
-    /// - `IMPORT_CONFLICT` if a row conflicts with an existing one. See the fields `nth` (counted from 0), `row` and
-    ///   `found`.
-    /// - `UNKNOWN_OBJECT` if a value comes before its object.
-    /// - `CHANGE_SOURCE_IN_USE` if the group of a change source is owned.
+    /// - `IMPORT_CONFLICT` if a row conflicts with an existing row. The error's fields give the imported row's index
+    ///   (`nth`, counted from 0), that row (`row`), and the existing row (`found`).
+    /// - `UNKNOWN_OBJECT` if a value's object does not exist, and no earlier row creates it.
+    /// - `CHANGE_SOURCE_IN_USE` if an imported change source would join a group that a master currently owns.
     /// - `OUT_OF_BOUNDS` if a limit is exceeded.
     pub async fn import(&self, rows: Vec<Row>) -> Result<u64, Error> {
         let rows = rows.into_iter().map(to_wire).collect();
@@ -88,7 +88,7 @@ impl State {
 }
 
 impl Export {
-    /// The cluster and the revision of the rows.
+    /// Returns the response header, which names the source cluster and the revision at which the rows were read.
     #[must_use]
     pub fn header(&self) -> &Header {
         self.parts.header()

@@ -1,10 +1,10 @@
-//! The filters and events of a watch, and their forms on the wire.
+//! The filters and events of a watch, and their conversion to and from protobuf messages.
 
 use holdfast_proto::v1 as proto;
 
 use crate::engine::{Field as _, Numbered, Sort, numbered};
 
-/// Selects changes.
+/// Selects the changes that a watch reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchFilter {
     /// Values whose names start with a prefix, in one object or all objects. An empty prefix also matches the creation
@@ -15,11 +15,11 @@ pub enum WatchFilter {
         /// The prefix; empty for all names.
         name_prefix: String,
     },
-    /// One master, or all of them.
+    /// Changes to the master with this id, or to any master if `None`.
     Master(Option<i64>),
-    /// One change source, or all of them.
+    /// Changes to the change source with this id, or to any change source if `None`.
     ChangeSource(Option<i64>),
-    /// One stored object, or all of them.
+    /// Changes to the stored object with this id, or to any stored object if `None`.
     StoredObject(Option<u64>),
     /// STM variables whose encoded keys start with these bytes. An empty prefix matches all variables.
     Variable(Vec<u8>),
@@ -28,7 +28,7 @@ pub enum WatchFilter {
 /// A change, and the revision that made it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// The revision. Changes made in one step share a revision.
+    /// The revision of the change. Changes that the cluster made atomically together have the same revision.
     pub revision: u64,
     /// What changed.
     pub event: Event,
@@ -48,7 +48,7 @@ pub enum Event {
     },
     /// A value was written.
     StatePut {
-        /// The object.
+        /// The id of the object that the value belongs to.
         object: i64,
         /// The value's name.
         name: String,
@@ -57,14 +57,14 @@ pub enum Event {
     },
     /// A value was deleted.
     StateDeleted {
-        /// The object.
+        /// The id of the object that the value belonged to.
         object: i64,
         /// The value's name.
         name: String,
     },
-    /// The right to create a value went to another caller.
+    /// The exclusive right to create a missing value was granted to a caller, or has ended.
     CreatorChanged {
-        /// The object.
+        /// The id of the object in which the value is to be created.
         object: i64,
         /// The value's name.
         name: String,

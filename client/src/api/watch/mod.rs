@@ -6,8 +6,8 @@
 //! Invariants:
 //! - The cursor advances only over delivered changes, or over revisions in which a node reports no matching change. So
 //!   no change is missed or repeated.
-//! - A watch stays with the cluster it began in, and ends if that cluster is replaced.
-//! - A watch fails as compacted only if none of the answering nodes has the required history.
+//! - A watch is bound to one cluster id. It ends if its endpoints come to belong to a different cluster.
+//! - A watch fails with `COMPACTED` only if no answering node still keeps the changes after the cursor.
 
 pub(super) mod events;
 
@@ -25,7 +25,7 @@ use crate::engine::{
 };
 use crate::ground::{CALL_TIMEOUT_MAX, Error, Header};
 
-/// How often an idle stream reports its progress.
+/// How often the node is asked to send its current revision while it has no changes to report.
 const PROGRESS: Duration = Duration::from_secs(1);
 /// A stream counts as broken if it sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
@@ -49,11 +49,11 @@ pub struct Watch {
     /// All matching changes up to this revision have been delivered. `None` until the first stream reports its start
     /// revision.
     cursor: Option<u64>,
-    /// Changes that were received but not yet delivered, and where the cursor will be after their delivery.
+    /// Changes that were received but not yet delivered. Once all are delivered, the cursor moves to `through`.
     received: VecDeque<proto::WatchEvent>,
     through: u64,
     stream: Option<Stream>,
-    /// The address of the last stream. Other endpoints are tried first.
+    /// The address of the node whose stream broke most recently. A reconnect tries the other endpoints first.
     last: Option<Arc<str>>,
 }
 
@@ -76,7 +76,7 @@ impl Client {
 }
 
 impl Watch {
-    /// Opens a watch of these changes, for [`Watch::next_event`]. Without a revision, the watch starts now.
+    /// Opens a watch filtered by `what`, to be read with [`Watch::next_event`]. Without a revision, it starts now.
     pub(crate) async fn open_for(
         client: Client,
         what: proto::watch_filter::What,
@@ -129,7 +129,7 @@ impl Watch {
         }
     }
 
-    /// Like [`Watch::next`], but returns events of all kinds.
+    /// Like [`Watch::next`], but returns raw protobuf events, including the lock events that `next` skips.
     pub(crate) async fn next_event(&mut self) -> Result<proto::WatchEvent, Error> {
         loop {
             if let Some(change) = self.received.pop_front() {
@@ -148,7 +148,7 @@ impl Watch {
             };
             match tokio::time::timeout(SILENCE_MAX, stream.responses.message()).await {
                 Ok(Ok(Some(response))) => self.take_in(response),
-                // The node is shutting down, has dropped a slow reader, or has stopped responding.
+                // The node is shutting down, ended the stream because we read too slowly, or stopped responding.
                 Ok(Ok(None) | Err(_)) | Err(_) => self.break_off(),
             }
         }
@@ -276,8 +276,8 @@ impl Watch {
         if self.cluster.is_none() && !header.cluster_id.is_empty() {
             self.cluster = Some(ClusterId::from(header.cluster_id));
         }
-        // A watch that starts now takes its cursor from this header. On later streams, the node only echoes the
-        // requested position.
+        // A watch without `from_revision` takes its initial cursor from this header. After a reconnect the cursor is
+        // already set, and the header only repeats it.
         self.cursor.get_or_insert(header.revision);
         self.through = self.through.max(self.cursor.unwrap_or(0));
         Ok(responses)

@@ -4,8 +4,8 @@
 //! are asked once for their cluster id. If an id differs, the call fails and names both clusters. Without this check, a
 //! program would use one of the two clusters at random.
 //!
-//! The check skips endpoints that answer much more slowly than the first, so that they delay no call. If the first
-//! answer was slow, an election may have delayed it. The check then asks that node again to measure the round trip.
+//! To avoid delaying the call, the check skips endpoints that are much slower than the first node to answer. A slow
+//! first answer may be due to an election, not distance, so the check then times a second call to that node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,7 +46,7 @@ impl EndpointCheck {
         self.is_certain.load(Ordering::Acquire)
     }
 
-    /// Runs the check. Call this after the first answer; `first_took` is how long that answer took.
+    /// Asks the other endpoints for their cluster id. Call this after the first answer, which took `first_took`.
     ///
     /// # Errors
     /// Refused as `TWO_CLUSTERS`.
@@ -76,8 +76,8 @@ impl EndpointCheck {
             pool.forget_cluster();
             return Err(error);
         }
-        // Record each endpoint's cluster, so that a restored cluster is recognised even if the first endpoint stays
-        // down.
+        // Record that these endpoints belong to our cluster. If they later report another id, for example after a
+        // restore, the client can then detect the replacement even while the first endpoint is down.
         for (endpoint, _) in ours {
             endpoint.note_cluster(&own, true);
         }

@@ -21,7 +21,7 @@ pub(crate) type ClusterId = Arc<str>;
 /// Wraps a message, or a stream of messages, in a request that carries the target cluster's id.
 pub(crate) fn meant_for<T>(cluster: Option<&ClusterId>, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    // Real cluster ids are always valid metadata text.
+    // This conversion cannot fail for a real cluster id, which is ASCII text.
     let named = cluster.and_then(|cluster| AsciiMetadataValue::try_from(&**cluster).ok());
     if let Some(named) = named {
         request.metadata_mut().insert(CLUSTER, named);

@@ -1,8 +1,8 @@
 //! Tracks numbers that are valid in only one cluster: ids, leases and revisions.
 //!
-//! All clusters number from 1, so a number does not reveal its cluster. A client that has only ever talked to one
-//! cluster accepts any number from its program. After switching clusters, the client accepts only numbers that the new
-//! cluster has returned. The program must look up all other numbers again.
+//! Every cluster counts its ids and revisions from 1, so a number does not reveal which cluster issued it. A client
+//! that has only ever talked to one cluster sends any number that the application passes. After switching clusters, it
+//! sends only numbers that the new cluster has returned. The application must look up all others again.
 //!
 //! Invariant: a number that the current cluster has returned is never refused.
 //!
@@ -11,10 +11,10 @@
 
 use std::collections::BTreeMap;
 
-/// Maximum number of ranges to remember (a few megabytes). Ids are mostly consecutive, so few ranges are needed.
+/// Maximum number of ranges in `KnownNumbers` (a few megabytes). Ids are mostly consecutive, so few ranges are needed.
 const RANGES_MAX: usize = 100_000;
 
-/// What a number identifies.
+/// The kind of a cluster-specific number: a revision, or the id of an object, a master, and so on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sort {
     Object,
@@ -27,21 +27,21 @@ pub(crate) enum Sort {
     Node,
 }
 
-/// A message that exposes the cluster-specific numbers in it.
+/// A protobuf message that can list the ids and revisions in it, which are valid in only one cluster.
 pub(crate) trait Numbered {
-    /// Calls `each` with the first and last number of each consecutive range.
+    /// Calls `each(sort, first, last)` for every range of ids or revisions in the message, even a range of one.
     fn numbers(&self, each: &mut dyn FnMut(Sort, u64, u64));
 }
 
-/// The numbers that a cluster has returned.
+/// The ids and revisions that a cluster has returned to this client.
 #[derive(Debug, Default)]
 pub(crate) struct KnownNumbers {
-    /// Maps the first number of each range to its last. No two ranges touch.
+    /// Maps the first number of each range to its last. Adjacent or overlapping ranges are merged.
     ranges: BTreeMap<(Sort, u64), u64>,
 }
 
 impl KnownNumbers {
-    /// Records an answer's numbers and its revision.
+    /// Records `revision`, and all ids and revisions in `answer`, as returned by the cluster.
     pub(crate) fn take_in(&mut self, revision: u64, answer: &impl Numbered) {
         self.add(Sort::Revision, revision, revision);
         answer.numbers(&mut |sort, first, last| self.add(sort, first, last));
@@ -52,7 +52,7 @@ impl KnownNumbers {
         [from, from.saturating_sub(1)].iter().any(|known| self.has(Sort::Revision, *known, *known))
     }
 
-    /// Whether the cluster has returned every number in the message.
+    /// Whether every id and revision in the message has appeared in an answer from the cluster.
     pub(crate) fn covers(&self, message: &impl Numbered) -> bool {
         let mut covers = true;
         message.numbers(&mut |sort, first, last| covers &= self.has(sort, first, last));
@@ -73,7 +73,7 @@ impl KnownNumbers {
         if self.has(sort, first, last) {
             return;
         }
-        // At the limit, extend a range across the gap. This accepts extra numbers, but never forgets a valid number.
+        // At `RANGES_MAX`, widen a neighbouring range. This admits the numbers in between, but forgets no valid one.
         let is_full = self.ranges.len() >= RANGES_MAX;
         let (mut first, mut last) = (first, last);
         match self.before(sort, first) {
@@ -96,7 +96,7 @@ impl KnownNumbers {
     }
 }
 
-/// A field that holds numbers. 0 means unset.
+/// A protobuf field that holds ids or revisions. The value 0 means unset, and is skipped.
 pub(crate) trait Field {
     fn each(&self, sort: Sort, each: &mut dyn FnMut(Sort, u64, u64));
 }
@@ -140,8 +140,8 @@ impl<M: Numbered> Numbered for Vec<M> {
     }
 }
 
-/// Declares which fields of a message are numbers. The fields after a semicolon are nested messages with numbers. Each
-/// service declares its messages in its own file. A call whose messages are not declared does not compile.
+/// Implements `Numbered` for messages, given their id and revision fields. Fields after a semicolon are nested
+/// messages. Each service declares its messages in its own file. A call with undeclared messages does not compile.
 macro_rules! numbered {
     ($($message:ident { $($field:ident: $sort:ident),* $(; $($part:ident),+)? })*) => {
         $(impl $crate::engine::Numbered for holdfast_proto::v1::$message {
@@ -213,7 +213,7 @@ mod tests {
         assert!(known.covers(&request));
         assert!(known.has_revision(7) && known.has_revision(8));
         assert!(!known.has_revision(6) && !known.has_revision(9));
-        // 0 means unset.
+        // An id field of 0 is unset, so a default request has no ids to check.
         assert!(known.covers(&proto::ListObjectsRequest::default()));
         let leased = proto::LeaseIdsResponse { first_id: 10, count: 2, ..Default::default() };
         known.take_in(7, &leased);

@@ -30,14 +30,14 @@ const LEFT_MAX: usize = 64;
 /// The cluster that a client talks to.
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
-    /// `None` until a node has answered.
+    /// The id of the current cluster; `None` until a node has answered.
     present: Option<ClusterId>,
     left: Vec<ClusterId>,
-    /// The numbers that the current cluster has returned. Tracked only after a switch of cluster.
+    /// The ids and revisions that the current cluster has returned. Tracked only after a switch of cluster.
     known: KnownNumbers,
 }
 
-/// What a node's answer means for the client.
+/// The result of comparing the cluster id in a node's answer with the client's cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Heard {
     /// The node belongs to the client's cluster.
@@ -49,7 +49,7 @@ pub(crate) enum Heard {
 }
 
 impl Tracker {
-    /// Creates a tracker that behaves as if `cluster` had answered first.
+    /// Creates a tracker whose current cluster is preset to `cluster`, instead of being learned from the first answer.
     pub(crate) fn at(cluster: Option<ClusterId>) -> Tracker {
         Tracker { present: cluster, ..Tracker::default() }
     }
@@ -94,10 +94,10 @@ impl Tracker {
         Heard::Foreign(text)
     }
 
-    /// Returns the cluster that issued a request's ids or other numbers, or `None` if the request has no numbers.
+    /// Returns the cluster that issued the ids and revisions in a request, or `None` if the request contains none.
     ///
     /// # Errors
-    /// Refused as `OTHER_CLUSTER` if the numbers belong to a cluster that was replaced.
+    /// Refused as `OTHER_CLUSTER` if the request's ids or revisions come from a cluster that was replaced.
     pub(crate) fn of(&self, request: &impl Numbered) -> Result<Option<ClusterId>, Error> {
         let mut has_numbers = false;
         request.numbers(&mut |_, _, _| has_numbers = true);
@@ -131,7 +131,7 @@ impl Tracker {
         }
     }
 
-    /// Remembers the numbers in an answer.
+    /// Records the ids and revisions in an answer as valid in the current cluster, if the client has switched clusters.
     pub(crate) fn learn(&mut self, header: &Header, answer: &impl Numbered) {
         let is_ours = self.present.as_ref().is_some_and(|present| **present == *header.cluster_id);
         if is_ours && !self.left.is_empty() {
@@ -158,7 +158,7 @@ fn is_replaced(old: &ClusterId, new: &ClusterId, endpoints: &[Arc<Endpoint>]) ->
     }
     let is_there = |endpoint: &&Arc<Endpoint>| endpoint.cluster().as_ref() == Some(new);
     let configured = || endpoints.iter().filter(|endpoint| !endpoint.is_learned());
-    // Require a majority. Otherwise the other endpoints might be a briefly unreachable quorum of the old cluster.
+    // Most endpoints must report `new`. Otherwise the rest might be a briefly unreachable quorum of the old cluster.
     2 * configured().filter(is_there).count() > configured().count()
         && endpoints.iter().any(|e| is_there(&e) && e.own_cluster().as_ref() == Some(old))
         && endpoints.iter().all(|endpoint| is_there(&endpoint) || endpoint.is_avoided())

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - All results of one listing are from the same revision, even if nodes fail.
-//! - The cluster can only read its latest revision. A listing that breaks after returning some results therefore
-//!   resumes only if the revision is unchanged. If the revision has changed, the listing fails.
+//! - The cluster can serve reads only at its latest revision. If a listing's stream breaks after some results were
+//!   returned, the listing can therefore resume only if the revision is unchanged. Otherwise it fails.
 
 use std::collections::VecDeque;
 
@@ -136,7 +136,7 @@ impl ClusterStore {
         }
     }
 
-    /// Continues with a stream that starts after the last returned object. Fails if the stream is at another revision.
+    /// Resumes `listing` on the new stream `parts`. Fails if it has already returned objects from another revision.
     fn go_on(&self, listing: &mut Listing, parts: Parts<Response>) -> Result<(), Error> {
         let (revision, parts) = (parts.header().revision, Source::Open(Box::new(parts)));
         let before = std::mem::replace(&mut listing.source, parts);
@@ -192,7 +192,7 @@ struct Listing {
     last_id: u64,
 }
 
-/// Where a listing comes from.
+/// The state of the gRPC stream that delivers a listing.
 enum Source {
     Unopened,
     Open(Box<Parts<Response>>),

@@ -1,4 +1,4 @@
-//! Loads object trees from a cluster, with one request per level.
+//! Loads an object and all objects that it refers to from a cluster, breadth first, with one request per tree level.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +17,11 @@ use crate::persistence::tree::{Growing, Stored, Tree};
 const IDS_MAX: usize = 65_536;
 /// Maximum number of attempts for a load whose objects change concurrently.
 const TRIES_MAX: u32 = 16;
-/// Maximum number of attempts for a load that finds a dangling reference. A retry can help, because the object may have
-/// been removed after its parent was read.
+/// Maximum number of attempts for a load that finds a dangling reference. The missing object may have been removed
+/// after its parent was read, so a retry may find a newer parent that no longer refers to it.
 const ABSENT_MAX: u32 = 3;
 
-/// Objects at one revision.
+/// The objects that one request fetched for one level of a tree, all read at the same revision.
 struct Level {
     revision: u64,
     /// The objects by id, each with the revision that wrote it. Objects that do not exist are omitted.
@@ -39,7 +39,7 @@ impl ClusterStore {
                 Tried::Changed => {}
                 Tried::Absent { id, parent } => {
                     absent += 1;
-                    // A retry helps only if a stale parent refers to the missing object, and the root has no parent.
+                    // A retry may find that the parent no longer refers to the missing object. A missing root is final.
                     if parent.is_none() || absent == ABSENT_MAX {
                         return Err(Error::Load { id, parent, store: self.inner.name.clone() });
                     }
@@ -76,7 +76,7 @@ impl ClusterStore {
                     let Some((made, record)) = found.remove(id) else {
                         return Ok(Tried::Absent { id: *id, parent: tree.parent(*id) });
                     };
-                    // An object is consistent with the root unless the object was written after the root was read.
+                    // This object may not match the root if it was written after the root was read. Then start again.
                     if made > at {
                         return Ok(Tried::Changed);
                     }
@@ -96,7 +96,7 @@ impl ClusterStore {
                 Ok(level) => return Ok(level),
                 Err(error) => error,
             };
-            // Retry only a broken stream. A call to an unreachable cluster has already been retried long enough.
+            // In effect this retries only a broken stream: a call that reached no node has used up the deadline.
             if deadline.has_passed() || !is_worth_another(&error) {
                 return Err(self.explain(began, error));
             }
@@ -146,10 +146,10 @@ pub(super) fn is_worth_another(error: &CallError) -> bool {
     matches!(error, CallError::Unavailable { .. }) || error.reason() == Some("SLOW_READER")
 }
 
-/// Assembles a level as its pieces arrive.
+/// Rebuilds whole objects from a load response, which streams each object's record and then its body in pieces.
 struct Assembly {
     level: Level,
-    /// The object whose body is being received, and the body's expected length.
+    /// The object being received: its id, the revision that wrote it, its record so far, and its full body length.
     open: Option<(Id, u64, Record, usize)>,
 }
 
@@ -192,7 +192,7 @@ impl Assembly {
                 Ok(())
             }
             Some(Piece::MissingId(_)) => self.close(),
-            // A message type from a later release.
+            // Skip a kind of piece that only a later release knows.
             None => Ok(()),
         }
     }

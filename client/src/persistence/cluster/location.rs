@@ -11,7 +11,7 @@ use crate::persistence::uri::Uri;
 /// The default port of a node.
 const PORT: u16 = 7480;
 
-/// The credential of a `holdfast+tls` store.
+/// Reads the credential file for a `holdfast+tls` URI. Returns `None` for any other scheme.
 pub(super) fn credential_of(uri: &Uri) -> Result<Option<Credential>, Error> {
     if uri.scheme != "holdfast+tls" {
         return Ok(None);
@@ -54,7 +54,7 @@ pub(super) fn config_of(uri: &Uri, credential: Option<&Credential>) -> Result<Cl
         config.namespace = own;
     }
     config.call_timeout = wait;
-    // Lengthen the session's idle time if needed, because a write may take only half of that time.
+    // A write's timeout is capped at half of `session_idle`, so raise that setting until writes get the full `wait`.
     config.session_idle = config.session_idle.max(wait.saturating_mul(2));
     Ok(config)
 }
@@ -77,7 +77,7 @@ fn hosts(uri: &Uri, text: &str) -> Result<Vec<String>, Error> {
 
 /// Returns `host:port`, adding the default port if needed, or `None` if the address is invalid.
 fn with_port(host: &str) -> Option<String> {
-    // An IPv6 address contains colons, and is enclosed in brackets.
+    // Look for the port's colon only after `]`, because a bracketed IPv6 address contains colons too.
     let behind = host.rfind(']').map_or(0, |bracket| bracket + 1);
     let colon = host[behind..].find(':').map(|at| behind + at);
     let (name, port) = match colon {
@@ -120,7 +120,7 @@ mod tests {
             let made = config(plain).unwrap();
             assert_eq!((made.namespace.as_str(), made.call_timeout), ("default", WAIT));
         }
-        // Writes get the full timeout.
+        // `session_idle` is raised to twice the timeout, because a write may take only half of `session_idle`.
         let long = config("holdfast://a:1/n?timeout_s=3600").unwrap();
         assert_eq!(long.session_idle, Duration::from_secs(7200));
     }

@@ -6,9 +6,9 @@
 //! # Invariants
 //! - Nothing is sent before the first call. Each call is retried until the store's timeout. If the cluster is
 //!   unreachable for longer, any call fails as *unavailable*.
-//! - Connections, sessions and ids belong to one process. A forked child creates its own.
-//! - A load sees a single revision, although it reads level by level. The load restarts if an object changed after the
-//!   root was read.
+//! - Connections, sessions and reserved object ids belong to one process. A forked child gets its own.
+//! - A load returns a consistent snapshot of a tree, although it reads each level with a separate request. To ensure
+//!   this, the load restarts if an object changed after the root was read.
 
 mod list;
 mod load;
@@ -41,7 +41,7 @@ use crate::ground::{ClientConfig, locked};
 /// failure, so that callers need not notice these events.
 pub(super) const WAIT: Duration = Duration::from_secs(60);
 
-/// A store of objects on a cluster. Clones share connections, session and ids.
+/// A store of objects on a cluster. Clones share the connections, the session, and the ids reserved for new objects.
 ///
 /// While the cluster cannot be reached, calls wait. They fail with [`Error::Unavailable`] after
 /// [`ClientConfig::call_timeout`] without progress.
@@ -59,18 +59,18 @@ struct Inner {
     progress: Progress,
 }
 
-/// The state of one process.
+/// The part of a store that a forked child must not share with its parent process.
 #[derive(Debug, Default)]
 struct Local {
-    // A std lock: held to read or replace a pointer, never across an await.
+    // A blocking mutex, held only to clone or replace the `Arc`, and never across an await.
     session: Mutex<Option<Arc<Session>>>,
 }
 
-/// A client, and the ids that were leased through it.
+/// A client, and the blocks of object ids that it has reserved in the cluster for new objects.
 #[derive(Debug)]
 struct Session {
     client: Client,
-    // A std lock, held only to take ids from memory.
+    // A blocking mutex is enough, because it is never held during a call to the cluster.
     blocks: Mutex<IdBlocks>,
 }
 
@@ -193,7 +193,7 @@ impl ClusterStore {
 }
 
 impl Session {
-    /// Makes a preparatory write for a save. An unknown outcome becomes *not applied*, because no object is saved yet.
+    /// Sends a write that prepares a save. Reports an unknown outcome as *not applied*, because no object is saved yet.
     async fn prepare<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         self.write(request).await.map_err(|error| {
             if let crate::Error::OutcomeUnknown { cause, header } = error {
@@ -211,7 +211,7 @@ impl Session {
         }
     }
 
-    /// The unused ids for this cluster.
+    /// Locks and returns the object ids that were reserved in `cluster` and are not used yet.
     fn blocks(&self, cluster: Option<ClusterId>) -> MutexGuard<'_, IdBlocks> {
         let mut blocks = locked(&self.blocks);
         blocks.enter(cluster);
@@ -269,7 +269,7 @@ impl Store for ClusterStore {
     }
 
     fn pre_fork(&self) {
-        // Unused ids are discarded. Connections close after the last call that uses them.
+        // Dropping the session discards its reserved object ids. Connections close after the last call that uses them.
         *locked(&self.local().session) = None;
     }
 }

@@ -14,21 +14,21 @@ const WINDOW_BYTES: usize = 4 << 20;
 /// Maximum number of pieces in flight.
 pub(super) const WINDOW_PIECES: usize = 64;
 
-/// The content of one message, given as indexes into the records.
+/// The content of one upload message. Objects are identified by their index in the list of records being saved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Piece {
-    /// Bytes of a record's body.
+    /// A byte range of the body of the record at index `place`.
     Chunk { place: usize, bytes: Range<usize> },
     /// Whole objects, including their bodies.
     Objects(Vec<usize>),
-    /// Objects whose bodies are chunks.
+    /// Large objects, sent with the hashes of their previously uploaded chunks in place of their bodies.
     Chunked(Vec<usize>),
 }
 
 /// The send queue for pieces, which are acknowledged in order.
 pub(super) struct Queue<'a> {
     pieces: &'a [Piece],
-    /// The number of pieces that were sent before this queue began.
+    /// The number of pieces sent in the upload's earlier phase. Piece numbers continue from there.
     before: usize,
     answered: usize,
     /// Sizes of the pieces in flight.
@@ -55,7 +55,7 @@ impl<'a> Queue<'a> {
         self.answered == self.pieces.len()
     }
 
-    /// The next piece and its number, if it may be sent now.
+    /// Marks the next piece as in flight, and returns it with its number. `None` if none is left or the window is full.
     pub(super) fn next(&mut self) -> Option<(usize, &'a Piece)> {
         let place = self.answered + self.in_flight.len();
         let piece = self.pieces.get(place)?;
@@ -68,7 +68,7 @@ impl<'a> Queue<'a> {
         })
     }
 
-    /// Acknowledges a piece and returns it, or returns `None` if the answer is out of order.
+    /// Records the node's acknowledgement of piece `number`, and returns the piece. `None` if it is out of order.
     pub(super) fn answer(&mut self, number: u64) -> Option<&'a Piece> {
         let expected = u64::try_from(self.before + self.answered + 1).ok()?;
         if number != expected || self.in_flight.pop_front().is_none() {
@@ -171,7 +171,7 @@ mod tests {
             .collect();
         assert_eq!((lengths, names), (vec![1024, 1024, 452], Vec::new()));
 
-        // The second object's class name and body fill the message exactly.
+        // The first two objects, each with a 4-byte class name, fill one message exactly.
         let half = (BYTES_MAX / 2) - 4;
         let (bodies, _) = plan(&[record(0, half), record(1, half), record(2, 0)]);
         assert_eq!(bodies, [Piece::Objects(vec![0, 1]), Piece::Objects(vec![2])]);

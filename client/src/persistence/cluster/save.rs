@@ -1,4 +1,4 @@
-//! Saves objects to a cluster. A save assigns ids and sends one request. Larger saves use an upload instead.
+//! Saves objects to a cluster: gives new objects ids, then sends one request, or a streamed upload if they do not fit.
 
 use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
@@ -17,9 +17,9 @@ use crate::persistence::record::Record;
 pub(super) const OBJECTS_MAX: usize = 1024;
 /// Maximum total size of the bodies, class names and metadata in one request, in bytes (1 MiB).
 pub(super) const BYTES_MAX: usize = 1 << 20;
-/// Minimum number of ids leased at a time, so that only one save in 256 has to ask the cluster for ids.
+/// Minimum number of object ids reserved at a time, so that only one save in 256 has to ask the cluster for ids.
 const BLOCK: usize = 256;
-/// Maximum number of ids in one lease.
+/// Maximum number of object ids that one `LeaseIds` request can reserve.
 const LEASE_MAX: usize = 65_536;
 /// Maximum number of attempts for an upload that expires while the cluster is unreachable.
 const UPLOADS_MAX: u32 = 3;
@@ -56,7 +56,7 @@ impl ClusterStore {
         Ok(id)
     }
 
-    /// Returns `count` unused ids.
+    /// Returns `count` ids for new objects. Reserves more ids in the cluster when the local supply runs out.
     async fn fresh(&self, session: &Session, count: usize) -> Result<Vec<Id>, Error> {
         let mut ids = Vec::with_capacity(count);
         while ids.len() < count {
@@ -120,7 +120,7 @@ impl ClusterStore {
     }
 }
 
-/// An object's size in a request, as the cluster counts it.
+/// Returns the number of bytes that an object counts towards the request size limit, `BYTES_MAX`.
 pub(super) fn request_bytes(record: &Record) -> usize {
     let Record { class_name, metadata, body } = record;
     let metadata: usize = metadata.iter().map(|(name, value)| name.len() + value.len()).sum();

@@ -10,7 +10,7 @@
 //! streams.
 //!
 //! # Invariants
-//! - Apart from the records, only the pieces in flight are in memory.
+//! - Messages are built only when they are sent, so only the pieces in flight take memory beyond the objects.
 //! - An upload fails if no piece is acknowledged within the call timeout.
 
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ pub(super) enum Halt {
     Failed(Error),
 }
 
-/// Saves all records, or none.
+/// Uploads the records and commits them atomically, so that either all or none are saved.
 pub(super) async fn run(
     session: &Session,
     namespace: &str,
@@ -118,8 +118,7 @@ impl Upload<'_> {
         let _lapses = client.write(request).await;
     }
 
-    /// Stages pieces until all are acknowledged. `before` is the number of earlier pieces, and the numbering continues
-    /// from there.
+    /// Uploads `pieces`, retrying until all are acknowledged. Their numbers start at `before + 1`.
     async fn stage_all(&mut self, pieces: &[Piece], before: usize) -> Result<(), Error> {
         let pool = self.session.client.pool();
         let wait = self.session.client.call_timeout();
@@ -183,7 +182,7 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Sends pieces until the window is full.
+    /// Sends pieces until the limit on unacknowledged pieces or bytes is reached.
     fn fill(&mut self, queue: &mut Queue<'_>, send: &mpsc::Sender<proto::UploadRequest>) {
         while let Some((number, piece)) = queue.next() {
             let staged = self.message(piece);
@@ -191,7 +190,7 @@ impl Upload<'_> {
             let namespace = self.namespace.clone();
             let (upload_id, staged) = (self.upload_id, Some(staged));
             let request = proto::UploadRequest { namespace, upload_id, number, staged };
-            // The channel has room for a full window. If the stream has ended, the next read reports why.
+            // The channel fits all pieces in flight, so this fails only on an ended stream. The next read reports that.
             let _ended = send.try_send(request);
         }
     }
