@@ -11,14 +11,14 @@
 //! 4. `cluster`: finding a cluster, calling it and judging its health, and the related flags
 //! 5. `files`: files that the user names, and the export format
 //! 6. `system`: signals, environment variables and processes
-//! 7. `output`: answers, errors, exit codes and the runbook
+//! 7. `output`: printing results and errors, exit codes, and the runbook that explains each error code
 //! 8. `words`: names and durations as users type and read them
 //!
 //! # Invariants
 //!
-//! - Stdout carries the answer, and stderr carries everything else.
+//! - A command prints its result to stdout, and everything else to stderr.
 //! - Every error has a code, which names a section of the runbook and decides the exit code.
-//! - A negative answer exits with 1.
+//! - A command whose answer is "no", such as a lookup of a missing key, exits with code 1.
 #![forbid(unsafe_code)]
 
 mod args;
@@ -61,9 +61,9 @@ fn main() -> ExitCode {
     ExitCode::from(exit.number())
 }
 
-/// Restricts the umask for commands that write files containing all data and the CA's key. sled creates its own files,
-/// so only the umask can restrict their permissions. Other commands keep the caller's umask, which then applies to
-/// exports and to the programs that those commands run.
+/// Makes new files owner-only for the commands that write the cluster's data and CA key to disk. This has to use the
+/// umask, because sled creates its files itself. Other commands keep the caller's umask, which then applies to exports
+/// and to the programs that those commands run.
 fn keep_data_private(command: &Command) {
     use Command::{Backup, Form, Join, Recover, Restore, Serve};
     if matches!(command, Serve(_) | Join(_) | Form(_) | Backup(_) | Restore(_) | Recover(_)) {

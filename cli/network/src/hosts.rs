@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The first two octets of every node address. This prefix avoids 127.0.0.1, the default source address.
+/// The first two octets of every node address. No node gets 127.0.0.1, which other programs dial from by default.
 const PREFIX: [u8; 2] = [127, 77];
 
-/// Returns a node's address, or `None` for an id above 65,535, which no practice cluster reaches.
+/// Returns a node's loopback address, or `None` if its id is above 65,535. Practice clusters never have such ids.
 #[must_use]
 pub fn host_of(node: u64) -> Option<IpAddr> {
     let [high, low] = u16::try_from(node).ok()?.to_be_bytes();

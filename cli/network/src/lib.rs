@@ -5,20 +5,21 @@
 //! [`Network`] listens on the nodes' *advertised* addresses and relays each connection. It thus knows both ends of all
 //! traffic, and [`Rules`] decide what happens to the bytes from one node to another.
 //!
-//! A cut does not drop data or reset connections. Bytes, closes and new connections are held, and continue when the cut
-//! heals, unless one end has given up. After [`PATIENCE`] the connection is closed, like a TCP retransmission timeout.
+//! Cutting a link does not drop data or reset connections. The proxy holds back bytes, closes and new connections, and
+//! delivers them when the link is restored, unless one end has given up. If the cut lasts for [`PATIENCE`], the proxy
+//! closes the connection, as a TCP retransmission timeout would.
 //!
 //! # Parts
 //! [`rules`] defines cuts and delays, [`relay`] forwards bytes, and [`Network`] manages listeners and connections.
 //!
 //! # Invariants
 //! - Bytes in each direction stay in order, and are not lost while both ends stay open.
-//! - A rule applies to every byte written after the call that set it has returned.
+//! - Once the call that sets a rule has returned, the rule applies to every byte written from then on.
 //! - Buffering is limited to [`relay::HELD_BYTES_MAX`] per direction of a connection.
 //!
 //! # What it leaves out
-//! Clients are never cut off, because they dial nodes directly. Nothing is reordered, duplicated or corrupted, because
-//! TCP would hide that.
+//! Clients are never cut off, because they dial nodes directly. The proxy does not simulate reordered, duplicated or
+//! corrupted packets, because on a real network TCP hides those faults from the nodes.
 #![forbid(unsafe_code)]
 
 mod hosts;

@@ -1,4 +1,4 @@
-//! The listeners in front of the nodes, and the connections that they relay.
+//! Runs one proxy listener for each node, and relays the accepted connections to that node.
 //!
 //! Everything runs on a dedicated thread, so that a busy caller cannot delay traffic.
 
@@ -29,7 +29,7 @@ const CONNECTIONS_MAX: usize = 480;
 /// Pause after an accept fails for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
-/// The route to one node.
+/// Where the proxy listens on behalf of one node, and where it forwards the connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
@@ -46,7 +46,7 @@ pub struct Route {
 pub struct Network {
     rules: watch::Sender<Rules>,
     orders: mpsc::UnboundedSender<Order>,
-    // A std lock, held only briefly.
+    // A blocking `std` mutex is enough, because it is held only briefly.
     routes: Mutex<BTreeMap<u64, Route>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -55,7 +55,7 @@ pub struct Network {
 enum Order {
     Open(Route, StdListener),
     Close(u64),
-    /// Replies once all writes in progress have finished.
+    /// Asks the network's thread to reply on this channel once its socket writes in progress have finished.
     Settle(std::sync::mpsc::Sender<()>),
     End,
 }
@@ -108,8 +108,8 @@ impl Network {
         self.order(Order::Close(node))
     }
 
-    /// Changes the rules. The new rules are in force when this call returns. The call waits only for the network's
-    /// writes in progress, which are non-blocking.
+    /// Changes the rules. The new rules are in force when this call returns. The call is quick: it waits only until the
+    /// proxy has finished the non-blocking socket writes that it had begun.
     pub fn change<R>(&self, change: impl FnOnce(&mut Rules) -> R) -> R {
         let mut result = None;
         self.rules.send_modify(|rules| result = Some(change(rules)));
@@ -168,7 +168,7 @@ async fn run(mut orders: mpsc::UnboundedReceiver<Order>, rules: watch::Receiver<
             Order::Settle(settled) => drop(settled),
             Order::End => return,
         }
-        // Reap the listeners that were closed.
+        // Remove the finished tasks of closed listeners from the set.
         while doors.try_join_next().is_some() {}
     }
 }
@@ -203,7 +203,7 @@ impl Door {
         }
     }
 
-    /// Returns both directions of a connection from `source`. No rules apply to a source that is not a node.
+    /// Returns a `Lane` for each direction of a connection from `source`. If that is not a node, no rules apply.
     fn lanes(&self, source: Option<u64>) -> (Lane<Rules>, Lane<Rules>) {
         let node = self.route.node;
         let lane = |flow: Box<dyn Fn(&Rules) -> Flow + Send + Sync>| Lane {

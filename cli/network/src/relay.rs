@@ -1,8 +1,8 @@
 //! Relays the bytes of one connection, with separate rules for each direction.
 //!
-//! Held bytes stay in order and are delivered on release, even if the sender has closed its connection. So a message
-//! can arrive long after its sender gave up on it. End of stream is treated like a byte, so a stalled direction does
-//! not close.
+//! The relay buffers the bytes of a stalled direction, and delivers them in order when the stall ends, even if the
+//! sender has closed its connection. So a message can arrive long after its sender gave up on it. The end of the stream
+//! is buffered too, so the receiver sees no close during a stall.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// sender blocks, as on a full socket.
 pub const HELD_BYTES_MAX: usize = 4 << 20;
 
-/// What happens to the bytes of one direction.
+/// What the relay does with the bytes that travel in one direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
     /// The bytes are passed on at once.
@@ -36,11 +36,11 @@ pub enum Flow {
 pub struct Lane<T> {
     /// The rules, which may change during the connection. Dropping the `watch` sender ends the connection.
     pub rules: watch::Receiver<T>,
-    /// Derives this direction's flow from the rules.
+    /// Decides from the current rules whether to pass, stall or delay the bytes in this direction.
     pub flow: Box<dyn Fn(&T) -> Flow + Send + Sync>,
     /// Whether the rules say to discard incoming bytes.
     pub deaf: fn(&T) -> bool,
-    /// Counts the bytes that are held. Several lanes may share this counter.
+    /// The number of bytes that were read but not yet forwarded. Several lanes may share this counter.
     pub held: Arc<AtomicUsize>,
     /// How long traffic may be stalled before the connection is closed. `None` means no limit.
     pub patience: Option<Duration>,
@@ -52,7 +52,7 @@ impl<T> std::fmt::Debug for Lane<T> {
     }
 }
 
-/// A lane has been stalled for too long, or its rules were dropped.
+/// The error that ends a connection: one direction stalled for too long, or the sender of its rules was dropped.
 #[derive(Debug)]
 pub struct Over;
 
@@ -96,7 +96,7 @@ struct Intake<T> {
     held: Arc<AtomicUsize>,
 }
 
-/// Reads until the end of the stream, or until the writing half has stopped.
+/// Reads from the socket into `chunks`, until the stream ends or the receiver of `chunks` has stopped.
 async fn take_in<T>(
     mut from: OwnedReadHalf,
     chunks: mpsc::UnboundedSender<Chunk>,
@@ -194,7 +194,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Waits until a connection requested now could be established.
+    /// Waits until the rules let a new connection through. They stall or delay it like a byte that is sent now.
     pub(crate) async fn wait_to_open(&mut self) -> Result<(), Over> {
         self.wait_to_pass(Instant::now()).await
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::relay::Flow;
 
-/// Maximum delay of a node. A slower node is effectively unreachable, so cut it off instead.
+/// The longest delay that can be set for a node. More would make the node unreachable; for that, cut its links.
 pub const DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The current cuts and delays. By default all traffic passes.
@@ -43,7 +43,7 @@ impl Rules {
     /// Delays everything that this node sends and receives. Zero removes the delay.
     ///
     /// # Errors
-    /// Returns the maximum delay if `by` exceeds it.
+    /// Fails if `by` exceeds `DELAY_MAX`. The error value is that limit.
     pub fn slow(&mut self, node: u64, by: Duration) -> Result<(), Duration> {
         if by > DELAY_MAX {
             return Err(DELAY_MAX);
@@ -55,7 +55,7 @@ impl Rules {
         Ok(())
     }
 
-    /// What happens to bytes from one node to another.
+    /// Returns whether bytes from node `from` to node `to` pass at once, stall or are delayed.
     #[must_use]
     pub fn flow(&self, from: u64, to: u64) -> Flow {
         if self.cuts.contains(&(from, to)) {
@@ -79,7 +79,7 @@ impl Rules {
         &self.cuts
     }
 
-    /// A node's delay.
+    /// Returns the delay added to this node's traffic, or zero if the node is not slowed.
     #[must_use]
     pub fn delay_of(&self, node: u64) -> Duration {
         Duration::from_millis(self.slow_ms.get(&node).copied().unwrap_or(0))

@@ -21,7 +21,7 @@ use crate::system::program;
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     let done = |()| Exit::Done;
     match command {
-        // A node creates its own runtime.
+        // These commands do not go through `wait`: a node creates its own async runtime.
         Command::Serve(args) => serve::run(args, output),
         Command::Join(args) => join::run(args),
         Command::Form(args) => form::run(args, output),
@@ -67,7 +67,7 @@ fn wait<T>(command: impl Future<Output = Outcome<T>>) -> Outcome<T> {
 }
 
 fn wait_on<T>(mut runtime: Builder, command: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    // Box the future, so that the runtime is not compiled again for each command.
+    // Box the future, so that the generic `block_on` is not compiled again for each command.
     let command: Pin<Box<dyn Future<Output = Outcome<T>>>> = Box::pin(command);
     program::runtime(&mut runtime)?.block_on(command)
 }

@@ -18,7 +18,7 @@ pub(crate) fn command() -> Command {
     let early: Vec<Arg> = state
         .get_arguments()
         .filter(|arg| arg.is_global_set())
-        // Environment variables and defaults are applied by the command that receives the option.
+        // Strip the environment variable and the default from the copy. The subcommand's own option applies them.
         .map(|arg| arg.clone().global(false).env(None::<&str>).default_value(None::<&str>))
         .map(|arg| arg.help_heading("Options of commands that talk to a cluster"))
         .collect();
@@ -35,7 +35,7 @@ pub(crate) fn parse(words: Vec<OsString>) -> Result<(Args, ArgMatches), clap::Er
 fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     let (words, mut command) = (in_order(words), command());
     if words.iter().any(|word| word == "--") {
-        // `lock release -- make` runs a command under the lock "release"; it does not release the lock "make".
+        // Make the subcommands unmatchable, so that `lock release -- make` runs `make` under a lock named "release".
         let unspeakable = |verb: Command| {
             let name = format!("\0{}", verb.get_name());
             verb.name(name).alias(None).hide(true)
@@ -45,7 +45,7 @@ fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     command.try_get_matches_from(words)
 }
 
-/// Returns the arguments with early options moved after the command.
+/// Moves options written before the command to after it: `--name x state` becomes `state --name x`.
 pub(crate) fn in_order(words: Vec<OsString>) -> Vec<OsString> {
     let (root, with_early) = (Args::command(), command());
     let mut words = words.into_iter();

@@ -1,4 +1,4 @@
-//! Reports clap's parse errors in Holdfast's three-part error format.
+//! Reports clap's parse errors in Holdfast's error format: what happened, why, and what to do next.
 
 use std::ffi::OsString;
 
@@ -56,14 +56,14 @@ fn usage(words: Vec<OsString>) -> String {
     }
     let usage = command.clone().render_usage().to_string();
     let usage = usage.split_whitespace().skip(1).collect::<Vec<_>>().join(" ");
-    // A command may have several forms.
+    // A command may have several usage lines. Join them with "or".
     let usage = usage.replace(" holdfast ", ", or holdfast ");
     format!("{usage}; all of it: {topic}")
 }
 
 #[cfg(test)]
 mod tests {
-    //! Tests that invalid command lines get a three-part error and exit code 2.
+    //! Tests that invalid command lines get an error in Holdfast's own format, and exit code 2.
     use super::*;
 
     fn said(line: &str) -> String {
@@ -94,7 +94,7 @@ mod tests {
         assert!(said.contains("-- <COMMAND>..., or holdfast lock <list|show|release>;"), "{said}");
     }
 
-    /// For a bad value, clap itself prints no usage.
+    /// The error for a bad value must show the usage line, although clap's own message has none.
     #[test]
     fn a_bad_value() {
         let kill = said("holdfast local kill nobody");

@@ -1,9 +1,9 @@
 //! Builds a client from the command line, and converts client errors to user-facing errors.
 //!
 //! Invariants:
-//! - These outcomes are always distinguished: no node reached (exit 3), nodes cannot commit (exit 4), refused (exit 5,
-//!   or the refusal's own code), and unknown (exit 7).
-//! - A write that timed out is never reported as failed.
+//! - Each of these outcomes has its own exit code: no node was reached (3), the nodes cannot commit (4), the request
+//!   was refused (5, unless the reason has a specific code), and the result is unknown (7).
+//! - A write that timed out is never reported as failed, because it may still have been applied.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use crate::output::{Code, Failure, Outcome, Output, Progress};
 
 /// Timeout for closing a session. A session that is not closed expires anyway.
 const CLOSE_WITHIN: Duration = Duration::from_millis(500);
-/// Idle timeout of a single command's session. The value is raised to at least twice the call timeout.
+/// How long a command's session may be idle before it expires. Twice the call timeout is used if that is longer.
 const SESSION_IDLE: Duration = Duration::from_secs(60);
 
-/// A client for one command.
+/// The client through which one `holdfast` command calls the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
     pub(crate) client: Client,
@@ -41,7 +41,6 @@ impl Connection {
         Ok(Self { output: Some(output), ..connection })
     }
 
-    /// Creates a client for these endpoints.
     pub(crate) fn to(endpoints: Vec<String>, namespace: &str, timeout: Duration) -> Self {
         let client = credential::client(ClientConfig {
             call_timeout: timeout,
@@ -52,7 +51,7 @@ impl Connection {
         Self { client, endpoints, output: None }
     }
 
-    /// Returns this connection, configured for reads. With `local`, one node answers reads even without a quorum.
+    /// Returns a clone to read with. With `local`, a node answers from its own state, even without a quorum.
     pub(crate) fn reading(&self, local: bool) -> Self {
         let connection = self.clone();
         match local {
@@ -81,7 +80,7 @@ impl Connection {
     pub(crate) fn endpoints_of(&self, members: &Members) -> Vec<String> {
         let recorded: Vec<String> =
             members.members.iter().map(|member| member.client_endpoint.clone()).collect();
-        // A restored node records its address only shortly after it starts. Until then, use the given endpoints.
+        // A node restored from a backup has no recorded address just after its start. Use the client's endpoints then.
         if recorded.contains(&String::new()) { self.endpoints.clone() } else { recorded }
     }
 
@@ -90,8 +89,8 @@ impl Connection {
         close(&self.client).await;
     }
 
-    /// Converts a client error to a user-facing error. Gives the nodes' status as the cause if the status explains more
-    /// than the error does.
+    /// Converts a client error to a user-facing error. If the cluster seems unavailable, asks the nodes for their
+    /// status, and reports that as the cause when it explains more than the error does.
     pub(crate) async fn explain(&self, error: &Error) -> Failure {
         let failure = failure(error);
         if !matches!(failure.code, Code::NoQuorum | Code::Unreachable | Code::OutcomeUnknown) {

@@ -1,4 +1,4 @@
-//! The credential of this command.
+//! Chooses the credential with which the running `holdfast` command authenticates to the cluster.
 //!
 //! A command talks to one cluster, but may use several clients. The credential is therefore chosen once, together with
 //! the endpoints. Every client created afterwards uses that credential.
@@ -34,8 +34,8 @@ pub(crate) fn choose(flag: Option<&Path>) -> Outcome<Option<&'static Credential>
     Ok(Some(CHOSEN.get_or_init(|| credential)))
 }
 
-/// Copies a credential from a stream into an in-memory file that lasts as long as this process. A file is needed
-/// because clients reread it for each connection, and a command under a lock reads it too.
+/// Copies a credential from a stream into an in-memory file that lasts as long as this process. Clients need a file
+/// because they reread it for each connection. A program that `holdfast lock` runs reads the file too.
 fn from_stream(from: &Path) -> Outcome<Credential> {
     let name =
         if input::is_dash(from) { "on stdin".to_owned() } else { from.display().to_string() };
@@ -60,7 +60,7 @@ pub(crate) fn chosen() -> Option<&'static Credential> {
     CHOSEN.get()
 }
 
-/// Returns `named` unless it is empty. Falls back to the credential's only namespace, then to `default`.
+/// Returns the namespace to use: `named` if not empty, else the one in the credential file, else `default`.
 pub(crate) fn namespace(named: &str) -> &str {
     match named {
         "" => chosen().and_then(|chosen| chosen.file().namespace.as_deref()).unwrap_or("default"),

@@ -1,7 +1,8 @@
 //! Finds the endpoints of the cluster.
 //!
-//! The sources, in order: `--endpoints`, the local cluster of `--name`, `HOLDFAST_ENDPOINTS`, the credential file, the
-//! local cluster of `HOLDFAST_NAME` (or the one named `default`, if it exists), and 127.0.0.1:7480.
+//! The first of these that is set wins: `--endpoints`, the local cluster named by `--name`, `HOLDFAST_ENDPOINTS`, the
+//! credential file, the local cluster named by `HOLDFAST_NAME` (or the one named `default`, if it exists), and
+//! 127.0.0.1:7480.
 
 use std::net::Ipv6Addr;
 
@@ -27,7 +28,7 @@ pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
     }
 }
 
-/// The explicitly given endpoints, if any.
+/// Returns the endpoints from `--endpoints`, `HOLDFAST_ENDPOINTS` or the credential file, if any of them applies.
 fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
     if args.name.is_some() && args.endpoints.is_empty() {
         return Ok(None);
@@ -58,7 +59,7 @@ pub(crate) fn local(args: &ClusterArgs) -> Outcome<Option<(Places, LocalCluster)
         })?;
         return required(&name).map(Some);
     }
-    // Without a home directory there is no local cluster either.
+    // Local clusters are recorded under the home directory. If that is unknown, no local cluster can exist.
     let Ok(places) = Places::of(&LocalName::default_name()) else { return Ok(None) };
     Ok(LocalCluster::load(&places)?.map(|cluster| (places, cluster)))
 }
@@ -75,7 +76,7 @@ pub(crate) fn split(lists: &[String]) -> Vec<String> {
     words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-/// Like [`split`], but refuses invalid endpoints. `origin` says where the lists come from.
+/// Like [`split`], but refuses invalid endpoints. The error names `origin` as the source of the lists.
 pub(crate) fn checked(lists: Vec<String>, origin: &str) -> Outcome<Vec<String>> {
     let endpoints = split(&lists);
     let wrong = match endpoints.iter().find(|endpoint| !is_endpoint(endpoint)) {

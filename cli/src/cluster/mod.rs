@@ -1,8 +1,8 @@
 //! How a command finds a cluster, calls it, and judges its health.
 //!
-//! `args` has the flags that these commands share. `endpoints`, `credential` and `local` find the cluster, and
-//! `connect` makes calls to it. `probe` asks single nodes, and `status` turns their answers into a verdict. `plugin`
-//! reads the records of Buildbot's masters.
+//! `args` defines the flags shared by all commands that call a cluster. `endpoints`, `credential` and `local` find the
+//! cluster, and `connect` makes calls to it. `probe` asks each node for its status, and `status` derives the cluster's
+//! health from the answers. `plugin` reads the status records that Buildbot masters store in the cluster.
 
 mod args;
 pub(crate) mod connect;

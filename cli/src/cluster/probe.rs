@@ -3,8 +3,8 @@
 //! A probe never waits for a quorum and has a time limit, so a probe works even when other calls fail. `status` uses
 //! probes, and so does every command that waits for a local cluster.
 //!
-//! A probe's timeouts adapt to latency. Each timeout is extended by three times the duration of the first answer, and
-//! by three times the longest round trip that the nodes report. Nearby nodes do not extend the timeouts.
+//! A probe's timeouts adapt to latency. Each timeout grows by three times the time that the first answer took, and by
+//! three times the longest round trip that the nodes report. On a low-latency network the timeouts do not grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -19,14 +19,14 @@ use crate::words::measured;
 
 pub(crate) use holdfast_client::{Member, NodeStatus, Role};
 
-/// How long a nearby node may take to answer.
+/// How long a node on a low-latency network may take to answer.
 pub(crate) const NODE_WITHIN: Duration = Duration::from_millis(700);
-/// How long a node at an unknown distance may take to answer. Allows six round trips of 300 ms for name lookup, a
-/// tunnel, TCP, TLS and the call.
+/// How long a node may take to answer while the latency to it is unknown. Allows six round trips of 300 ms for name
+/// lookup, a tunnel, TCP, TLS and the call.
 const FAR_WITHIN: Duration = Duration::from_secs(2);
 /// Upper limit on all timeouts, however slow the answers were.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The latency that is already included in the timeouts for nearby nodes.
+/// The latency that the base timeouts already allow for. Only higher latency extends them.
 const NEAR: Duration = Duration::from_millis(100);
 /// A first call takes three round trips: TCP, TLS, and the call.
 const ROUND_TRIPS: u32 = 3;
@@ -35,7 +35,7 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// Minimum interval between two requests to a node on this machine.
 const ASK_EAGERLY: Duration = Duration::from_millis(20);
 
-/// Asks nodes individually. A probe is cheap to clone, and reuses its connections.
+/// Asks each node directly for its status. A probe is cheap to clone, and reuses its connections.
 #[derive(Debug, Clone)]
 pub(crate) struct Probe {
     endpoints: Vec<String>,
@@ -54,12 +54,12 @@ struct Shared {
 /// The result from one endpoint: the node's status, or why it did not answer.
 pub(crate) type Seen = Result<NodeStatus, String>;
 
-/// The last answers, by endpoint.
+/// The most recent answer from each node, keyed by the node's endpoint.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Answers {
     /// What the nodes say about themselves.
     pub(crate) seen: BTreeMap<String, Seen>,
-    /// The nodes' verdicts on the cluster. The verdict is empty if a node cannot give one.
+    /// Each node's verdict on the cluster's health. The value is empty if that node cannot give a verdict.
     pub(crate) health: BTreeMap<String, ClusterHealth>,
 }
 
@@ -75,7 +75,6 @@ enum Reply {
 }
 
 impl Probe {
-    /// A probe of the nodes at these endpoints.
     pub(crate) fn new(endpoints: &[String]) -> Self {
         Self { endpoints: endpoints.to_vec(), ask_every: ASK_EVERY, shared: Arc::default() }
     }
@@ -85,7 +84,7 @@ impl Probe {
         Self { ask_every: ASK_EAGERLY, ..Self::new(endpoints) }
     }
 
-    /// Returns the first error, if any, in which a running node demanded a different credential.
+    /// Returns the first error with which a node rejected the caller's credential, if that has happened.
     pub(crate) fn refusal(&self) -> Option<&Error> {
         self.shared.refusal.get()
     }
@@ -117,8 +116,8 @@ impl Probe {
         self.until(within, |_, has_all| has_all).await
     }
 
-    /// Polls all nodes until `is_settled` returns true. `is_settled` receives the latest answers, and whether each node
-    /// has answered or failed at least once. A slow node does not delay the others.
+    /// Polls all nodes until `is_settled` returns true. Its arguments are the latest answers, and a flag that is true
+    /// once every node has answered or failed at least once. A slow node does not delay the others.
     pub(crate) async fn until(
         &self,
         within: Duration,
@@ -128,7 +127,7 @@ impl Probe {
         self.gather(false, within, is_settled).await.seen
     }
 
-    /// Like [`Probe::until`], but also asks each answering node for its verdict.
+    /// Like [`Probe::until`], but also asks each answering node for its verdict on the cluster's health.
     pub(crate) async fn verdicts(
         &self,
         within: Duration,
@@ -184,7 +183,7 @@ impl Probe {
         }
     }
 
-    /// Returns the question, the time at which it was asked, and the reply.
+    /// Waits until `at`, then sends `question` to the node. Returns the question, when it was sent, and the reply.
     async fn ask_at(
         self,
         at: Instant,
@@ -225,7 +224,7 @@ impl Probe {
     }
 }
 
-/// The total time to keep asking, given the answers so far.
+/// Returns the time limit for the whole poll: `within`, extended according to the latencies seen so far.
 fn wait(
     answers: &Answers,
     open: &BTreeSet<(Question, String)>,
@@ -233,7 +232,7 @@ fn wait(
     distance: Duration,
 ) -> Duration {
     let is_unmeasured = match answers.seen.values().any(Result::is_ok) {
-        // Until the first verdict arrives, the latency between nodes is unknown.
+        // Only health replies carry the latency between nodes, so it is unknown until the first one arrives.
         true => answers.health.is_empty() && open.iter().any(|(q, _)| *q == Question::Health),
         false => !open.is_empty(),
     };

@@ -1,9 +1,9 @@
 //! Fails fast if nothing listens at the cluster's endpoints.
 //!
-//! The client library retries for the whole call timeout, because an election or a node restart ends soon. But if
-//! nothing listens, usually no node is running, and the user should not wait 10 s to learn that. A graceful restart
-//! takes about 30 ms, and a starting node listens before it does anything slow. So the cluster counts as down if all
-//! endpoints refuse connections for [`REFUSED_MAX`].
+//! The client library retries for the whole call timeout, to ride out an election or a node restart. But if nothing
+//! listens, usually no node is running, and the user should not wait 10 s to learn that. A restart closes the port only
+//! briefly: a graceful one takes about 30 ms, and a starting node listens before it does anything slow. So the cluster
+//! counts as down if all endpoints refuse connections for [`REFUSED_MAX`].
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -18,14 +18,14 @@ use crate::output::{Code, Outcome};
 
 /// How long all endpoints may refuse connections before the cluster counts as down.
 const REFUSED_MAX: Duration = Duration::from_millis(500);
-/// Pause between two tries.
+/// Pause between two attempts to connect to the endpoints.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Returns as soon as any endpoint either accepts a connection or does not respond at all. Waiting for an unresponsive
-/// endpoint is left to the client call that follows.
+/// Fails if all endpoints keep refusing connections. Succeeds if any endpoint accepts one, or does not respond at all.
+/// Waiting for an unresponsive endpoint is left to the client call that follows.
 pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
     let begin = Instant::now();
-    // A machine that is off does not respond at all, and the kernel would retry for two minutes.
+    // Limit each attempt: a machine that is off never responds, and the kernel would retry for two minutes.
     while timeout(REFUSED_MAX, is_refused(endpoints)).await == Ok(true) {
         if begin.elapsed() < REFUSED_MAX {
             tokio::time::sleep(PAUSE).await;
@@ -50,13 +50,13 @@ async fn is_refused(endpoints: &[String]) -> bool {
 }
 
 fn is_refusal(error: &io::Error) -> bool {
-    // A failed name lookup has no dedicated error kind.
+    // A failed DNS lookup has no `ErrorKind` of its own. Recognise it by the missing OS error code.
     error.kind() == io::ErrorKind::ConnectionRefused || error.raw_os_error().is_none()
 }
 
 #[cfg(test)]
 mod tests {
-    //! Tests of which endpoints are waited for.
+    //! Tests that the check fails only if every endpoint refuses connections.
     use super::*;
 
     #[tokio::test]

@@ -58,12 +58,11 @@ enum Origin {
     Environment(String),
     /// The path of the file.
     File(String),
-    /// The key of the setting that supplies this setting's host.
+    /// This address takes its host from another setting, whose key is given here.
     Follows(&'static str),
     Default,
 }
 
-/// A setting with its value.
 #[derive(Debug, PartialEq, Eq)]
 struct Shown {
     key: &'static str,
@@ -112,7 +111,7 @@ fn show(
 }
 
 impl Shown {
-    /// A line of a configuration file.
+    /// Formats the setting as a line of a configuration file.
     fn text(&self, with_origin: bool) -> String {
         let line = match &self.value {
             Some(value) => format!("{} = {value}", self.key),

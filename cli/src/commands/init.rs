@@ -1,6 +1,6 @@
-//! `holdfast init`: asks nodes with a seed to create their cluster, and retries until the timeout.
+//! `holdfast init`: asks nodes that were started with a seed file to form their cluster. Retries until the timeout.
 //!
-//! The receiving node runs the protocol (decision 26), because the caller may be unable to reach the other nodes.
+//! The node that gets the request coordinates the others (decision 26), because the caller may be unable to reach them.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ pub(crate) async fn run(args: &InitArgs, output: Output) -> Outcome<Exit> {
     let text = if founded.is_empty() {
         format!("Cluster {cluster_id} exists already; nothing was changed.")
     } else {
-        // Allow time for joining, even if the last node started just before the timeout.
+        // Give the nodes time to join the new cluster, even if it was created just before `--timeout` ran out.
         let deadline = (began + args.timeout).max(Instant::now() + ATTEMPT_MAX);
         await_voters(&endpoints, &cluster_id, &founded, deadline).await?;
         let (nodes, took) = (counted(founded.len(), "node"), human(began.elapsed()));
@@ -60,7 +60,7 @@ pub(crate) async fn run(args: &InitArgs, output: Output) -> Outcome<Exit> {
     Ok(Exit::Done)
 }
 
-/// Asks every endpoint once.
+/// Sends the init request once to every endpoint, concurrently.
 async fn attempt(endpoints: &[String]) -> Outcome<InitResponse> {
     let mut asked = JoinSet::new();
     for endpoint in endpoints {
@@ -121,7 +121,7 @@ fn failure(errors: &[Error]) -> Failure {
     }
 }
 
-/// Waits until every listed node name belongs to a voter of the new cluster.
+/// Waits until the new cluster has a voter for each of `names`, which are client endpoints.
 async fn await_voters(
     endpoints: &[String],
     cluster_id: &str,

@@ -1,4 +1,4 @@
-//! `holdfast join`: runs a node that joins a secured cluster with a join line.
+//! `holdfast join`: runs a node that joins a secured cluster, using an invitation in text form (the "join line").
 
 use std::io::{self, BufReader, Read as _, Seek as _, Write as _};
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -48,7 +48,7 @@ pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
     let line = JoinLine::decode(&text).ok_or_else(mistyped)?;
     let (mut serve, mut file) =
         (args.serve.clone(), config_file::of(args.serve.config.as_deref())?);
-    // Ignore any configured seed, because the join line admits the node.
+    // Ignore any configured seed file, because the join line already authorises this node to join.
     (serve.seed, file.seed) = (None, None);
     serve.join.extend(line.endpoints.iter().cloned());
     serve.client_addr = serve.client_addr.or(file.client_addr).or_else(|| towards(&line.endpoints));
@@ -67,7 +67,7 @@ fn restart_without(argument: &str, line: &JoinLine) -> io::Result<std::convert::
     Err(std::process::Command::new(std::env::current_exe()?).args(words).stdin(input).exec())
 }
 
-/// Returns the client port on the local address that routes to the cluster.
+/// Returns a client address to listen on: the local IP that routes to `endpoints`, with the default port.
 fn towards(endpoints: &[String]) -> Option<SocketAddr> {
     let mut addresses =
         endpoints.iter().filter_map(|endpoint| endpoint.to_socket_addrs().ok()).flatten();

@@ -1,4 +1,5 @@
-//! `holdfast master`: shows which masters are alive and what they own, and expires a master.
+//! `holdfast master`: shows which masters are alive and what they own. `expire` marks one inactive and frees its
+//! claims.
 
 use clap::{Args, Subcommand};
 use holdfast_client::{ChangeSource, Master};
@@ -173,7 +174,7 @@ fn master_json(master: &Master, report: &MasterReport) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of the output for a master.
+    //! Tests of how a master's state and details are printed.
 
     use std::time::Duration;
 

@@ -12,7 +12,7 @@ use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::files::Input;
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output, Progress, Table, bytes_json};
 
-/// The largest body, in bytes.
+/// Maximum size of a stored object's content, in bytes.
 const BODY_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Debug, Args)]

@@ -58,7 +58,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
                 None => {
                     let report = plugin_report(&probe, &assessment, &args.namespace);
                     let (report, backup) = tokio::join!(report, last_backup(&probe, &assessment));
-                    // The time of the last backup never changes the verdict.
+                    // Ignore a failure to read the last backup's time, which has no effect on the health verdict.
                     (report, backup.unwrap_or_default())
                 }
             };
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     }
 }
 
-/// The weakest protection among the nodes that answer. Older releases do not report their protection.
+/// Returns the lowest security level among the nodes that answer. Nodes of older releases do not report a level.
 pub(super) async fn security(probe: &Probe, assessment: &Assessment) -> Security {
     let mut asked = tokio::task::JoinSet::new();
     for endpoint in &assessment.answering {
@@ -105,9 +105,9 @@ fn with_security(mut json: Value, security: Security) -> Value {
     json
 }
 
-/// What Buildbot's masters report; `None` if no node answers in time. Never affects the verdict or the exit code.
+/// Reads the Buildbot masters' reports; `None` on timeout. They never affect the cluster's health or the exit code.
 async fn plugin_report(probe: &Probe, assessment: &Assessment, namespace: &str) -> Option<Report> {
-    // Skip the unresponsive nodes, which would delay the verdict again.
+    // Ask only the nodes that have answered, so that we do not wait for the others a second time.
     let client = probe.client(&assessment.answering).with_namespace(namespace).with_local_reads();
     plugin::read::report(&client, probe.patience()).await
 }
@@ -116,7 +116,7 @@ fn plugin_lines(report: Option<&Report>) -> Vec<String> {
     report.map(|report| plugin::text::status_lines(report, plugin::text::now())).unwrap_or_default()
 }
 
-/// When the last backup was taken; `None` if there is none.
+/// Returns the time of the last backup, or `None` if the cluster has no record of a backup.
 pub(super) async fn last_backup(
     probe: &Probe,
     assessment: &Assessment,
@@ -164,7 +164,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
                     Some(failure) => failure.to_text(),
                     None => text(&assessment),
                 };
-                // `print_styled` does not escape, but `text` is already escaped.
+                // `print_styled` passes control characters through. That is safe, as `text` is already escaped.
                 print_styled(&format!("{}{text}", if redraws { CLEAR } else { "" }));
                 security_line(security).iter().for_each(|line| print_line(line));
                 plugin_lines(report.as_ref())
@@ -172,7 +172,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
                     .flat_map(|block| block.split('\n'))
                     .for_each(print_line);
             }
-            // A stream is always one object per line, in both JSON formats.
+            // `--watch` prints one JSON object per line, with `--output json` as well as `jsonl`.
             Format::Json | Format::Jsonl => {
                 let mut json = with_security(json(&assessment), security);
                 plugin::json::add_to_status(&mut json, report.as_ref());
@@ -185,7 +185,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
 
 #[cfg(test)]
 mod tests {
-    //! Tests of the extra output for a local network.
+    //! Tests of what `status` adds to its output when a local cluster has cut or delayed links.
 
     use super::*;
     use crate::cluster::status::testing::Scene;

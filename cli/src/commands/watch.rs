@@ -1,8 +1,8 @@
 //! `holdfast watch` and `holdfast state watch`: print one line for each change, until interrupted.
 //!
 //! Every change has a path: `state/CLASS/OBJECT/KEY`, `changesource/NAME`, `master/NAME`, `stm/KEY` or `object/ID`. A
-//! watch shows the changes whose paths start with a prefix. The cluster filters only by kind. This module matches the
-//! rest of the path, because events identify objects by id, not by name.
+//! watch shows the changes whose paths start with a prefix. The cluster filters only by the first segment. This module
+//! matches the rest of the path, because events identify objects by id, not by name.
 //!
 //! Locks, `lock/NAME`, are shown only if the prefix asks for them, because scripts that read all changes may not expect
 //! such lines.
@@ -64,7 +64,7 @@ pub(crate) async fn watch(
     follow(connection, options, spelt(prefix), |path| path.starts_with(prefix), output).await
 }
 
-/// Prints the changes that match the options and the path filter. `what` describes what is watched.
+/// Prints the changes that match the options and the path filter. `what` names the watched items in messages.
 pub(crate) async fn follow(
     connection: &Connection,
     options: WatchOptions,
@@ -123,7 +123,7 @@ fn print(
 ) {
     match output.format {
         Format::Text => print_line(&line(revision, path, &text())),
-        // A stream is always one object per line, in both JSON formats.
+        // A watch prints one JSON object per line, with `--output json` as well as `jsonl`.
         Format::Json | Format::Jsonl => print_json(&row(revision, path, json())),
     }
 }
@@ -138,7 +138,7 @@ fn row(revision: u64, path: &str, mut event: Value) -> Value {
     with_schema("holdfast.watch/v1", event)
 }
 
-/// Whether a path that starts with `prefix` can be of this kind.
+/// Returns whether `prefix` can match any path that starts with `kind`, such as `state/`.
 fn is_about(prefix: &str, kind: &str) -> bool {
     kind.starts_with(prefix) || prefix.starts_with(kind)
 }
@@ -147,7 +147,7 @@ fn spelt(prefix: &str) -> &str {
     if prefix.is_empty() { "everything" } else { prefix }
 }
 
-/// Returns filters for only the kinds that the prefix can match.
+/// Returns the server-side watch filters: one for each kind of change whose paths `prefix` can match.
 fn filters(prefix: &str) -> Vec<WatchFilter> {
     let state = WatchFilter::State { object: None, name_prefix: String::new() };
     let kinds = [

@@ -5,7 +5,7 @@
 //!   file's owner can read it.
 //! - Only regular files are ever replaced or removed. Symlinks are followed. A pipe, a character device, or a
 //!   descriptor such as `/dev/stdout` is a stream, and is written in place.
-//! - A stream that ends early is an error, even if its reader has exited.
+//! - Failing to write the whole content to a stream is an error, even if the only cause is that the reader has exited.
 //! - Secrets are not written to a terminal.
 //! - Another user's symlink or pipe in a shared directory such as `/tmp` is refused.
 
@@ -23,7 +23,7 @@ use crate::output::{Audience, Code, Failure, Outcome, Output};
 
 /// Maximum length of a symlink chain, as in Linux.
 const LINKS_MAX: usize = 40;
-/// The mode of `/tmp`: sticky, and writable for all.
+/// The permission bits that mark a shared directory such as `/tmp`: sticky and world-writable.
 const SHARED: u32 = 0o1002;
 
 /// Where a command's output goes.
@@ -49,7 +49,7 @@ impl Destination {
         Ok(Destination { path: path.to_owned(), to })
     }
 
-    /// Like [`Destination::open`], for secret content.
+    /// Like [`Destination::open`], but refuses streams that are unsuitable for secrets, such as a terminal.
     pub(crate) fn for_secret(path: &Path, output: Output) -> Outcome<Destination> {
         let destination = Destination::open(path)?;
         let (Some(stream), name) = (destination.stream(), name(path)) else {
@@ -78,7 +78,6 @@ impl Destination {
         Ok(Destination { path: path.to_owned(), to: To::File(path.to_owned()) })
     }
 
-    /// The path as the user wrote it.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -118,7 +117,7 @@ impl Destination {
         draft.finish()
     }
 
-    /// Appends in place. Writes `header` first if the destination is empty.
+    /// Appends directly to the destination, without a temporary file. Writes `header` first if it is empty.
     pub(crate) fn append(&self, header: &str, content: &str) -> Outcome<()> {
         let append = || {
             let mut file = match &self.to {
@@ -138,7 +137,7 @@ impl Destination {
         )
     }
 
-    /// Renames a synced file into place, or copies it to the stream.
+    /// Renames the file `prepared` to the destination, or copies it if that is a stream. The caller has synced it.
     pub(crate) fn deliver(&self, prepared: &Path) -> Outcome<()> {
         let deliver = || match &self.to {
             To::File(file) => {
@@ -178,7 +177,7 @@ impl Destination {
     }
 }
 
-/// Content being written. Dropping the draft leaves a regular file unchanged.
+/// An unfinished write to a destination. If it is dropped unfinished, a regular file keeps its old content.
 pub(crate) struct Draft<'a> {
     // Declared first, so that the file is closed before its directory is removed.
     file: File,
@@ -237,8 +236,8 @@ impl To {
     }
 }
 
-/// Resolves all symlinks. Returns `None` if the path leads through a file descriptor. An open file must not be
-/// replaced, because the process that has it open would keep writing to the old file.
+/// Resolves all symlinks. Returns `None` if the path refers to an open file descriptor, as `/dev/stdout` does. Such a
+/// file must not be replaced, because the process that has it open would keep writing to the old file.
 fn behind_links(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..=LINKS_MAX {
@@ -266,7 +265,7 @@ fn dir_of(file: &Path) -> &Path {
     file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Syncs a regular file, which is when some file systems first report a full disk. Skips pipes and devices.
+/// Syncs a regular file; skips pipes and devices. Some file systems report a full disk only at the sync.
 fn sync(file: &File) -> io::Result<()> {
     if file.metadata()?.is_file() { file.sync_all() } else { Ok(()) }
 }
@@ -277,7 +276,7 @@ fn failed(path: &Path, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of command-line rule 10, with pipes and links in a temporary directory.
+    //! Tests of writing to a user-named file (command-line rule 10), with pipes and symlinks in a temporary directory.
 
     use std::os::fd::AsRawFd as _;
     use std::os::unix::fs::symlink;
@@ -321,7 +320,8 @@ mod tests {
         destination.write(b"a").unwrap();
         assert_eq!(io::Read::read(&mut reader, &mut [0; 9])?, 1);
         drop(reader);
-        // Write more than a pipe holds, because another test's child may briefly hold the reader open.
+        // A child forked by another test may briefly hold the read end open. Overfill the pipe so the write still
+        // fails.
         let failure = destination.write(&vec![0; 2 << 20]).unwrap_err();
         assert!(failure.help.unwrap().contains("incomplete"));
         assert!(pipe.metadata()?.file_type().is_fifo());

@@ -14,7 +14,7 @@ use crate::system::environment;
 /// The file that marks a node's data directory.
 const IDENTITY: &str = "IDENTITY";
 
-/// A data directory as an absolute path.
+/// Returns the absolute path of a data directory, with a leading `~` expanded.
 pub(crate) fn data_dir(dir: &Path) -> Outcome<PathBuf> {
     refuse_dash(dir)?;
     data_dir_of(dir, environment::absolute_path("HOME"))

@@ -23,7 +23,7 @@ use crate::output::Audience;
 /// The schema name in the first line.
 pub(crate) const SCHEMA: &str = "holdfast.export/v1";
 
-/// Where the rows of a file are from.
+/// The first line of an export file, which says from which cluster, namespace and revision the rows were read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Head {
@@ -31,7 +31,7 @@ pub(crate) struct Head {
     pub(crate) schema: String,
     pub(crate) cluster_id: String,
     pub(crate) namespace: String,
-    /// The revision of the rows.
+    /// The cluster revision at which the rows were read.
     pub(crate) revision: Number<u64>,
 }
 
@@ -46,7 +46,6 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// The total number of rows.
     pub(crate) fn total(&self) -> u64 {
         self.masters.0 + self.changesources.0 + self.objects.0 + self.state.0
     }
@@ -74,7 +73,7 @@ impl fmt::Display for Counts {
     }
 }
 
-/// Any line after the first.
+/// A line of an export file after the header: either a row, or the final line with the counts and the checksum.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 enum Line {
@@ -104,7 +103,7 @@ impl<'de, T: FromStr> Deserialize<'de> for Number<T> {
     }
 }
 
-/// A value, encoded as text or as an object that holds base64.
+/// A stored value in JSON: a string if the bytes are text, or else a JSON object with the bytes in base64.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Bytes {
@@ -146,7 +145,7 @@ impl Line {
     }
 }
 
-/// Writes a file.
+/// Writes an export file row by row, keeping the counts and the checksum for its last line.
 pub(crate) struct Writer<W> {
     out: W,
     audience: Audience,
@@ -155,7 +154,7 @@ pub(crate) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins a file.
+    /// Starts an export file by writing `head` as its first line.
     pub(crate) fn begin(out: W, audience: Audience, head: &Head) -> io::Result<Writer<W>> {
         let mut writer =
             Writer { out, audience, crc: crc32fast::Hasher::new(), counts: Counts::default() };
@@ -163,7 +162,6 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// Adds a row.
     pub(crate) fn row(&mut self, row: Row) -> io::Result<()> {
         self.counts.count(&row);
         self.line(&Line::of(row))
@@ -185,7 +183,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Reads a file row by row. The file is verified once the last row has been read.
+/// Reads an export file row by row. Its counts and checksum are verified only after the last row has been read.
 #[derive(Debug)]
 pub(crate) struct Reader<R> {
     lines: Lines<R>,
@@ -195,7 +193,7 @@ pub(crate) struct Reader<R> {
 }
 
 impl<R: BufRead> Reader<R> {
-    /// Reads the first line.
+    /// Creates a reader, and parses the header in the file's first line.
     pub(crate) fn begin(input: R) -> Result<Reader<R>, Bad> {
         let mut lines = Lines::new(input);
         let line = lines.next()?.ok_or_else(|| lines.bad("the file is empty"))?;
@@ -213,7 +211,6 @@ impl<R: BufRead> Reader<R> {
         Ok(reader)
     }
 
-    /// Where the rows are from.
     pub(crate) fn head(&self) -> &Head {
         &self.head
     }
@@ -274,7 +271,7 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Adds a line to the checksum as originally written, even if an editor changed the line ending.
+    /// Adds a line to the checksum with an LF ending, as the export wrote it, even if an editor changed the ending.
     fn add_to_crc(&mut self, line: &TextLine) {
         self.crc.update(line.text.as_bytes());
         self.crc.update(b"\n");
@@ -356,7 +353,7 @@ mod tests {
     #[test]
     fn a_file_cut_anywhere_is_refused_at_its_last_line() {
         let file = file();
-        // The final newline is optional.
+        // Truncate at every length, except the one that removes only the final newline, which is optional.
         for len in 0..file.len() - 1 {
             let lines = file[..len].iter().filter(|byte| **byte == b'\n').count() as u64;
             let bad = read(&file[..len]).unwrap_err();

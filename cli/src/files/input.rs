@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A pipe works wherever a file does.
 //! - Input over the size limit is refused without being read to the end. Input is never truncated.
-//! - Standard input has only one reader.
+//! - A command can use standard input for only one of its inputs.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write as _};
@@ -29,11 +29,10 @@ pub(crate) fn is_read_once(path: &Path) -> bool {
     is_dash(path) || path.metadata().is_ok_and(|found| found.file_type().is_fifo())
 }
 
-/// An open input.
 #[derive(Debug)]
 pub(crate) struct Input {
     pub(crate) file: File,
-    /// The name for messages.
+    /// How error messages refer to this input: its path, or "stdin".
     pub(crate) name: String,
 }
 
@@ -111,8 +110,8 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
     }
 }
 
-/// An input that can be rewound. A pipe is copied to a temporary file incrementally, as it is read. A bad line is
-/// therefore refused before the rest of the input has arrived.
+/// An input that can be rewound. A pipe is copied to a temporary file as it is read, not in advance. The caller can
+/// therefore reject a bad line before the rest of the input has arrived.
 #[derive(Debug)]
 pub(crate) struct Replay {
     known: File,

@@ -22,7 +22,6 @@ pub(crate) struct Bad {
     pub(crate) what: String,
 }
 
-/// Reads a file, line by line.
 #[derive(Debug)]
 pub(crate) struct Lines<R> {
     input: R,
@@ -44,7 +43,6 @@ pub(crate) struct Line {
 }
 
 impl<R: BufRead> Lines<R> {
-    /// Begins at the first line.
     pub(crate) fn new(input: R) -> Lines<R> {
         Lines { input, line: 0, is_behind_cr: false }
     }
@@ -70,7 +68,7 @@ impl<R: BufRead> Lines<R> {
         Bad { line: self.line, what: what.into() }
     }
 
-    /// Reads a line including its terminator. Never waits for the byte after the terminator.
+    /// Reads a line including its CR or LF. After a CR it does not wait for a possible LF, as that could block.
     fn read_line(&mut self) -> Result<Vec<u8>, Bad> {
         let mut bytes = Vec::new();
         while !bytes.last().is_some_and(is_end) {
@@ -102,7 +100,7 @@ impl Line {
     pub(crate) fn bad(&self, error: &serde_json::Error) -> Bad {
         let what = match self.is_ended || !error.is_eof() {
             true => {
-                // The parser was given only one line, so it always reports line 1.
+                // Drop serde's line number: it parsed this line alone, so it always says line 1.
                 error.to_string().replace(" at line 1 column ", ", at character ")
             }
             false => "it ends in the middle: the file was cut short".to_owned(),
@@ -113,7 +111,7 @@ impl Line {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of what is tolerated and what is reported.
+    //! Tests of which formatting quirks the line reader accepts, and which it reports as errors.
     use super::*;
 
     fn all(bytes: &[u8]) -> Result<Vec<(u64, String)>, Bad> {

@@ -1,6 +1,6 @@
 //! Files and directories that the user names, and the formats of exports and imports.
 //!
-//! Only `input` and `destination` open a file that the user names, so `-`, pipes and links work in every command.
+//! All commands open user-named files through `input` and `destination`, so all support `-`, pipes and symlinks.
 
 pub(crate) mod destination;
 pub(crate) mod dirs;

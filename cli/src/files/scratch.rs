@@ -1,7 +1,7 @@
-//! A private directory for unfinished work. The directory is cleaned up even if its process is killed.
+//! A private temporary directory for files in progress. If its process is killed, a later command removes it.
 //!
-//! The owning process locks a file in the directory. Creating a scratch directory removes all unlocked scratch
-//! directories in the same place.
+//! The owning process locks a file in the directory, so an unlocked directory is abandoned. Creating a scratch
+//! directory removes all abandoned ones under the same parent.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -16,7 +16,7 @@ const PREFIX: &str = ".holdfast-scratch-";
 const OWNER: &str = "owner";
 
 pub(crate) struct Scratch {
-    // This file is closed first, because NFS cannot remove a directory that has an open file.
+    // Declared before `dir` so that it is closed first: NFS cannot remove a directory that has an open file.
     _owner: File,
     dir: TempDir,
 }
@@ -37,7 +37,7 @@ impl Scratch {
             if entry.file_name().to_string_lossy().starts_with(PREFIX)
                 && owner().is_ok_and(|owner| owner.try_lock().is_ok())
             {
-                // Another process may be removing this directory too.
+                // Ignore errors, because another process may be removing this directory too.
                 let _ = fs::remove_dir_all(entry.path());
             }
         }

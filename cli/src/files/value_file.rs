@@ -16,12 +16,12 @@ use serde_json::value::RawValue;
 use super::lines::{Bad, Lines};
 use crate::words::ObjectName;
 
-/// A value, and where it belongs.
+/// One line of a value file: a value, with the object and key under which to store it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Value {
     /// The value's line number.
     pub(crate) line: u64,
-    /// The object, in command-line syntax.
+    /// The object's name, which the file gives as `name` or `class/name`.
     pub(crate) object: ObjectName,
     /// The key in that object.
     pub(crate) key: String,
@@ -48,7 +48,7 @@ pub(crate) fn is_one(file: impl BufRead) -> bool {
     let Ok(Some(first)) = Lines::new(file).next() else { return false };
     match serde_json::from_str::<Begin>(&first.text) {
         Ok(begin) => begin.object.is_some() && begin.kind.is_none(),
-        // The line may be a value entry that contains a typo.
+        // Invalid JSON may be a value line with a typo, so look for the field names of such a line.
         Err(_) => first.text.contains("\"object\"") && first.text.contains("\"key\""),
     }
 }

@@ -10,7 +10,7 @@
 /// The exit status of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// Done, or the answer is yes.
+    /// The command succeeded. If it asked a question, the answer is yes.
     Done,
     /// The answer is no: something is absent, a comparison failed, or the caller is not the owner.
     No,
@@ -20,7 +20,7 @@ pub(crate) enum Exit {
     Unreachable,
     /// Nodes answer, but the cluster cannot write.
     CannotWrite,
-    /// The cluster refused the call, for example because of a stale fence, a limit or an indispensable member.
+    /// The cluster refused the call: for example, a fence is stale, a limit is exceeded, or a member cannot be spared.
     Refused,
     /// The cluster is not healthy, but writes work.
     Degraded,
@@ -36,12 +36,12 @@ pub(crate) enum Exit {
     Interrupted,
     /// Ended by SIGTERM.
     Terminated,
-    /// The exit code of a command that was run for the caller.
+    /// The exit code of the user's program that `holdfast` ran, for example under a lock.
     OfCommand(u8),
 }
 
 impl Exit {
-    /// The number that the shell sees.
+    /// Returns the numeric exit code of the process.
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Done => 0,
@@ -185,7 +185,6 @@ codes! {
 }
 
 impl Code {
-    /// Returns the code with this name, if any.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|code| code.name() == name)
     }
@@ -229,7 +228,7 @@ mod tests {
         assert_eq!(Code::from_name("no-such-code"), None);
     }
 
-    /// Searches the node's source files for error codes, because no type lists them.
+    /// Every error code of the node must also be a `Code`. No type lists them, so this searches the node's sources.
     #[test]
     fn every_code_of_the_node_is_ours_too() {
         let node = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/src");

@@ -1,4 +1,4 @@
-//! The command's error messages.
+//! Defines `Failure`, the error that `holdfast` shows to the user, and formats it as text or JSON.
 //!
 //! Every error has up to three parts, and a code that `holdfast help CODE` explains offline:
 //!
@@ -11,7 +11,7 @@
 //! Invariants:
 //! - Errors go to stderr, as text or (with `-o json`) as one object of the schema `holdfast.error/v1`.
 //! - The error code alone determines the exit code.
-//! - In text, control characters and newlines are escaped, so the parts may contain any name.
+//! - Text output escapes control characters and newlines, so a message can safely include untrusted names.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -26,7 +26,7 @@ use super::escape::one_line;
 /// A user-facing error, printed as text or JSON.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// The runbook section, which also determines the exit code.
+    /// The error code, which names a section of the runbook and determines the exit code.
     pub(crate) code: Code,
     /// What failed. The text names the affected item and gives its value.
     pub(crate) what: String,
@@ -36,11 +36,11 @@ pub(crate) struct Failure {
     pub(crate) help: Option<String>,
     /// Further lines of the cause and of the help.
     pub(crate) more: Box<More>,
-    /// Extra members of the JSON object, for scripts.
+    /// Extra key-value pairs that appear only in the error's JSON form, for scripts.
     pub(crate) fields: Vec<(&'static str, String)>,
 }
 
-/// See [`Failure::and_cause`] and [`Failure::and_help`].
+/// The extra lines of cause and help that [`Failure::and_cause`] and [`Failure::and_help`] add.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct More {
     cause: Vec<String>,
@@ -87,13 +87,13 @@ impl Failure {
         self
     }
 
-    /// Adds a member to the JSON object.
+    /// Adds a key and its value to the error's JSON form.
     pub(crate) fn field(mut self, name: &'static str, value: impl fmt::Display) -> Self {
         self.fields.push((name, value.to_string()));
         self
     }
 
-    /// An error about a file or directory of this machine.
+    /// Builds the error for a failed operation on a local file or directory. `verb` names it, as in "create".
     pub(crate) fn file(verb: &str, path: &Path, error: &io::Error) -> Self {
         use io::ErrorKind::{BrokenPipe, QuotaExceeded, StorageFull};
         let help = if error.kind() == BrokenPipe {
@@ -113,12 +113,12 @@ impl Failure {
         Self::new(Code::Bug, what).help("please report this with the command and what it printed")
     }
 
-    /// Formats the three parts as text with colour codes, which the printer strips if needed.
+    /// Formats the message, cause and help as text with colour codes. Printing strips the colours if needed.
     pub(crate) fn to_text(&self) -> String {
         let red = anstyle::AnsiColor::Red.on_default().bold();
         let mut text = format!("{red}error[{}]{red:#}: {}", self.code.name(), one_line(&self.what));
         for (label, lines) in self.parts() {
-            // Align the further lines of a part below its first line.
+            // Label only the first line of the cause or help, and indent the other lines to match.
             for (nth, line) in lines.into_iter().enumerate() {
                 let label = if nth == 0 { format!("{label}:") } else { String::new() };
                 text += &format!("\n{label:>8} {}", one_line(line));
@@ -146,7 +146,7 @@ impl Failure {
     /// Parses the last error that a Holdfast process printed as text, for example into a node's log. Returns `None` if
     /// there is no error with a known code.
     pub(crate) fn parse_last(text: &str) -> Option<Self> {
-        // A log may contain colour codes if they were forced on.
+        // Strip colour codes, which even a log file contains if the user forced coloured output.
         let text = anstream::adapter::strip_str(text).to_string();
         let lines: Vec<&str> = text.lines().collect();
         let start = lines.iter().rposition(|line| line.starts_with("error["))?;

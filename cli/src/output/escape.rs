@@ -16,7 +16,7 @@ pub(crate) fn one_line(text: &str) -> String {
     line
 }
 
-/// Returns the same JSON value, escaping the control characters that JSON allows inside strings.
+/// Escapes the control characters that JSON allows unescaped inside strings. The text still parses to the same value.
 pub(crate) fn json(text: &str) -> String {
     let mut json = String::with_capacity(text.len());
     for c in text.chars() {
@@ -49,8 +49,8 @@ impl Audience {
         }
     }
 
-    /// Prepares stored bytes for output. On a terminal, newlines and tabs are kept, and a non-UTF-8 byte is shown like
-    /// `\xff`.
+    /// Escapes stored bytes for a terminal, except for newlines and tabs. A non-UTF-8 byte is shown like `\xff`. A
+    /// program gets the bytes unchanged.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         if self == Audience::Program {
             return bytes.into();

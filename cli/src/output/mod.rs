@@ -1,13 +1,13 @@
 //! Prints answers and errors: text for people, JSON for scripts.
 //!
 //! Invariants:
-//! - Stdout carries only the answer. A reader that has exited (`| head`) is not an error.
+//! - Stdout carries only the command's result. A closed pipe, as with `| head`, is not an error.
 //! - A JSON answer is one object with a `schema`. With `-o jsonl` it is one line, and a list has one line per item.
 //! - 64-bit numbers are strings, because JavaScript and jq round them. Counts and milliseconds are numbers.
 //! - Bytes that are not text are `{"base64": …}`.
 //!
-//! Commands pass names unchanged. Each text is printed as one line, with control characters and newlines escaped
-//! ([`escape`]). To print several lines, pass several texts.
+//! Callers need not escape names. This module prints each string as one line, with control characters and newlines
+//! escaped ([`escape`]). To print several lines, pass several strings.
 
 pub(crate) mod codes;
 mod errors;
@@ -47,7 +47,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Finds the format in unparsed arguments, for errors that occur before or during parsing.
+    /// Looks for `--output` in the raw arguments, so that errors before or during parsing use the requested format.
     pub(crate) fn guess(words: &[OsString]) -> Self {
         let mut format = Self::Text;
         // An argument that is not UTF-8 cannot name a format.
@@ -90,7 +90,7 @@ impl Output {
         print(&self.render(Audience::of(&io::stdout()), lines, json));
     }
 
-    /// Like [`Output::answer_lines`], for a command whose stdout carries a file.
+    /// Like [`Output::answer_lines`], but prints to stderr. Use it when the command writes a file's content to stdout.
     pub(crate) fn answer_on_stderr(
         self,
         lines: impl IntoIterator<Item = impl AsRef<str>>,
@@ -100,7 +100,7 @@ impl Output {
         let _gone = writeln!(io::stderr(), "{text}");
     }
 
-    /// Prints an answer that programs read as text. A pipe gets it unescaped.
+    /// Prints a result that scripts may read in text format. It is escaped only if stdout is a terminal.
     pub(crate) fn answer_verbatim(self, text: impl AsRef<[u8]>, json: impl FnOnce() -> Value) {
         match self.format {
             Format::Text => self.bytes(&[text.as_ref(), b"\n"].concat()),
@@ -108,8 +108,8 @@ impl Output {
         }
     }
 
-    /// Prints a list as a table, or as one JSON object with the rows under `member`. With `-o jsonl`, each row is one
-    /// line and has the schema.
+    /// Prints a list as a table, or as one JSON object with the rows under the key `member`. With `-o jsonl`, prints
+    /// each row on its own line, with a `schema` field added.
     pub(crate) fn list(self, schema: &str, member: &str, table: &Table, rows: Vec<Value>) {
         match self.format {
             Format::Text => print(&table.text()),
@@ -118,7 +118,7 @@ impl Output {
         }
     }
 
-    /// Prints stored bytes. A pipe gets them unchanged.
+    /// Prints stored bytes to stdout: escaped on a terminal, and unchanged otherwise.
     pub(crate) fn bytes(self, bytes: &[u8]) {
         write(&Audience::of(&io::stdout()).bytes(bytes));
     }
@@ -135,9 +135,9 @@ impl Output {
         }
     }
 
-    /// Prints an error on stderr, in the format of the answer.
+    /// Prints an error on stderr, as text or JSON according to `--output`.
     pub(crate) fn failure(self, failure: &Failure) {
-        // Errors quote arguments, and a user may have typed a secret in the wrong place.
+        // Redact secrets: errors quote command-line arguments, and the user may have pasted a secret into one.
         let hide = holdfast_proto::secrets::redacted;
         if self.format == Format::Text {
             return self.note_styled(&hide(&failure.to_text()));
@@ -172,7 +172,7 @@ pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
     }
 }
 
-/// Bytes as text if they are UTF-8, otherwise a description.
+/// Returns the bytes as text if they are UTF-8, or else a placeholder such as `<3 bytes that are not text>`.
 pub(crate) fn bytes_text(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
@@ -185,7 +185,6 @@ pub(crate) fn bytes_line(bytes: &[u8]) -> String {
     one_line(&bytes_text(bytes).replace(['\n', '\r', '\t'], " "))
 }
 
-/// Adds the schema to a JSON object.
 pub(crate) fn with_schema(schema: &str, mut object: Value) -> Value {
     object["schema"] = json!(schema);
     object
@@ -200,17 +199,17 @@ pub(crate) fn is_node() -> bool {
     IS_NODE.load(Ordering::Relaxed)
 }
 
-/// Prints a line of an answer.
+/// Prints one line to stdout, with control characters escaped.
 pub(crate) fn print_line(line: &str) {
     print(&one_line(line));
 }
 
-/// Prints an object of a stream, on one line.
+/// Prints a JSON value on one line of stdout, for commands that keep printing, such as `watch`.
 pub(crate) fn print_json(value: &Value) {
     print(&Audience::of(&io::stdout()).json(value.to_string()));
 }
 
-/// Prints trusted text without escaping it. Only a terminal gets its colours.
+/// Prints trusted text without escaping it. Colour codes are stripped unless stdout is a terminal.
 pub(crate) fn print_styled(text: &str) {
     let mut stdout = anstream::stdout();
     leave_if_unwritten(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
@@ -225,7 +224,7 @@ fn write(bytes: &[u8]) {
     leave_if_unwritten(stdout.write_all(bytes).and_then(|()| stdout.flush()));
 }
 
-/// Exits if the answer could not be written, unless this process is a node. A closed pipe (`| head`) prints no error.
+/// Exits if writing to stdout failed, silently for a closed pipe (`| head`). A node logs a warning and keeps running.
 fn leave_if_unwritten(written: io::Result<()>) {
     let Err(error) = written else { return };
     if is_node() {

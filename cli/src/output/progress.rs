@@ -17,7 +17,7 @@ use crate::words::human;
 const SPINNER_AFTER: Duration = Duration::from_millis(500);
 const LINE_AFTER: Duration = Duration::from_secs(2);
 const LINE_EVERY: Duration = Duration::from_secs(10);
-/// The template for a transfer of known size.
+/// The `indicatif` template of the progress bar, which is shown for a transfer of known size.
 const BAR: &str = "{msg} [{bar:30}] {binary_bytes} of {binary_total_bytes} ({eta} left)";
 
 /// A progress indicator, shown until it is dropped.
@@ -42,8 +42,8 @@ impl Progress {
         Self::show(output, move || what.clone(), |bar, what| bar.set_message(what()))
     }
 
-    /// Starts an indicator for a transfer, such as "loading". `how_far` reports the bytes done and the total, once they
-    /// are known. Needs the async runtime.
+    /// Starts an indicator for a transfer, with a label such as "loading". `how_far` returns the bytes transferred and
+    /// the total bytes, once they are known. Must be called inside the async runtime.
     pub(crate) fn bytes(
         output: Output,
         doing: &'static str,

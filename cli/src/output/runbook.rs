@@ -1,11 +1,12 @@
-//! The runbook, embedded in the binary so that `holdfast help CODE` works when nothing else does.
+//! The runbook, which explains each error code. It is embedded in the binary so that `holdfast help CODE` works
+//! offline.
 
 use super::codes::Code;
 
-/// The runbook text. The included file links to `docs/runbook.md`, whose sections are named after the error codes.
+/// The runbook text. `runbook.txt` is a symlink to `docs/runbook.md`, which has one section for each error code.
 const RUNBOOK: &str = include_str!("runbook.txt");
 
-/// Returns a code's section, including its heading. A test ensures that the result is never `None`.
+/// Returns the runbook's section on `code`, including its heading. A test ensures that the result is never `None`.
 pub(crate) fn section(code: Code) -> Option<&'static str> {
     find(RUNBOOK, code.name())
 }

@@ -5,7 +5,7 @@ use holdfast_proto::secrets::JoinLine;
 
 pub(crate) use holdfast_proto::text::{path, word};
 
-/// An option with its value: `--as b`, or `--as=-b`.
+/// Formats an option with its quoted value: `--as b`, or `--as=-b` if the value starts with a dash.
 pub(crate) fn option(name: &str, value: &str) -> String {
     let between = if value.starts_with('-') { '=' } else { ' ' };
     format!("{name}{between}{}", word(value))
@@ -13,7 +13,7 @@ pub(crate) fn option(name: &str, value: &str) -> String {
 
 /// Builds a `holdfast` command line. The operands are quoted here, but the options must already be quoted.
 ///
-/// Do not use this function for `holdfast lock`, where `--` begins a command.
+/// Do not use this for `holdfast lock`: it may put `--` before the operands, which `lock` would then run as a program.
 pub(crate) fn command(verb: &str, operands: &[&str], options: &[&str]) -> String {
     let words: Vec<String> = operands.iter().map(|operand| word(operand)).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -31,7 +31,7 @@ pub(crate) fn join(line: &JoinLine) -> String {
 
 #[cfg(test)]
 mod tests {
-    //! Tests that real shells parse the words back correctly.
+    //! Tests that real shells turn each quoted word back into the original text.
 
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt as _;
@@ -55,7 +55,7 @@ mod tests {
             assert_eq!(read_by(shell, &words), expected.as_bytes(), "{words}");
             assert_eq!(one_line(&words), words);
         }
-        // This shell may not know `$'…'`.
+        // Plain `sh` may not support `$'…'` quoting, so check only that the text stays one argument.
         let read = read_by("sh", &word(hidden[1]));
         assert!(read.ends_with(b">") && !read[1..].contains(&b'<'), "{read:?}");
         assert_eq!(read_by("bash", &word("a\0b")), b"<a\\0b>");

@@ -25,7 +25,7 @@ impl Table {
 
     /// The table as text, without trailing blanks.
     pub(crate) fn text(&self) -> String {
-        // The library pads both sides of every cell, even the first cell of a row.
+        // `comfy_table` pads both sides of every cell. Strip that padding from both ends of each line.
         let line = |line: String| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned();
         self.0.lines().map(line).collect::<Vec<_>>().join("\n")
     }

@@ -3,8 +3,8 @@
 //! A node must be reachable by other nodes wherever it is reachable by clients. So by default the peer port uses the
 //! client port's host, and the advertised peer address uses the advertised client host.
 //!
-//! Nodes that use a seed all have the same settings. So each such node derives its addresses from its own host name and
-//! the list of names to join.
+//! Nodes that start from a seed file all have identical settings. So each of them derives its addresses by finding its
+//! own host name in the list of `host:port` names to join.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -15,7 +15,7 @@ use super::config_file::ConfigFile;
 use crate::cluster::endpoints;
 use crate::output::{Code, Failure, Outcome};
 
-/// Resolves a node's addresses, once its start mode and seed are resolved.
+/// Fills in the listen and advertised addresses in `config`. Its start mode and seed must already be set.
 pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
     let (mut client, peer) =
         (args.client_addr.or(file.client_addr), args.peer_addr.or(file.peer_addr));
@@ -42,8 +42,8 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
     }
 }
 
-/// Finds the only name that matches this host name. If there is no such name, tries again with only the first DNS label
-/// of each name.
+/// Returns the entry of `names` (`host:port`) whose host is `host`, if exactly one matches. Otherwise tries again,
+/// comparing only the first DNS label of each.
 fn name_of<'a>(host: &str, names: &'a [String]) -> Option<&'a String> {
     [&[':'][..], &[':', '.']].into_iter().find_map(|ends| {
         let front = |text: &str| text.split(ends).next().map(str::to_ascii_lowercase);
@@ -52,7 +52,7 @@ fn name_of<'a>(host: &str, names: &'a [String]) -> Option<&'a String> {
     })
 }
 
-/// The listen address for a node with this name. The name is not looked up, because it may not resolve yet.
+/// Derives a listen address from the node's `host:port` name. Avoids DNS, because the name may not resolve yet.
 fn listener(name: &str) -> Option<SocketAddr> {
     let (host, port) = name.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(peer(&[("client", "[fd00::1]:9000")]), ("[fd00::1]:7481".into(), None));
         let given = [("client", "10.77.0.1:7480"), ("peer", "127.0.0.1:7491")];
         assert_eq!(peer(&given), ("127.0.0.1:7491".into(), None));
-        // The two ports must differ.
+        // The client address already uses the peer port here, so the peer address keeps its loopback default.
         assert_eq!(peer(&[("client", "10.77.0.1:7481")]), ("127.0.0.1:7481".into(), None));
     }
 

@@ -1,4 +1,4 @@
-//! The flags of `holdfast serve`, which `join` and `config show` share.
+//! The flags of `holdfast serve`. `holdfast join` and `holdfast config show` accept the same flags.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

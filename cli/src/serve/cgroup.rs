@@ -1,11 +1,11 @@
-//! Derives a state quota from the memory limit of a container or systemd unit.
+//! Derives the quota (the size limit of the replicated state) from the memory limit of a container or systemd unit.
 
 use std::fs;
 use std::path::Path;
 
 /// Memory that a node needs besides its state, in bytes: code, buffers, and writes waiting for the disk.
 const BESIDE_BYTES: u64 = 128 << 20;
-/// Bytes of memory needed per byte of state. The smallest rows take seven times their size in memory.
+/// Bytes of memory needed per byte of state. The worst case is tiny rows, which take seven times their size in memory.
 const BYTES_PER_STATE_BYTE: u64 = 8;
 /// Minimum quota in bytes, large enough for the state of a Buildbot site.
 const QUOTA_BYTES_MIN: u64 = 4 << 20;
@@ -17,8 +17,8 @@ pub(crate) fn quota_bytes() -> Option<u64> {
     Some((limit.saturating_sub(BESIDE_BYTES) / BYTES_PER_STATE_BYTE).max(QUOTA_BYTES_MIN))
 }
 
-/// Returns the lowest memory limit among a process's cgroups and their ancestors. Supports both versions of cgroups(7).
-/// A container sees its own cgroup at the root.
+/// Returns the lowest memory limit among a process's cgroups and their ancestors, for cgroups(7) v1 or v2. The root is
+/// checked too, because a container sees its own cgroup there.
 fn limit(root: &Path, own: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

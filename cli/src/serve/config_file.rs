@@ -46,7 +46,7 @@ pub(crate) struct ConfigFile {
 impl ConfigFile {
     /// The keys that the file sets.
     pub(crate) fn keys(&self) -> BTreeSet<String> {
-        // TOML has no null, so unset keys are omitted.
+        // Serialising to TOML drops the fields that are `None`, which leaves exactly the keys that are set.
         let set = toml::Table::try_from(self).expect("settings are strings, numbers and lists");
         set.keys().cloned().collect()
     }

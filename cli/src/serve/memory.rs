@@ -1,9 +1,9 @@
 //! The program's allocator, and how a node returns memory to the system.
 //!
 //! A large object passes through a node in small pieces, on many threads. The C library's allocator keeps freed memory
-//! in the freeing thread's arena. With that allocator, a node grew by 100 MiB although its buffers never totalled 30
-//! MiB. jemalloc shares free memory, and its background thread returns unused pages to the system (jemalloc(3),
-//! `dirty_decay_ms`, `background_thread`).
+//! in per-thread arenas. With that allocator, a node grew by 100 MiB although its buffers never totalled 30 MiB. So we
+//! use jemalloc: it shares free memory between threads, and its background thread returns unused pages to the system
+//! (jemalloc(3), `dirty_decay_ms`, `background_thread`).
 //!
 //! The background thread runs ten times a second, and an upload frees tens of MiB between two runs. So buffers of 256
 //! KiB or more are returned to the system at once. Small writes never need buffers that large. This
@@ -18,7 +18,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// writes from 256 clients. With jemalloc's default of 10 seconds, an upload keeps all its memory until the upload
 /// ends.
 const KEEP_MS: isize = 50;
-/// The decay settings of the initial arena, and of arenas created for later threads.
+/// The jemalloc options that are set to `KEEP_MS`: one for the initial arena, and one for all arenas created later.
 const DECAYS: [&[u8]; 2] = [b"arena.0.dirty_decay_ms\0", b"arenas.dirty_decay_ms\0"];
 
 /// Starts returning freed memory to the system in the background, so that allocations do not wait for that work.

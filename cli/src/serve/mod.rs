@@ -1,7 +1,7 @@
 //! `holdfast serve`: runs one node in the foreground.
 //!
-//! Settings come from flags, then the environment, then the configuration file, then the defaults. SIGTERM or SIGINT
-//! stops the node gracefully, and a second signal stops it at once.
+//! Flags override environment variables, which override the configuration file, which overrides the defaults. SIGTERM
+//! or SIGINT stops the node gracefully, and a second signal stops it at once.
 
 pub(crate) mod addresses;
 mod args;
@@ -33,7 +33,7 @@ pub(crate) use settle::settle;
 
 /// How long to wait for blocked threads after the node has stopped.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
-/// Below this number of file descriptors, a site with a few hundred clients approaches the connection limit.
+/// The node warns if it may open fewer files than this, because a few hundred clients could then use them up.
 const DESCRIPTORS_FEW: u64 = 2048;
 
 /// Set by the first SIGTERM or SIGINT.
@@ -48,12 +48,12 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
     } else if args.insecure_network {
         access.protection = Protection::Insecure;
     }
-    // Print the join lines only with `--form`. After `holdfast form`, the node may be a service whose output goes to a
-    // log.
+    // Join lines are secret, so print them only with `--form`. If the cluster was formed by `holdfast form` instead,
+    // this node may be a service whose output goes to a log.
     if args.form {
         access.on_formed = Some(Box::new(move |admin, lines| {
             let (admin, lines) = (admin.to_owned(), lines.to_vec());
-            // Use a separate thread, because stdout may be a full pipe.
+            // Print on a separate thread, so that a full stdout pipe cannot block the node.
             std::thread::spawn(move || print_first(&admin, &lines, output));
         }));
     }
@@ -98,7 +98,7 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
         let stop = stop_signal()?;
         Outcome::Ok(holdfast_node::serve_with(config, access, Box::pin(stop)).await)
     });
-    // A blocked thread must not keep a supervisor waiting.
+    // Limit the wait for blocked threads, because a service manager may be waiting for this process to exit.
     runtime.shutdown_timeout(SHUTDOWN_WITHIN);
     match served? {
         Ok(()) => Ok(Exit::Done),
@@ -130,8 +130,8 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// Whether an event is shutdown noise. Once openraft has stopped, it reports an error for each append that arrives. The
-/// node logs real disk failures itself.
+/// Returns whether a log event is an openraft error during shutdown. Once stopped, openraft reports an error for each
+/// append that arrives. Hiding these is safe, because the node logs real disk failures itself.
 fn is_part_of_stopping(event: &Metadata<'_>) -> bool {
     IS_STOPPING.load(Ordering::Relaxed)
         && *event.level() == Level::ERROR

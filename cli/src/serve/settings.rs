@@ -1,9 +1,9 @@
 //! The single list of all node settings that a configuration file can hold.
 //!
-//! The command-line definition gives each setting's meaning, flag and environment variable. [`Config::validate`] checks
-//! the setting's value. This list links each setting to its resolved value. The known file keys, `config show` and the
-//! example configuration are derived from this list. Tests check that the list, the command line and the file have the
-//! same keys.
+//! The clap definition gives each setting's meaning, flag and environment variable. [`Config::validate`] checks the
+//! setting's value. This list says how to read each setting's final value from a `Config`. The valid file keys, `config
+//! show` and the example configuration are derived from this list. Tests check that the list, the command line and the
+//! file have the same keys.
 
 use std::fmt::{Display, Write as _};
 
@@ -12,7 +12,6 @@ use holdfast_node::config::{Config, Start};
 
 use super::args::ServeArgs;
 
-/// One setting.
 #[derive(Debug)]
 pub(crate) struct Setting {
     /// The key in the file. The matching flag has dashes instead of underscores.
@@ -25,7 +24,7 @@ pub(crate) struct Setting {
     pub(crate) value: fn(&Config) -> Option<String>,
 }
 
-/// All settings, in command-line order.
+/// All settings, in the order in which `holdfast serve` defines their flags.
 pub(crate) const SETTINGS: &[Setting] = &[
     Setting::new("data_dir", |config| Some(quoted(config.data_dir.display())))
         .bound("one process at a time; ~ is the home directory")
@@ -140,7 +139,7 @@ fn flags() -> Command {
     ServeArgs::augment_args(Command::new("serve"))
 }
 
-/// A string as toml writes it.
+/// Quotes and escapes `text` as a TOML string.
 fn quoted(text: impl Display) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
@@ -159,7 +158,7 @@ mod tests {
     use crate::serve::config_file::ConfigFile;
     use crate::serve::settle::settle;
 
-    /// One-off actions and the file's own path, which exist only on the command line.
+    /// Flags that have no key in the configuration file, such as one-off actions and the path of that file itself.
     const NOT_IN_FILE: &[&str] =
         &["config", "form", "secure", "insecure_network", "new_admin", "moved", "help", "output"];
 

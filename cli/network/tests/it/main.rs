@@ -25,7 +25,7 @@ use scale::{HANG, bound};
 /// How long a test waits to confirm that nothing arrives. Wrongly relayed bytes would arrive much sooner.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// A listening node 2 behind a network.
+/// A proxy network, and a TCP listener behind it that stands in for node 2.
 struct Fixture {
     network: Network,
     listener: TcpListener,
@@ -35,7 +35,7 @@ struct Fixture {
 async fn fixture() -> Fixture {
     let network = Network::start().unwrap();
     let listener = TcpListener::bind((host_of(2).unwrap(), 0)).await.unwrap();
-    // The network listens on the node's port at another address, as in local clusters.
+    // The proxy uses the node's port number on a different IP address, as in local clusters.
     let target = listener.local_addr().unwrap();
     let listen = SocketAddr::from(([127, 0, 0, 1], target.port()));
     network.open(Route { node: 2, listen, target }).unwrap();
@@ -176,7 +176,7 @@ async fn a_route_that_is_closed_takes_its_connections_and_rules_along() {
     assert!(it.network.rules().is_whole());
     let read = timeout(HANG, near.read(&mut [0])).await.unwrap();
     assert!(matches!(&read, Ok(0)) || read.is_err(), "{read:?}");
-    // The port is free again, and can be opened again.
+    // Closing the route frees its port, so the same route can be opened again.
     let target = it.listener.local_addr().unwrap();
     let opened = async {
         while let Err(error) = it.network.open(Route { node: 2, listen: it.listen, target }) {
@@ -190,7 +190,7 @@ async fn a_route_that_is_closed_takes_its_connections_and_rules_along() {
     arrives(&mut far, b"again").await;
 }
 
-/// A byte pattern in which adjacent parts differ.
+/// Returns the bytes 0 to 250, repeated, so that a test notices lost or reordered data.
 fn pattern(length: usize) -> Vec<u8> {
     (0..=250).cycle().take(length).collect()
 }

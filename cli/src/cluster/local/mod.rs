@@ -1,4 +1,4 @@
-//! The record of a cluster on this machine, which `holdfast up` writes and all other commands read.
+//! The files that describe a cluster on this machine. `holdfast up` creates them, and the other commands read them.
 
 mod name;
 mod places;

@@ -27,7 +27,6 @@ impl LocalName {
         Self("default".to_owned())
     }
 
-    /// The name as text.
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }

@@ -14,11 +14,10 @@ use crate::words::node_name;
 /// The files of one local cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Places {
-    /// The cluster's name.
     pub(crate) name: LocalName,
-    /// Holds the state file, the lock and the logs.
+    /// The directory that contains the state file, the lock file and the logs.
     pub(crate) state_dir: PathBuf,
-    /// Holds one data directory per node, unless `up` was given another location.
+    /// The parent of the nodes' data directories, unless `holdfast up` was given another location.
     pub(crate) data_dir: PathBuf,
 }
 
@@ -34,7 +33,7 @@ impl Places {
         })
     }
 
-    /// Puts everything under one directory, for a temporary cluster.
+    /// Returns the file locations of a temporary cluster, all of which are under `root`.
     pub(crate) fn under(root: &Path) -> Self {
         Self {
             name: LocalName::default_name(),
@@ -53,12 +52,11 @@ impl Places {
         self.state_dir.join("lock")
     }
 
-    /// Where a node's output goes.
     pub(crate) fn log_file(&self, id: u64) -> PathBuf {
         self.state_dir.join("logs").join(format!("{}.log", node_name(id)))
     }
 
-    /// Where the network's output goes.
+    /// Returns the log file of the proxy process that relays traffic between the nodes.
     pub(crate) fn network_log(&self) -> PathBuf {
         self.state_dir.join("logs/network.log")
     }

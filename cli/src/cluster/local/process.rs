@@ -2,9 +2,9 @@
 //!
 //! A node is identified by its pid, start time and boot id, so that another process with the same pid is never mistaken
 //! for the node. Invariants:
-//! - Signals go through a pidfd (pidfd_open(2)): the pidfd is opened, the start time is compared, and then the signal
-//!   is sent. Linux before 5.3, as in RHEL 8, has no pidfd. Only on those kernels is the signal sent to the pid, right
-//!   after the comparison.
+//! - Signals go through a pidfd (pidfd_open(2)). We open the pidfd, check that the process has the recorded start time,
+//!   and then send the signal. Linux before 5.3, as in RHEL 8, has no pidfd. Only on those kernels do we signal the
+//!   plain pid, right after the same check.
 //! - A zombie counts as stopped, because in a container its parent may never reap it.
 
 use std::time::{Duration, Instant};
@@ -32,7 +32,6 @@ pub(crate) struct ProcessId {
     pub(crate) boot_id: String,
 }
 
-/// The state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessState {
     /// The process is running or runnable.
@@ -153,7 +152,7 @@ mod tests {
         assert!(!process.wait_gone(Duration::from_millis(20)).await);
         assert!(process.signal(Signal::KILL).unwrap());
         assert!(process.wait_gone(Duration::from_secs(5)).await);
-        // The process is still a zombie, but is no longer signalled.
+        // The process has not been reaped yet. A zombie counts as exited, so `signal` returns false.
         assert!(!process.signal(Signal::KILL).unwrap());
         child.wait().unwrap();
         assert_eq!(process.state(), ProcessState::Stopped);

@@ -20,22 +20,22 @@ use super::process::{ProcessId, ProcessState};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::node_name;
 
-/// The schema of the state file. A file with any other schema is refused.
+/// The format name and version of the state file. A file with any other `schema` value is refused.
 const SCHEMA: &str = "holdfast.local/v2";
 /// How long a command waits for another command to release the cluster's lock.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 
-/// A local cluster.
+/// The content of the state file, which describes one local cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LocalCluster {
     pub(crate) schema: String,
     pub(crate) name: String,
-    /// Holds one directory per node.
+    /// The directory that contains each node's data directory.
     pub(crate) data_dir: PathBuf,
     /// How the nodes reach each other.
     pub(crate) links: Links,
-    /// The network process, if any. `None` after a command has stopped it.
+    /// The proxy process that relays traffic between the nodes, if any. `None` after a command has stopped it.
     pub(crate) network: Option<ProcessId>,
     /// The id of the next node to join. Ids are never reused.
     pub(crate) next_node: u64,
@@ -49,7 +49,7 @@ pub(crate) struct LocalCluster {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Links {
-    /// Through a proxy that cuts and delays links on command.
+    /// The nodes connect through a proxy, which the user can tell to cut or delay links.
     Network,
     /// The nodes connect directly, without a proxy.
     Direct,
@@ -69,8 +69,8 @@ pub(crate) struct LocalNode {
     /// Whether Holdfast created the data directory. A directory that already had content is never deleted.
     pub(crate) made_here: bool,
     pub(crate) log: PathBuf,
-    /// Whether the node has ever been a voter. Such a node is started without the flags that form or join a cluster. A
-    /// wiped data directory is then detected instead of being initialised again.
+    /// Whether the node has ever been a voter. If so, it is started without the flags that form or join a cluster, so
+    /// that it reports a wiped data directory instead of initialising the directory again.
     pub(crate) joined: bool,
     /// The node's most recently started process. `None` after a command has stopped the process.
     pub(crate) process: Option<ProcessId>,
@@ -82,7 +82,6 @@ impl LocalNode {
         node_name(self.id)
     }
 
-    /// The state of the node's process.
     pub(crate) fn state(&self) -> ProcessState {
         self.process.as_ref().map_or(ProcessState::Stopped, ProcessId::state)
     }
@@ -109,7 +108,7 @@ impl LocalCluster {
         }
     }
 
-    /// Adds a stopped node on these ports.
+    /// Adds a node with these ports to the list, without starting it. Returns the new node's id.
     pub(crate) fn add(&mut self, places: &Places, client_port: u16, peer_port: u16) -> u64 {
         let id = self.next_node;
         self.next_node += 1;
@@ -161,18 +160,16 @@ impl LocalCluster {
             .map_err(|error| Failure::file("write", &path, &error))
     }
 
-    /// The node with this id.
     pub(crate) fn node(&self, id: u64) -> Outcome<&LocalNode> {
         self.nodes.iter().find(|node| node.id == id).ok_or_else(|| self.no_such_node(id))
     }
 
-    /// Returns a mutable reference to the node with this id.
     pub(crate) fn node_mut(&mut self, id: u64) -> Outcome<&mut LocalNode> {
         let missing = self.no_such_node(id);
         self.nodes.iter_mut().find(|node| node.id == id).ok_or(missing)
     }
 
-    /// Whether the network process is running.
+    /// Returns whether the proxy process between the nodes is running.
     pub(crate) fn network_runs(&self) -> bool {
         self.network.as_ref().is_some_and(|process| process.state() != ProcessState::Stopped)
     }
@@ -223,7 +220,7 @@ impl Lock {
     }
 }
 
-/// Returns `None` if another process holds the lock, or if the file was purged after opening but before locking.
+/// Tries to lock the file. Returns `None` if another process has it locked, or deleted it just after we opened it.
 fn try_lock(path: &Path) -> io::Result<Option<File>> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir)?;

@@ -1,4 +1,4 @@
-//! The plug-in's reports as JSON. Lists are never truncated, and unknown values are `null`.
+//! Formats the Buildbot plug-in's reports as JSON. Lists are never truncated, and unknown values are `null`.
 
 use holdfast_node::plugin::Layout;
 use serde_json::{Map, Value, json};
@@ -31,7 +31,7 @@ pub(crate) fn source(source: &SourceReport) -> Value {
     json!({ "changesource": source.name, "master": source.master, "poll": poll(source) })
 }
 
-/// Returns the polls of a change source as JSON.
+/// Returns the record of a change source's latest polling as JSON, or `null` if there is no record.
 pub(crate) fn poll(source: &SourceReport) -> Value {
     source.poll.as_ref().map_or(Value::Null, |poll| {
         json!({

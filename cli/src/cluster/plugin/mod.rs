@@ -3,8 +3,8 @@
 //! `read` fetches the plug-in's records. `holdfast_node::plugin` parses them and decides which are current. `text` and
 //! `json` format them.
 //!
-//! Invariants: no stored value can make a command fail, and text output is unchanged for a namespace without such
-//! records.
+//! Invariants: a malformed record never makes a command fail. If a namespace has no plug-in records, this module adds
+//! nothing to the text output.
 
 pub(crate) mod json;
 pub(crate) mod read;
@@ -20,6 +20,6 @@ pub(crate) struct Report {
     /// All masters, with or without the plug-in.
     pub(crate) masters: Vec<MasterReport>,
     sources: Vec<SourceReport>,
-    /// False if some polls could not be read in time.
+    /// False if the poll records of some change sources could not be read before the timeout.
     has_all_polls: bool,
 }

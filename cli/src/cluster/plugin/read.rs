@@ -1,8 +1,8 @@
 //! Reads the plug-in's records from the cluster.
 //!
-//! Records are looked up by name, many at a time. A search is needed only for a change source that uses the shared
-//! layout and is not listed by any master. An example is a source that its master gave up because the poll hangs.
-//! Objects cannot be listed by class, so the search stops after a fixed number of pages.
+//! Records are looked up by name, many at a time. But when masters share a database, the name of a change source that
+//! no master lists is unknown, for example after its master gave it up because a poll hangs. To find its record we scan
+//! all objects, since they cannot be listed by class. The scan stops after a fixed number of pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,15 +19,15 @@ use super::{MasterReport, Report, SourceReport};
 /// Maximum number of objects read concurrently. Most sites have no more objects than this limit, and a node allows far
 /// more pending calls.
 const READS_MAX: usize = 128;
-/// Maximum number of pages, of 1,000 objects each, that `status` searches. The search comes on top of two round trips
-/// for the listed change sources. Masters with a shared database keep their state in that database, so their namespace
-/// rarely fills one page.
+/// Maximum number of pages, of 1,000 objects each, that `status` scans for poll records. This adds to the two round
+/// trips that read the change sources known by name. Only masters with a shared database need the scan. They keep their
+/// state in that database, so their namespace rarely fills one page.
 const QUICK_PAGES_MAX: usize = 2;
-/// How many pages `changesource list` searches. That command may take a moment longer than `status`.
+/// Maximum number of pages that `changesource list` scans for poll records. It may take longer than `status`.
 const THOROUGH_PAGES_MAX: usize = 20;
 
-/// Reads what `status` shows. Returns `None` if the masters cannot be read. The timeout `within` applies separately to
-/// the masters and to the polls, so that slow polls do not hide the masters.
+/// Reads the plug-in's report for `status`. Returns `None` if the masters cannot be read. Reading the masters and
+/// reading the poll records may each take `within`, so the masters are shown even if the second step times out.
 pub(crate) async fn report(client: &Client, within: Duration) -> Option<Report> {
     let (cluster_masters, cluster_sources) = (client.masters(), client.change_sources());
     let reading = async { masters(client, &cluster_masters.list().await?).await };
@@ -44,7 +44,7 @@ pub(crate) async fn report(client: &Client, within: Duration) -> Option<Report> 
     Some(Report { masters, sources, has_all_polls })
 }
 
-/// Reads the records of these masters, and returns the results in the order of the masters.
+/// Reads the plug-in's records about each master, and returns the reports in the order of `masters`.
 pub(crate) async fn masters(
     client: &Client,
     masters: &[Master],
@@ -64,7 +64,8 @@ pub(crate) async fn masters(
     Ok(masters.iter().map(describe).collect())
 }
 
-/// Reads the change sources of both layouts. `recorded` lists all change sources that the cluster knows.
+/// Reads a report on each change source, whether its master has its own database or a shared one. `recorded` lists all
+/// change sources that the cluster knows.
 pub(crate) async fn sources(
     client: &Client,
     recorded: &[ChangeSource],
@@ -80,7 +81,7 @@ fn owners(sources: &[ChangeSource]) -> Recorded<'_> {
     owners.map(|(source, owner)| (&*source.name, owner.map(|it| &*it.master_name))).collect()
 }
 
-/// Reads the polls of the change sources that are known by name or found by a search.
+/// Reads the poll records of change sources, both those known by name and those found by scanning the objects.
 async fn find_polls(
     client: &Client,
     masters: &[MasterReport],
@@ -112,7 +113,7 @@ async fn search_polls(client: &Client, pages_max: usize) -> Result<Vec<String>, 
     Ok(names)
 }
 
-/// Adds each poll record as it arrives. A caller that stops waiting therefore keeps the records read so far.
+/// Inserts the poll record of each name into `polls` as it arrives, so a caller that times out keeps partial results.
 async fn read_polls(
     client: &Client,
     names: BTreeSet<String>,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{MasterReport, Report, SourceReport, text};
 
 const NOW: Duration = Duration::from_secs(10_000);
-/// Polls are written at this revision.
+/// The revision at which the poll records in these tests were written.
 const WRITTEN: u64 = 50;
 const LEASE: Option<u64> = Some(WRITTEN - 1);
 
@@ -43,7 +43,7 @@ fn report(masters: Vec<MasterReport>, recorded: &[(&str, Option<&str>)], polls: 
     Report { sources, masters, has_all_polls: true }
 }
 
-/// The source `git`, whose record says that its poll on master `a` is overdue.
+/// Builds the report of the change source `git`, whose poll on master `a` is overdue.
 fn hung(masters: Vec<MasterReport>, recorded: &[(&str, Option<&str>)]) -> SourceReport {
     let polls = [poll("git", "a", Some(9_160), Some(9_280))].into();
     report(masters, recorded, polls).sources.into_iter().find(|s| s.name == "git").unwrap()

@@ -1,7 +1,7 @@
-//! The plug-in's reports as text, with counts in tables and a limited number of lines.
+//! Formats the Buildbot plug-in's reports as text. To keep it short, tables show counts and long lists are truncated.
 //!
-//! Stored names reach a terminal only through a table or [`one_line`]. `now` is the viewer's wall clock, as the time
-//! since 1970. Stored times come from the masters' wall clocks.
+//! Names read from the cluster are printed only through a table or [`one_line`], which sanitise them for the terminal.
+//! `now` is this machine's wall clock, as the time since 1970. Stored times come from the masters' wall clocks.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,7 +15,7 @@ use crate::words::counted;
 
 pub(crate) use holdfast_node::plugin::text::owns;
 
-/// Maximum number of masters in `status`. The largest known site has 14.
+/// Maximum number of masters that `status` lists. The largest known Buildbot site has 14.
 const MASTERS_MAX: usize = 20;
 /// Maximum number of change sources in `status`, and of names in one line. Small enough to read at a glance.
 const SHOWN_MAX: usize = 10;
@@ -28,7 +28,7 @@ pub(crate) fn now() -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// Returns the lines that `status` prints below the cluster's verdict. Warnings come last, next to the prompt.
+/// Returns the lines that `status` prints below the cluster's health. Warnings come last, just above the shell prompt.
 pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
     let idle = report.masters.iter().filter_map(|m| {
         let reason = m.idle.as_ref()?;
@@ -58,7 +58,7 @@ pub(crate) fn master_cells(report: &MasterReport, now: Duration) -> [String; 3] 
     [layout, or_dash(report.schedulers().map(count)), takeover]
 }
 
-/// What `master show` prints below the master.
+/// Returns the lines with the plug-in's details, which `master show` appends to its description of a master.
 pub(crate) fn master_lines(report: &MasterReport, now: Duration) -> Vec<String> {
     let lines = [
         ("idle", report.idle.clone()),

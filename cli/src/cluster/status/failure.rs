@@ -1,6 +1,6 @@
-//! Converts verdicts to errors: no quorum, unreachable, or two clusters.
+//! Builds the error for a cluster that has no quorum or is unreachable, and for endpoints that belong to two clusters.
 //!
-//! Invariant: an error's help mentions lost disks and `recover` in only two cases:
+//! Invariant: an error's help text mentions lost disks and `holdfast recover` in only two cases:
 //! - Nodes that were started with `--moved` are waiting for the other voters.
 //! - A majority of voters answers neither the caller nor the node that gave the verdict. In addition, the caller
 //!   reaches that node at the node's own address.
@@ -71,7 +71,7 @@ impl Assessment {
         Failure::new(Code::NoQuorum, outage.what).cause(outage.cause).help(outage.help)
     }
 
-    /// Returns a reason, if any, to suspect that the missing voters have a quorum out of the caller's reach.
+    /// Explains why the voters that the caller cannot reach may still have a quorum. `None` if nothing suggests that.
     fn doubt(&self) -> Option<String> {
         let known = self.reference.as_ref()?;
         let (id, leader) = (known.header.node_id, known.header.leader_id);

@@ -1,5 +1,5 @@
-//! Computes the verdict for a cluster whose leader runs a release before 0.3. The input is the status of each node that
-//! answers. This fallback cannot tell whether a node is down or merely unreachable from the caller.
+//! Computes the health verdict when the leader runs a release before 0.3, which gives none. The input is the status of
+//! each node that answers. This fallback cannot tell whether a node is down or merely unreachable from the caller.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use super::{Assessment, NodeView, State, Verdict};
 use crate::cluster::probe::{self, NodeStatus};
 
 /// A voter counts as alive if the leader has heard from it within this time, even if the voter does not answer the
-/// caller. This time is shorter than the polling period, so a voter that died before polling began never counts as
-/// alive.
+/// caller. The command polls the nodes for longer than this, so by the end, a voter that died before polling began no
+/// longer counts as alive.
 const HEARD_WITHIN: Duration = Duration::from_millis(700);
 
 /// Fills in the verdict, the leader, each member's state, and how many voters can still fail.
@@ -91,7 +91,7 @@ mod tests {
         let first = status_of(&mut answers, 1);
         (first.role, first.header.leader_id, first.header.term) = (Role::Leader, 1, 6);
         assert_eq!(summary(&answers), (Verdict::Degraded, Some(2), 0, false));
-        // The node is partitioned, and has noticed.
+        // Node 1 has now noticed that it is partitioned, and no longer claims to lead.
         let first = status_of(&mut answers, 1);
         (first.role, first.header.leader_id, first.ready) = (Role::Candidate, 0, false);
         assert_eq!(assess(&answers).troubles(), "n1 not ready");

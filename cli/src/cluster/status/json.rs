@@ -1,4 +1,4 @@
-//! The verdict as JSON.
+//! Formats the cluster's health and its members as JSON.
 
 use holdfast_node::diagnosis::round_trip;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use super::{Assessment, NodeView};
 use crate::cluster::probe::role_name;
 use crate::words::{fine_millis, millis, node_name};
 
-/// The cluster's part of the JSON object of `holdfast status`.
+/// Returns the fields of `holdfast status`'s JSON output that describe the cluster itself.
 pub(crate) fn json(assessment: &Assessment) -> Value {
     let known = assessment.reference.as_ref();
     let since = assessment.leader.map(|_| assessment.leader_since_unix_ms().to_string());
@@ -59,7 +59,7 @@ pub(crate) fn node(node: &NodeView) -> Value {
     })
 }
 
-/// Each reported link, as JSON.
+/// Returns JSON for each node-to-node link that the nodes reported on.
 pub(crate) fn links(assessment: &Assessment) -> Value {
     let rows = assessment.links().map(|(from, link)| {
         json!({

@@ -1,15 +1,15 @@
 //! The verdict on a cluster: healthy, degraded, no quorum or unreachable.
 //!
-//! The nodes compute the verdict, and one answering node is enough. This module chooses among the nodes' verdicts. It
-//! adds what only the caller knows: which nodes the caller reaches, and whether two clusters answer. Nodes of older
-//! releases give no verdict, so `fallback` derives a verdict from their statuses.
+//! Each node can report the verdict, so one answer is enough. If several nodes answer, this module picks one verdict.
+//! It adds what only the caller knows: which nodes the caller reaches, and whether they belong to different clusters.
+//! Nodes of older releases give no verdict, so `fallback` derives a verdict from their statuses.
 //!
-//! The nodes need no quorum to answer, so on one machine the verdict takes under a second. A cluster that has just lost
-//! its leader is polled for most of a second, because an election takes half a second.
+//! The nodes answer without waiting for a quorum, so checking a local cluster takes under a second. If the cluster has
+//! just lost its leader, we poll for most of a second, which gives an election (half a second) time to finish.
 //!
 //! Invariants:
 //! - The verdict depends only on the answers ([`assess`] is pure).
-//! - The four verdicts have the exit codes 0, 6, 4 and 3.
+//! - The exit code is 0 for healthy, 6 for degraded, 4 for no quorum and 3 for unreachable.
 //! - If nodes of two clusters answer, the exit code is 8, regardless of the verdict.
 
 mod failure;
@@ -35,10 +35,10 @@ pub(crate) use holdfast_node::diagnosis::State;
 
 pub(crate) use failure::UNREACHABLE_HELP;
 
-/// Total time limit for polling nearby nodes.
+/// Total time limit for polling the nodes on a low-latency network.
 const LOOK_WITHIN: Duration = Duration::from_millis(850);
 
-/// The verdict, in one word.
+/// The overall health of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Every member follows the leader and has caught up, and no alarm is raised.
@@ -60,7 +60,6 @@ pub(crate) struct NodeView {
     pub(crate) endpoint: String,
     /// Where other nodes reach this node. Empty if unknown.
     pub(crate) peer_endpoint: String,
-    /// Whether the node is a voter.
     pub(crate) voter: bool,
     /// The status that the node reported to the caller.
     pub(crate) status: Option<NodeStatus>,
@@ -70,9 +69,9 @@ pub(crate) struct NodeView {
     pub(crate) state: State,
     /// The cause of the node's state, if the nodes report one.
     pub(crate) problem: Option<String>,
-    /// How long the node has been silent, if known.
+    /// How long the cluster has not heard from this node, if known.
     pub(crate) silent: Option<Duration>,
-    /// The member's latest report, which may come from any node.
+    /// The member's latest health report about itself. Any node may have passed it on to the caller.
     pub(crate) report: Option<NodeReport>,
 }
 
@@ -84,9 +83,9 @@ pub(crate) struct Assessment {
     pub(crate) judge: Option<u64>,
     /// The members, ordered by id. If no node answers, this lists the endpoints that were asked instead.
     pub(crate) nodes: Vec<NodeView>,
-    /// The status of the leader. Without a leader, the status of the best-informed node.
+    /// The leader's status. Without a leader, the status of the node with the highest term and applied index.
     pub(crate) reference: Option<NodeStatus>,
-    /// The leader, if writes work.
+    /// The leader's node id, or `None` if the cluster cannot accept writes.
     pub(crate) leader: Option<u64>,
     /// The latest term; 0 if no node answers.
     pub(crate) term: u64,
@@ -94,7 +93,7 @@ pub(crate) struct Assessment {
     pub(crate) can_lose: usize,
     /// Active alarms, as (node, text).
     pub(crate) alarms: Vec<(u64, String)>,
-    /// Links that fail although the leader reaches both ends.
+    /// Failing connections between two nodes that the leader can both reach.
     pub(crate) broken_links: Vec<BrokenLink>,
     /// Nodes of other clusters that answered, as (endpoint, cluster).
     pub(crate) strangers: Vec<(String, String)>,
@@ -122,7 +121,7 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
     }
     fallback::judge(&mut assessment);
     let best = best(&verdicts);
-    // A partitioned node reports no quorum. A leader of an older release gives no verdict to contradict that report.
+    // A leader of an older release gives no verdict, so a partitioned node's "no quorum" must not win by default.
     let is_old = |(judge, health): &(u64, &ClusterHealth)| {
         Some(*judge) == assessment.leader && !judges(health)
     };
@@ -141,7 +140,7 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
 /// then the highest term.
 fn best<'a>(verdicts: &[(u64, &'a ClusterHealth)]) -> Option<(u64, &'a ClusterHealth)> {
     let given = || verdicts.iter().copied().filter(|(_, health)| judges(health));
-    // A leader learns of a lost majority sooner than its followers do.
+    // Prefer a leader's own verdict to its followers', because the leader notices a lost majority first.
     let is_hearsay = |(judge, health): &(u64, &ClusterHealth)| {
         let leader = given().find(|(id, _)| *id == health.leader_id && id != judge);
         leader.is_some_and(|(_, own)| own.term >= health.term)
@@ -207,7 +206,7 @@ impl Verdict {
         }
     }
 
-    /// The exit code of `status`.
+    /// Returns the code with which `holdfast status` exits for this verdict.
     const fn exit(self) -> Exit {
         match self {
             Self::Healthy => Exit::Done,
@@ -224,7 +223,7 @@ impl Assessment {
         self.failure().map_or(self.verdict.exit(), |failure| failure.code.exit())
     }
 
-    /// The facts from which the messages are built.
+    /// Converts this assessment to the `Cluster` from which the `diagnosis` module words its messages.
     pub(crate) fn cluster(&self) -> Cluster {
         Cluster {
             verdict: match self.verdict {
@@ -246,7 +245,6 @@ impl Assessment {
         self.cluster().troubles()
     }
 
-    /// The member with this id.
     pub(crate) fn node(&self, id: u64) -> Option<&NodeView> {
         self.nodes.iter().find(|node| node.id == Some(id))
     }
@@ -265,7 +263,7 @@ impl Assessment {
         self.voters().filter(|node| node.state == State::Sound).count()
     }
 
-    /// Every reported link, with the id of the calling node.
+    /// Returns every node-to-node link in the reports, each with the id of the node at which it starts.
     pub(crate) fn links(&self) -> impl Iterator<Item = (u64, &Link)> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         reports.flat_map(|report| report.links.iter().map(|link| (report.node_id, link)))
@@ -281,8 +279,8 @@ impl Assessment {
         self.voters().count() / 2 + 1
     }
 
-    /// Lists the alarms of all members. The list includes members of older releases, whose alarms are unknown to other
-    /// nodes.
+    /// Adds each member's own alarms to `self.alarms`. This also covers members of older releases, whose alarms are
+    /// unknown to other nodes.
     fn add_alarms(&mut self) {
         let own = self.nodes.iter().filter_map(|node| Some((node.id?, node.alarms())));
         let own = own.flat_map(|(id, alarms)| alarms.iter().map(move |text| (id, text.clone())));
@@ -292,10 +290,10 @@ impl Assessment {
         }
     }
 
-    /// Adopts a node's verdict.
+    /// Copies the verdict and the member states that node `judge` reported into this assessment.
     fn adopt(&mut self, judge: u64, health: &ClusterHealth) {
         for node in &mut self.nodes {
-            // A member that joined between the verdict and the status answer keeps the state that the caller saw.
+            // A member that has only just joined may be missing from `health`. Keep the state that the caller saw.
             let Some(member) = health.members.iter().find(|m| Some(m.node_id) == node.id) else {
                 continue;
             };
@@ -304,10 +302,11 @@ impl Assessment {
             node.problem = Some(member.problem.clone()).filter(|problem| !problem.is_empty());
             node.silent =
                 (node.state == State::Silent).then(|| Duration::from_millis(member.silent_ms));
-            // The verdict is based on this report, so show the alarms from this report too.
+            // Prefer the report on which the verdict was based, so that the alarms shown match the verdict.
             node.report = member.report.clone().or(node.report.take());
         }
-        // The node that gave the verdict cannot see slow disks on voters that send no report, so subtract them here.
+        // A voter with a slow disk reduces `can_lose`. The judging node missed those that sent no report, so count
+        // them.
         let is_unknown = |v: &&NodeView| v.report.is_none() && v.state == State::Sound;
         let slow = self.voters().filter(is_unknown).filter(|v| v.has_slow_disk()).count();
         self.can_lose = (health.can_lose as usize).saturating_sub(slow);
@@ -323,7 +322,7 @@ impl Assessment {
 
     /// Whether the verdict is final, so that polling again is unlikely to improve it.
     fn is_settled(&self) -> bool {
-        // A failing link may mean a dead node that the leader will notice only at its next heartbeat.
+        // Keep polling while a link fails: its target may be dead, which the leader notices only at its next heartbeat.
         let fails = |node: &NodeView| {
             self.links().any(|(_, link)| link.failing && Some(link.node_id) == node.id)
         };
@@ -351,7 +350,7 @@ impl NodeView {
         self.id.map_or_else(|| self.endpoint.clone(), node_name)
     }
 
-    /// Whether the node answers the caller or other nodes.
+    /// Returns whether the node is known to be up: either the caller or another node gets answers from it.
     pub(crate) fn runs(&self) -> bool {
         self.status.is_some() || self.state != State::Silent
     }
@@ -362,7 +361,7 @@ impl NodeView {
         self.status.as_ref().map(|status| &*status.version).or(reported)
     }
 
-    /// The facts from which the messages are built.
+    /// Converts this view to the `Member` from which the `diagnosis` module words its messages.
     pub(crate) fn member(&self) -> diagnosis::Member {
         diagnosis::Member {
             id: self.id,

@@ -1,4 +1,4 @@
-//! Fake clusters for unit tests. Their nodes are recent enough to give verdicts.
+//! Fake clusters for unit tests. Their nodes report a health verdict, as real nodes do since release 0.3.
 
 use holdfast_client::health::{
     ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Verdict,
@@ -8,10 +8,9 @@ use super::{Assessment, assess};
 use crate::cluster::probe::Answers;
 use crate::cluster::testing::{member, node_status};
 
-/// Three voters that all give the same verdict.
+/// A fake cluster of three voters, which all report the same cluster health.
 #[derive(Debug, Clone)]
 pub(crate) struct Scene {
-    /// The verdict that all three voters give.
     pub(crate) health: ClusterHealth,
     /// The nodes that answer the caller.
     pub(crate) reached: Vec<u64>,
@@ -22,7 +21,7 @@ pub(crate) fn link(to: u64, round_trip_us: u64) -> Link {
     Link { node_id: to, round_trip_us: Some(round_trip_us), since_ms: 60_000, ..Link::default() }
 }
 
-/// Where the caller asks a node.
+/// Returns the client endpoint of node `id`.
 pub(crate) fn endpoint(id: u64) -> String {
     member(id, true).client_endpoint
 }
@@ -76,7 +75,7 @@ impl Scene {
         self.reached.retain(|other| *other != id);
     }
 
-    /// Makes node `id` the only node left.
+    /// Kills every node except `id`, which leaves the cluster without a quorum.
     pub(crate) fn leave_alone(&mut self, id: u64) {
         (1..=3).filter(|other| *other != id).for_each(|other| self.kill(other));
         self.set(id, MemberState::NotReady, "no leader is known in term 7");
@@ -89,12 +88,11 @@ impl Scene {
         (self.health.verdict, self.health.can_lose) = (Verdict::Degraded.into(), 0);
     }
 
-    /// What the verdict says of one member.
+    /// Returns the entry for member `id` in `self.health`, for a test to modify.
     pub(crate) fn member(&mut self, id: u64) -> &mut MemberHealth {
         self.health.members.iter_mut().find(|member| member.node_id == id).unwrap()
     }
 
-    /// The report of one member.
     pub(crate) fn report(&mut self, id: u64) -> &mut NodeReport {
         self.member(id).report.as_mut().unwrap()
     }

@@ -1,4 +1,4 @@
-//! The verdict as text, for a cluster that can write.
+//! Formats the cluster's health as text. Covers only healthy and degraded clusters, which still accept writes.
 
 use std::time::Duration;
 
@@ -92,7 +92,7 @@ fn summary(assessment: &Assessment) -> String {
     parts.join(" · ")
 }
 
-/// Shows the slower direction of each pair of nodes: "round trips n1-n2 0.3 ms · n1-n3 160 ms · n2-n3 161 ms".
+/// Lists the higher of the two round-trip times that each pair of nodes measured: "round trips n1-n2 0.3 ms · …".
 fn link_line(assessment: &Assessment) -> Option<String> {
     let mut pairs = std::collections::BTreeMap::new();
     for (from, link) in assessment.links() {

@@ -1,7 +1,7 @@
 //! `holdfast changesource claim` and `release`, and how the owner of a change source is shown.
 //!
-//! A claim from the command line has no lease unless `--ttl` asks for one, because no process keeps running to renew
-//! the lease. The claim lasts until it is released or moved, or until its master is expired.
+//! The command exits at once, so nothing could renew a lease. Its claim therefore has no lease unless `--ttl` asks for
+//! one. A claim without a lease lasts until it is released or moved, or until its master is expired.
 
 use std::time::Duration;
 
@@ -139,7 +139,7 @@ pub(crate) fn claim_text(claimant: &Claimant) -> String {
     }
 }
 
-/// The owner, the fence, and the time left on the lease.
+/// Returns three table cells: the owning master, the fence of its claim, and the time left on its lease.
 pub(crate) fn owner_cells(owner: Option<&Claimant>) -> [String; 3] {
     let left = owner.and_then(|owner| owner.lease.map(|_| human(owner.lease_remaining)));
     [or_dash(owner.map(|it| &it.master_name)), or_dash(owner.map(|it| it.token)), or_dash(left)]
@@ -167,7 +167,7 @@ pub(crate) fn claimant_json(claimant: &Claimant) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of the exact output for an owner.
+    //! Tests of the exact output that describes who owns a change source.
 
     use super::*;
     use crate::cluster::testing::claimant;

@@ -1,6 +1,6 @@
-//! `holdfast changesource group`: manages groups of change sources, which one master owns together.
+//! `holdfast changesource group`: manages groups. All change sources in a group are owned by the same master.
 //!
-//! A group exists while it has members, and can change only while it is unowned.
+//! A group exists as long as it contains a change source. Its members can change only while no master owns it.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,7 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// The members of each group. No group is empty.
+/// Collects the change sources by the name of their group. Sources without a group are left out.
 fn by_group(sources: &[ChangeSource]) -> BTreeMap<&str, Vec<&ChangeSource>> {
     let mut groups: BTreeMap<&str, Vec<&ChangeSource>> = BTreeMap::new();
     for source in sources {
@@ -119,7 +119,7 @@ fn say(output: Output, text: &str, name: &str, group: Option<&str>, changed: boo
     });
 }
 
-/// Adds the owner to the error, if the call failed because of an owner that still holds its claim.
+/// If the call failed because a master owns the change source or group, and still does, names that master in the error.
 async fn with_owner(
     connection: &Connection,
     name: &str,

@@ -1,12 +1,12 @@
 //! `holdfast changesource move`: moves a change source from its owner to the named master.
 //!
-//! A freed change source goes to the first master in its queue, and no master can jump the queue. So a move first
-//! requeues every master that is ahead of the named master, and then takes the change source from its owner. The
-//! cluster grants the change source to the named master in the next step.
+//! A freed change source goes to the first master in its queue, and no master can jump the queue. So a move first sends
+//! every master ahead of the target master to the back of the queue, and then releases the owner's claim. The cluster
+//! then grants the change source to the target, which is now first.
 //!
 //! Invariants:
-//! - Nothing changes unless the named master is queued for the change source under a live lease. Manual claims are the
-//!   only exception: if the owner has no lease and the queue is empty, any known master can get the change source.
+//! - Nothing changes unless the target master is queued for the change source and has a live lease. One exception: if
+//!   the owner claimed it by hand (without a lease) and the queue is empty, any known master can be the target.
 //! - The claim is released only if its fence has not changed since it was read. So a master that got the claim in the
 //!   meantime keeps the claim.
 //!
@@ -36,7 +36,8 @@ pub(super) async fn run(
     let mut has_moved = false;
     let mut source = find(connection, name).await?;
     loop {
-        // Read the queue before the owner, so that a master that was just granted the claim is seen as the owner.
+        // Read the queue first. In the other order, a master granted the claim between the reads would appear in
+        // neither.
         let queue = queue(connection, source.id).await?;
         source = find(connection, name).await?;
         let owner = source.claimant.as_ref();
@@ -96,7 +97,7 @@ async fn put_behind(connection: &Connection, source: i64, master: &Master) -> Ou
     }
 }
 
-/// Moves the change source to a master that is not queued. Only a manual claim can be moved this way.
+/// Moves the change source to a master that is not queued. This works only for a manual claim, which has no lease.
 async fn by_hand(
     connection: &Connection,
     source: &ChangeSource,

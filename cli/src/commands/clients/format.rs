@@ -2,7 +2,7 @@
 //!
 //! curl and older releases of Prometheus read a CA only from a separate file, so `NAME.ca.pem` is written too.
 //!
-//! Invariants: the token is only in the configuration, and no file is overwritten.
+//! Invariants: the secret token is written only to the configuration file, and no existing file is overwritten.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub(crate) enum CredentialFormat {
     Prometheus,
 }
 
-/// A credential that has been written.
+/// Records where a credential was written, so that the files can be reported or removed again.
 pub(super) struct Written {
     format: CredentialFormat,
     destination: Destination,
@@ -37,7 +37,7 @@ pub(super) struct Written {
 }
 
 impl CredentialFormat {
-    /// The file name for a credential. The path cannot escape its directory, even if `name` is not yet validated.
+    /// Returns the file name for the credential `name`. Even an unvalidated name cannot point into another directory.
     pub(super) fn file_name(self, name: &str) -> PathBuf {
         let extension = match self {
             CredentialFormat::Holdfast => "credential",
@@ -68,7 +68,7 @@ impl CredentialFormat {
             CredentialFormat::Prometheus => (prometheus(file, &ca_name), Some(ca)),
         };
         let mut created = Vec::new();
-        // After a rotation, the CA file already exists.
+        // Accept an existing CA file with the same content. That is normal when a credential's token is rotated.
         if let Some(ca) = &ca
             && !(ca.is_file() && std::fs::read(ca).is_ok_and(|found| found == file.ca.as_bytes()))
         {
@@ -89,7 +89,7 @@ impl Written {
         if input::is_dash(path) { "stdout".to_owned() } else { shell::path(path) }
     }
 
-    /// Removes the files if it is certain that the cluster did not accept the credential.
+    /// Removes the new files after `failure`. Keeps them if the outcome is unknown, as the credential may be valid.
     pub(super) fn take_back(&self, failure: Failure) -> Failure {
         if failure.code == Code::OutcomeUnknown {
             return failure.help(match self.format {
@@ -109,7 +109,7 @@ impl Written {
         }
     }
 
-    /// Output lines that explain how to use the file.
+    /// Returns lines that tell the user how to use the credential file.
     pub(super) fn hints(&self, file: &CredentialFile) -> Vec<String> {
         let Some(ca) = self.ca.as_deref().map(shell::path) else { return Vec::new() };
         let next = match self.format {
@@ -135,7 +135,7 @@ impl Written {
         self.destination.answer(output, lines, || json);
     }
 
-    /// The file's name as a word in a copyable command.
+    /// Returns the file's path for use in a suggested shell command, or the placeholder `FILE` for a stream.
     fn word(&self) -> String {
         self.destination.file().map_or_else(|| "FILE".to_owned(), |_| self.place())
     }
@@ -161,7 +161,7 @@ pub(super) fn holdfast(file: &CredentialFile) -> Vec<u8> {
     (text + "\n").into_bytes()
 }
 
-/// curl resolves relative paths against its working directory, so the CA path is absolute.
+/// Builds a curl config file. The CA path is absolute, because curl resolves paths against its working directory.
 fn curl(file: &CredentialFile, ca: &Path) -> Vec<u8> {
     let mut text = format!(
         "# A secret credential for Holdfast: curl -K FILE https://HOST:PORT/v1/status\n\
@@ -189,7 +189,7 @@ fn curl(file: &CredentialFile, ca: &Path) -> Vec<u8> {
 /// Builds a scrape job. The CA path is relative, because Prometheus resolves it against the configuration file. The job
 /// uses the cluster's TLS server name, which is valid for nodes of every release.
 fn prometheus(file: &CredentialFile, ca_name: &str) -> Vec<u8> {
-    // JSON is valid YAML.
+    // Use JSON to quote the values, since any JSON value is also valid YAML.
     let (token, ca, targets) = (json!(file.token), json!(ca_name), json!(file.endpoints));
     format!(
         "# Scrapes a Holdfast cluster. This file is secret, and the CA belongs beside it.

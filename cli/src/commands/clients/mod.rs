@@ -1,7 +1,7 @@
 //! `holdfast clients`: the credentials of a secured cluster.
 //!
-//! Invariant: a credential file is written before its token is sent to the cluster. The file is removed only if it is
-//! certain that the cluster did not accept the token. A lost answer therefore never loses a credential.
+//! Invariant: a credential file is written before its token is sent to the cluster. The file is removed only if the
+//! cluster certainly did not accept the token. So the user has the token even if the cluster's reply is lost.
 
 pub(super) mod format;
 
@@ -262,7 +262,7 @@ pub(super) fn file_of(
     file
 }
 
-/// Returns this command's credential. If there is none and the cluster answered anyway, the cluster is not secured.
+/// Returns the caller's credential. Without one, fails with "not secured": a secured cluster would not have answered.
 pub(super) fn own() -> Outcome<&'static CredentialFile> {
     credential::chosen().map(|chosen| chosen.file()).ok_or_else(|| {
         Failure::new(Code::Refused, "this cluster is not secured, so it has no credentials")
@@ -284,7 +284,7 @@ pub(super) fn write_new(file: &CredentialFile, path: &Path) -> Outcome<()> {
     Destination::regular(path)?.write(&format::holdfast(file))
 }
 
-/// Removes the files of a change that has certainly failed.
+/// Removes the files written for a request that then failed. Keeps them if the request's outcome is unknown.
 pub(super) fn take_back(failure: Failure, paths: &[impl AsRef<Path>]) -> Failure {
     if failure.code == Code::OutcomeUnknown
         && let Some(path) = paths.first()

@@ -1,5 +1,5 @@
-//! Computes the findings as a pure function of the facts. The result has the findings of the status page, plus findings
-//! about the caller.
+//! Computes the findings of `holdfast doctor` as a pure function of the collected `Facts`. They are the findings that
+//! the web status page shows, plus those about the caller's own access to the cluster.
 
 use holdfast_node::diagnosis::{self, Finding, Level};
 

@@ -26,7 +26,7 @@ Exit codes:
   1    healthy, but a check warns
   Otherwise as holdfast status: 6 degraded, 4 no quorum, 3 no node answered, 8 two clusters";
 
-/// The input of the checks.
+/// What `doctor` has learned about the cluster. All checks work on this data.
 #[derive(Debug)]
 struct Facts {
     cluster: Assessment,

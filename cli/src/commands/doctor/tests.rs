@@ -108,7 +108,7 @@ fn disks_that_are_slow_or_small() {
     let needed = (4 << 30) + (255 << 20);
     finds(|scene| scene.report(3).disk_free_bytes = Some(needed), 0, &[]);
     finds(|scene| scene.report(3).disk_free_bytes = Some(needed - 1), 1, &["warning disk: n3 "]);
-    // The leader's quota applies.
+    // Free disk space is compared with the quota of the leader (n2). A follower's quota does not matter.
     finds(|scene| scene.report(3).quota_bytes = u64::MAX, 0, &[]);
     finds(|scene| scene.report(2).quota_bytes = u64::MAX, 1, &["n1 has", "n2 has", "n3 has"]);
 }

@@ -13,11 +13,11 @@ use crate::cluster::CallArgs;
 use crate::output::{Code, Failure, Outcome};
 use crate::words::parse_duration;
 
-/// The cluster's limit on a label.
+/// The longest `--label` that the cluster accepts, in bytes.
 const LABEL_BYTES_MAX: usize = 256;
 /// The units of a period and their lengths in seconds, longest first.
 const PERIOD_UNITS: [(char, i64); 4] = [('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
-/// A hundred years, so that every period starts at a valid date.
+/// The longest period for `--once-per`: a hundred years. The limit keeps every period's start a valid date.
 const PERIOD_SECONDS_MAX: i64 = 36_500 * 86_400;
 const SHARING: &str = "Sharing the lock";
 const WAITING: &str = "Waiting and skipping";
@@ -145,17 +145,17 @@ impl LockArgs {
         Ok(())
     }
 
-    /// `None` if the wait has no limit.
+    /// Returns how long to wait for the lock: zero with `--nonblock`, or `None` to wait without a limit.
     pub(crate) fn wait(&self) -> Option<Duration> {
         self.wait.or(self.nonblock.then_some(Duration::ZERO))
     }
 
-    /// The lease's grace period, if any.
+    /// Returns `--grace`: how long the lease survives after its connection closes. `None` if it is unset or zero.
     pub(crate) fn grace(&self) -> Option<Duration> {
         self.grace.filter(|grace| !grace.is_zero())
     }
 
-    /// The given label, or the file name of the command. The arguments are left out because they may be secret.
+    /// Returns `--label`, or else the command's file name. Omits the command's arguments, which may be secret.
     pub(crate) fn label(&self) -> String {
         self.label.clone().unwrap_or_else(|| {
             let program = self.command.first().and_then(|program| Path::new(program).file_name());
@@ -203,7 +203,7 @@ impl fmt::Display for PeriodLength {
 
 #[cfg(test)]
 mod tests {
-    //! Valid combinations of options, and their limits.
+    //! Tests of which options may be combined, and which values they accept.
 
     use super::*;
     use crate::args::{Command, parse};

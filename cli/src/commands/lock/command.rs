@@ -1,4 +1,4 @@
-//! The lock holder's side of a running command. The holder starts the guard (`guard.rs`) and sends it updates.
+//! Starts the guard process (`guard.rs`), which runs the user's command, and keeps telling it when the lock expires.
 
 use std::io;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::processes::{self, Descendants};
 use super::signals::Signals;
 use crate::cluster::credential;
 
-/// The time between SIGTERM and SIGKILL is the grace period (or else the ttl) divided by this number.
+/// The command gets 1/N of the lease's grace period, or of its ttl if it has none, between SIGTERM and SIGKILL.
 const NOTICE_PART: u32 = 5;
-/// The safety margin is the grace period divided by this number. A grace period is at least 500 ms, so the result
-/// always covers the lease's own margin of 1 % plus 10 ms.
+/// As a safety margin, the lock is assumed to expire 1/N of the grace period early. A grace period is at least 500 ms,
+/// so this is always more than the margin that the lease itself uses (1 % plus 10 ms).
 const GRACE_MARGIN_PART: u32 = 20;
 
 /// A command that is about to run under a lock.
@@ -32,7 +32,7 @@ pub(super) struct Job<'a> {
 
 /// How the command ended.
 pub(super) enum Ended {
-    /// The command exited, or was ended by a signal from elsewhere.
+    /// The command ended with this exit code, by itself or through a signal unrelated to losing the lock.
     With(u8),
     /// The lock was lost, or was about to be lost.
     Lost,
@@ -84,7 +84,7 @@ impl Job<'_> {
                 status = guard.wait() => Some(status?),
                 () = sleep(TICK) => None,
             };
-            // Use the deadline that was last sent to the guard.
+            // Work out whether the guard is already stopping the command, from the deadline that we last sent it.
             is_ending |= Phase::now(until, notice(self.args)) != Phase::Run;
             if let Some(status) = status {
                 return Ok(match status.code().and_then(|code| u8::try_from(code).ok()) {
@@ -96,7 +96,7 @@ impl Job<'_> {
             if is_ending
                 && let Some(pid) = guard.id().and_then(|id| Pid::from_raw(id.cast_signed()))
             {
-                // The guard may have been suspended.
+                // Resume the guard in case it has been suspended.
                 processes::send(pid, Signal::CONT);
             }
             // If the lock is lost, `held_until` is the time of the loss. A late renewal does not save a command that is
@@ -115,7 +115,8 @@ impl Job<'_> {
     fn held_until(&self) -> Duration {
         let now = BootTime::now().since_boot();
         let lost_at = self.held.lease().lost_at().since_boot();
-        // A detached lease has its full ttl. But the lease can attach at any moment, and the grace period then applies.
+        // A lease that is tied to its connection ends one grace period after this process dies. Any other lease lasts
+        // its full ttl, but may become tied at any moment. So always assume the earlier end.
         let graced = self.args.grace().map(|grace| now + grace - grace / GRACE_MARGIN_PART);
         graced.map_or(lost_at, |graced| graced.min(lost_at))
     }
@@ -130,14 +131,14 @@ impl Job<'_> {
             .args(["--notice-ms", &notice(self.args).as_millis().to_string()])
             .args(["--group", &group.to_string(), "--"])
             .args(&self.args.command)
-            // Pass on the cluster and the namespace, because the fence is valid only there.
+            // Tell the command which cluster and namespace the lock is in, because its fence is valid only there.
             .env("HOLDFAST_ENDPOINTS", self.endpoints)
             .env("HOLDFAST_CREDENTIAL", credential)
             .env("HOLDFAST_NAMESPACE", credential::namespace(&self.args.call.namespace))
             .env("HOLDFAST_LOCK", self.held.name())
             .env("HOLDFAST_FENCE", grant.token.to_string())
             .env("HOLDFAST_SLOT", slot.unwrap_or_else(|| grant.slot.to_string()))
-            // Do not inherit the period of an outer lock.
+            // If this process runs under another `holdfast lock --once-per`, do not pass on that lock's period.
             .env_remove("HOLDFAST_PERIOD")
             .envs(self.period.map(|period| ("HOLDFAST_PERIOD", period)))
             .stdin(news)

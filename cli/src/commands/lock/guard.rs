@@ -1,17 +1,17 @@
 //! `holdfast __guard`: runs the command of `holdfast lock`, and ends it before the lock is lost.
 //!
-//! The lock's holder keeps telling the guard (`news.rs`) when the lock expires. If that time approaches without an
-//! update, the command and all its descendants get SIGTERM, then SIGKILL. This works whether the holder was killed,
-//! suspended or partitioned.
+//! The holder (the `holdfast lock` process) keeps telling the guard when the lock expires (`news.rs`). If that time
+//! approaches without an update, the guard sends SIGTERM, then SIGKILL, to the command and all its descendants. This
+//! works whether the holder was killed, suspended or partitioned.
 //!
 //! Invariants:
-//! - Time is read from CLOCK_BOOTTIME. A command whose time is up is not started.
-//! - The guard writes nothing while the command runs, because a full or closed pipe would stop it.
+//! - The guard reads time from CLOCK_BOOTTIME. It does not start the command if the lock is about to expire.
+//! - The guard prints nothing while the command runs, because a full or closed output pipe would block or end it.
 //! - The guard has its own process group, so terminal signals do not reach it. At a terminal, the command runs in the
 //!   holder's group, so that it behaves like any other command.
 //! - If the guard is killed, the kernel kills the command, and the holder kills the command's descendants.
 //!
-//! After the whole machine was frozen, the command may run briefly without the lock. Only fences protect against that.
+//! When a frozen machine resumes, the command may run briefly after its lock has expired. Only fencing makes that safe.
 
 use std::ffi::OsString;
 use std::io;
@@ -29,10 +29,10 @@ use super::processes::{self, Descendants};
 use super::signals::{self, Caught, Signals};
 use crate::output::{Code, Exit, Failure, Outcome};
 
-/// Longest time between two checks of the clock. Timers do not run while the machine is suspended.
+/// Longest sleep between two checks of the clock. One long timer would fire late after the machine was suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
-/// How long before the local expiry the command is killed. The cluster reassigns the lock no sooner than 1 % of the ttl
-/// plus 10 ms after that expiry.
+/// The command is killed this long before the lock expires by this machine's clock. The cluster reassigns the lock no
+/// sooner than 1 % of the ttl plus 10 ms after that expiry.
 const KILL_BEFORE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
@@ -61,7 +61,7 @@ pub(crate) struct GuardedArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// What should happen to the command.
+/// What the guard does with the command as the lock's expiry approaches: let it run, send SIGTERM, or send SIGKILL.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Run,
@@ -87,7 +87,7 @@ pub(crate) async fn run(args: &GuardArgs) -> Outcome<Exit> {
 
 async fn watch(args: &GuardArgs) -> io::Result<Exit> {
     let descendants = Descendants::adopt(args.group)?;
-    // A service manager signals all processes of a unit at once, but the guard must outlive the command.
+    // Catch signals: a service manager signals all of a unit's processes, but the guard must outlive the command.
     let _survived = Signals::catch()?;
     let mut children = signal(SignalKind::child())?;
     let (mut news, stdin) = Receiver::open()?;

@@ -24,7 +24,7 @@ const QUIET_MAX: Duration = Duration::from_secs(2);
 /// Timeout for leaving the queue or releasing the lock, when the command is not going to run.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 
-/// One `holdfast lock NAME -- COMMAND`.
+/// The state of one invocation of `holdfast lock NAME -- COMMAND`.
 pub(super) struct Holder<'a> {
     pub(super) connection: &'a Connection,
     pub(super) args: &'a LockArgs,
@@ -71,11 +71,11 @@ impl Holder<'_> {
         Ok(exit)
     }
 
-    /// Acquires the lock and, with `--once-per`, records the period.
+    /// Acquires the lock. With `--once-per`, also records in the cluster that the command has a run in this period.
     async fn acquire(&self, signals: &mut Signals) -> Result<HeldLock, Skip> {
         let Some(period) = &self.period else { return self.hold(signals).await?.ok_or(Skip::Busy) };
         let record = signals.unless(Record::open(self.connection, self.name, period)).await??;
-        // If this period already has a run, do not wait for that run to finish.
+        // Check before queueing for the lock: if a run has started in this period, skip now instead of waiting for it.
         if let Some(run) = signals.unless(record.find(self.connection)).await?? {
             return Err(Skip::AlreadyRun(run));
         }
@@ -152,8 +152,8 @@ impl Holder<'_> {
     /// Waits until the deadline `until`, if one is given. Returns early if interrupted.
     async fn wait(&self, until: Option<Instant>, interrupted: &Notify) {
         let mut is_noted = self.args.quiet;
-        // Check the clock first, because even an expired timer does not fire at once. A caller that does not want to
-        // wait must not join the queue.
+        // Check the clock first, so that a deadline in the past returns at once; even an expired timer would yield.
+        // Otherwise a caller that does not want to wait would join the lock's queue.
         while until.is_none_or(|until| Instant::now() < until) {
             tokio::select! {
                 () = interrupted.notified() => return,
@@ -181,7 +181,7 @@ impl Holder<'_> {
             && let Err(error) = held.release().await
         {
             match error.reason() {
-                // The lease was ended after its last renewal.
+                // The lease ended after our last renewal, so the command may have run without the lock.
                 Some("LEASE_LOST") => ended = Ended::Lost,
                 _ => self
                     .output

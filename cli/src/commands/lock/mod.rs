@@ -26,7 +26,7 @@ pub(crate) use args::LockArgs;
 
 /// Runs `holdfast lock …`.
 pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
-    // Read the clock before anything slow, so that the period is the one in which cron fired.
+    // Read the clock before anything slow, so that `--once-per` uses the period in which cron started this process.
     let period = args.once_per.map(|length| Period::at(Timestamp::now(), length));
     args.check()?;
     let connection = Connection::open(&args.call, output).await?;
@@ -45,9 +45,9 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
     done
 }
 
-/// The command line that shows a lock.
+/// Returns the `holdfast lock show` command line for this lock, to suggest to the user.
 pub(crate) fn show_line(name: &str) -> String {
-    // The name cannot be escaped with `--`, because the word after `--` is the command to run.
+    // Pass a name that starts with `-` through `--lock`. The usual `--` would make it the command to run.
     let name =
         if name.starts_with('-') { shell::option("--lock", name) } else { shell::word(name) };
     format!("holdfast lock show {name}")

@@ -1,7 +1,7 @@
-//! Messages from a lock's holder to its guard.
+//! Messages from the process that holds a lock to its guard, the child process that supervises the user's command.
 //!
-//! The socket between the holder and the guard is the guard's standard input, so that the command inherits no extra
-//! descriptor. The first message passes the caller's standard input, which the command will read (SCM_RIGHTS, unix(7)).
+//! The guard gets the socket as its standard input, so that the command inherits no extra file descriptor. The command
+//! still needs the user's real standard input, so the first message carries that descriptor (SCM_RIGHTS, unix(7)).
 //! Further messages are lines of text.
 
 use std::io::{self, IoSlice, IoSliceMut, Write as _};
@@ -21,7 +21,6 @@ use super::signals::Caught;
 
 const ONE_DESCRIPTOR_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
 
-/// One message.
 pub(super) enum News {
     /// The lock is held until this time, measured since boot.
     Until(Duration),
@@ -33,7 +32,7 @@ pub(super) enum News {
 pub(super) struct Sender(UnixStream);
 
 impl Sender {
-    /// Opens the socket. Also returns the standard input for the guard.
+    /// Creates the socket pair. Returns the holder's end, and the other end for the guard's standard input.
     pub(super) fn open() -> io::Result<(Sender, OwnedFd)> {
         let (ours, theirs) = UnixStream::pair()?;
         let (stdin, mut space) = (io::stdin(), [MaybeUninit::uninit(); ONE_DESCRIPTOR_BYTES]);
@@ -41,7 +40,7 @@ impl Sender {
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&descriptors));
         sendmsg(&ours, &[IoSlice::new(b"\n")], &mut control, SendFlags::empty())?;
-        // A suspended guard must not block the holder's lease renewals.
+        // If the guard is suspended, the socket fills up. A blocking write would then stop our lease renewals.
         ours.set_nonblocking(true)?;
         Ok((Sender(ours), theirs.into()))
     }

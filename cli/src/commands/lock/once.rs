@@ -1,13 +1,14 @@
 //! `holdfast lock --once-per`: records the periods in which the command was started.
 //!
-//! The record is stored as object state. The object `once-per/NAME` has one key for each recent period, such as
-//! `2027-01-31T14:00:00Z/1h`. The caller that creates the key, under its fence, runs the command.
+//! The record is stored in the cluster, in the state object `once-per/NAME`. That object has one key for each recent
+//! period, such as `2027-01-31T14:00:00Z/1h`. A caller runs the command only if it is the one that creates the key. The
+//! write carries the lock's fence.
 //!
 //! Invariants:
 //! - The key is created before the command starts, so a period never has two runs.
 //! - Only one caller creates a key, even if several hold the lock at the same time.
-//! - Periods are compared only for equality, and are evicted in write order. So a badly wrong clock does not block
-//!   other periods, and its entries do not stay in the record.
+//! - Periods are never ordered by their dates: they are compared only for equality, and evicted in write order. So a
+//!   far-future key from a host with a wrong clock blocks no other period, and is evicted like any other.
 //! - Periods of different lengths do not affect each other.
 
 use std::cmp::Reverse;
@@ -23,17 +24,18 @@ use crate::cluster::{Connection, connect};
 use crate::output::{Code, Failure, Outcome};
 
 const CLASS: &str = "once-per";
-/// Number of periods kept for each period length. A host repeats runs if its clock lags by more than this many periods.
-/// A host whose clock is ahead by fewer periods runs them early, and they are skipped when their real time comes.
+/// Number of recorded periods kept for each period length. If a host's clock lags by more periods than this, it finds
+/// no record and runs them again. If a host's clock is ahead by fewer periods than this, it runs them early, and the
+/// other hosts then skip them.
 const PERIODS_MAX: usize = 16;
 /// Pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of pauses while waiting for the holder of a busy lock to record the period.
 const LOOKS_MAX: u32 = 10;
 
-/// One period, by this machine's clock.
+/// One interval of `--once-per`, such as a particular hour, according to this machine's clock.
 pub(super) struct Period {
-    /// The period's start and length.
+    /// The key under which the period is recorded: its start and length, as in `2027-01-31T14:00:00Z/1h`.
     pub(super) key: String,
     length: PeriodLength,
 }
@@ -64,7 +66,7 @@ impl Period {
         Period { key: format!("{start}/{length}"), length }
     }
 
-    /// The error for a caller that may have recorded the period but has not started the command.
+    /// Builds the error for when the period may already be recorded as run, but the command was not started.
     pub(super) fn wasted(&self, code: Code, what: &str) -> Failure {
         Failure::new(code, format!("the command was not started, and {what}"))
             .help("other callers skip a recorded period; to run the command now, leave out --once-per")
@@ -83,7 +85,7 @@ impl<'a> Record<'a> {
         Ok(Record { state, object, period })
     }
 
-    /// The run of this period, if there was one.
+    /// Returns who started the command in this period and when, or `None` if nobody has.
     pub(super) async fn find(&self, connection: &Connection) -> Outcome<Option<Run>> {
         let found = connection.ok(self.state.get(self.object, &self.period.key).await).await?;
         Ok(found.map(|value| Run::read(&value.bytes)))
@@ -100,8 +102,8 @@ impl<'a> Record<'a> {
         Ok(None)
     }
 
-    /// Records the period for this caller. If another caller was first, returns that caller's run. Retries while the
-    /// lock is held.
+    /// Records this caller as the one that runs the command in this period. If another caller was first, returns that
+    /// caller's run instead. Retries a failed write as long as the lock is held.
     pub(super) async fn claim(&self, held: &HeldLock) -> Outcome<Option<Run>> {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let run = Run {
@@ -119,7 +121,7 @@ impl<'a> Record<'a> {
                 created.inspect_err(|error| is_in_doubt |= error.applied() == Applied::Unknown)
             };
             let error = match created.await {
-                // The fence identifies this caller's write, even if the write came from an unanswered attempt.
+                // `run` contains our unique fence. So an equal value is ours, even if an earlier attempt stored it.
                 Ok(created) => return Ok((created.value != run).then(|| Run::read(&created.value))),
                 Err(error) => error,
             };

@@ -1,8 +1,8 @@
 //! How a lock's holder and its guard start, find and end the command's processes.
 //!
 //! Invariants:
-//! - A descendant that existed before the command started (a *stranger*) is never signalled, nor are its descendants. A
-//!   shell leaves such a child behind for `2> >(logger)`.
+//! - A descendant that existed before the command started (a *stranger*) is never signalled, nor are its descendants.
+//!   For example, `holdfast lock … 2> >(logger)` in a shell makes `logger` such a child.
 //! - A process group is signalled only if it is not the caller's, and all its members belong to the command.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +33,8 @@ pub(super) struct Descendants {
     callers_group: i32,
     /// The pid and start time of each process that existed before the command.
     strangers: BTreeSet<(i32, u64)>,
-    /// A process group that contains only pre-existing processes. The group id identifies any orphans that those
-    /// processes leave later.
+    /// A process group that contains only processes from before the command. If this process later adopts orphans of
+    /// theirs, the group id shows that they are not the command's.
     strangers_group: Option<i32>,
 }
 
@@ -68,7 +68,7 @@ impl Descendants {
     pub(super) async fn kill(&self) -> io::Result<()> {
         while reap(|_, _| ())? {
             self.chase();
-            // With no strangers, keep waiting: a remaining child belongs to the command even if /proc hides it.
+            // Stop when only pre-existing children remain. If there were none, wait on: /proc may hide one of ours.
             if !self.send(Signal::KILL)? && !self.strangers.is_empty() {
                 break;
             }
@@ -81,7 +81,7 @@ impl Descendants {
     pub(super) fn send(&self, signal: Signal) -> io::Result<bool> {
         let (ours, others) = self.search()?;
         let mut groups: BTreeSet<i32> = ours.iter().map(|it| it.group).collect();
-        // Exclude group 1, because kill(2) treats -1 as every process.
+        // Exclude group 1: kill(2) takes a group as a negated id, and -1 means every process.
         groups.retain(|group| *group > 1 && *group != self.callers_group);
         for other in &others {
             groups.remove(&other.group);
@@ -97,9 +97,9 @@ impl Descendants {
 
     /// Kills the command's newest processes repeatedly, until no new process appears.
     ///
-    /// A chain of processes that fork and exit is faster than a scan of all processes. A signal to the chain's process
-    /// group would stop the chain. But a group signal does not work if the group is the caller's, or if each process
-    /// starts a new group.
+    /// This catches a chain of processes that each fork and exit, which outruns a scan of /proc. Signalling the chain's
+    /// process group would also stop it. But that is not possible if the chain shares the caller's group, or if each
+    /// process starts a new group.
     fn chase(&self) {
         let mut checked = 0;
         for _ in 0..CHASE_ROUNDS_MAX {
@@ -173,9 +173,10 @@ fn own_group() -> Option<i32> {
 /// Returns the process group for the command. If there is a terminal, the result is this process's group. Otherwise the
 /// result is 0, which means a new group.
 ///
-/// Under cron or a service manager, sharing this process's group could cause a SIGHUP. That group is orphaned, except
-/// while the guard's child runs in it. When the child exits, the group becomes orphaned again, and the kernel sends
-/// SIGHUP to the group if any member is stopped (_exit(2)).
+/// Without a terminal, as under cron or a service manager, sharing the group could get this process a SIGHUP. There the
+/// group is orphaned in the POSIX sense. It would cease to be so while the command, a child of the guard, is in it.
+/// When the command exits, the group becomes orphaned again, and the kernel then sends it SIGHUP if any member is
+/// stopped (_exit(2)).
 pub(super) fn group_for_command() -> i32 {
     fs::File::open("/dev/tty").ok().and_then(|_| own_group()).unwrap_or(0)
 }
@@ -211,7 +212,7 @@ fn send_with(kill: fn(Pid, Signal) -> Result<(), Errno>, pid: Pid, signal: Signa
     // An error means that the process has exited, or now belongs to another user and cannot be signalled.
     let _ = kill(pid, signal);
     if signal == Signal::TERM {
-        // A stopped process would not handle the signal.
+        // Resume the process too, because it cannot handle SIGTERM while it is suspended.
         let _ = kill(pid, Signal::CONT);
     }
 }
@@ -227,7 +228,8 @@ mod tests {
     //! Tests of what counts as a process.
     use super::*;
 
-    // L3: at a terminal, a logger was killed through the id of its newest thread.
+    // L3: regression test. At a terminal, an unrelated logger was killed because its newest thread passed for a
+    // process.
     #[test]
     fn a_thread_is_not_a_process() {
         let thread = std::thread::spawn(|| {

@@ -103,7 +103,6 @@ fn slot_name(lock: &LockUse, slot: u32) -> String {
     }
 }
 
-/// A lock as JSON.
 fn lock_json(lock: &LockUse) -> Value {
     let holder = |(LockHolder { grant, remaining, .. }, user): &(LockHolder, LockUser)| {
         let mut json = user_json(user);

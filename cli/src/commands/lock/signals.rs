@@ -13,16 +13,15 @@ pub(super) const ENDING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, 
 /// The signals whose meaning is up to the command.
 const OTHERS: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 
-/// Catches the signals.
+/// Catches the signals in `ENDING` and `OTHERS`, and yields them one at a time.
 pub(super) struct Signals {
-    /// Used only to wake the task.
+    /// Tokio's signal streams. They only wake the waiting task, which then reads the signal from `arrived`.
     streams: Vec<unix::Signal>,
     /// The received signals and their senders. Tokio does not report the sender of a signal.
     arrived: SignalsInfo<WithRawSiginfo>,
     has_seen_ctrl_c: bool,
 }
 
-/// A signal that has arrived.
 #[derive(Clone, Copy)]
 pub(super) struct Caught {
     pub(super) signal: Signal,
@@ -59,7 +58,7 @@ impl Signals {
         .await
     }
 
-    /// The result of `work`, unless a signal arrives first.
+    /// Waits for `work` and returns its result. If a signal arrives first, returns that signal as the error.
     pub(super) async fn unless<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Caught> {
         tokio::select! {
             biased;

@@ -127,7 +127,7 @@ async fn list(connection: &Connection, local: bool, output: Output) -> Outcome<(
     Ok(())
 }
 
-/// A member's role, based on the answering node's view of the leader.
+/// Returns a member's Raft role. The leader is the member that the answering node believes to lead.
 fn role(members: &Members, member: &Member) -> &'static str {
     let leads = member.leader || member.node_id == members.header.leader_id;
     member_role(leads, member.voter)
@@ -142,7 +142,7 @@ fn applied(node: &NodeView) -> Option<u64> {
 fn row(members: &Members, member: &Member, seen: &Assessment) -> Value {
     let node = seen.node(member.node_id);
     let applied = node.and_then(applied);
-    // Scripts expect a number, so fall back to the leader's matched index for the node, or 0.
+    // Scripts expect a number. If the applied index is unknown, use the index that the leader has replicated, or 0.
     let known = seen.reference.iter().flat_map(|status| &status.members);
     let matched = known.filter(|m| m.node_id == member.node_id).map(|m| m.matched_index).max();
     json!({
@@ -158,7 +158,6 @@ fn row(members: &Members, member: &Member, seen: &Assessment) -> Value {
     })
 }
 
-/// A member that was removed.
 struct Removed {
     name: String,
     endpoint: String,
@@ -166,7 +165,7 @@ struct Removed {
 }
 
 impl Removed {
-    /// Prints the removal and, for a node of the local cluster, what happened to its process.
+    /// Reports that the member was removed. For a local cluster's node, adds that it was stopped and where its data is.
     fn print(&self, retired: Option<PathBuf>, output: Output) {
         let left = counted(self.voters_left, "voter");
         let then = match &retired {

@@ -1,8 +1,8 @@
-//! `holdfast backup`.
+//! `holdfast backup`: writes a backup of a running cluster, or of a stopped node's data directory.
 //!
 //! Invariant: a backup gets its final name only after it is on disk and has been read back. Only then are older backups
-//! deleted, and only files with a generated name for the same cluster. A stream also receives nothing until the backup
-//! has been read back, because a download may have to restart.
+//! deleted, and only those whose names this command generated for the same cluster. A backup to a pipe also goes to
+//! disk and is read back first, because a download may have to restart.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -106,7 +106,7 @@ pub(crate) async fn run(args: &BackupArgs, output: Output) -> Outcome<Exit> {
     Ok(Exit::Done)
 }
 
-/// The file or stream that the user has named; `None` for a directory.
+/// Returns the file or stream to write the backup to, or `None` if the user gave a directory.
 fn named(args: &BackupArgs, output: Output) -> Outcome<Option<Destination>> {
     let to = args.to.as_path();
     if to.is_dir() && !is_dash(to) {
@@ -134,7 +134,7 @@ fn named(args: &BackupArgs, output: Output) -> Outcome<Option<Destination>> {
     Ok(Some(destination))
 }
 
-/// Writes and syncs the backup of a stopped node. Returns what was left out.
+/// Writes and syncs the backup of a stopped node. Returns a list of the data that could not be recovered.
 async fn of_directory(
     args: &BackupArgs,
     data_dir: &Path,
@@ -205,7 +205,7 @@ async fn download(
     }
 }
 
-/// The endpoint of an untried node that answers. With `--local`, only endpoints that the user gave are considered.
+/// Finds a responding node that is not in `tried`. With `--local`, considers only the endpoints that the user gave.
 async fn other_node(args: &BackupArgs, cluster_id: &str, tried: &[u64]) -> Outcome<Option<String>> {
     let named = endpoints::resolve(&args.call.cluster)?;
     let seen = Probe::new(&named).all(NODE_WITHIN).await;
@@ -216,13 +216,13 @@ async fn other_node(args: &BackupArgs, cluster_id: &str, tried: &[u64]) -> Outco
     }))
 }
 
-/// The error for a failed write. The error names the scratch directory's parent, because a backup to a stream is first
-/// written there.
+/// Builds the error for a failed write of the temporary backup file. It names the directory that holds the scratch
+/// directory, and not the destination, which may be a stream.
 fn unwritten(unnamed: &Path, error: &io::Error) -> Failure {
     Failure::file("write the backup in", unnamed.ancestors().nth(2).unwrap_or(unnamed), error)
 }
 
-/// The file that is being written.
+/// Writes the backup file, syncs it at intervals, and reports progress.
 struct Sink {
     file: File,
     unsynced: usize,
@@ -233,7 +233,7 @@ impl Sink {
     /// Creates the file, and also returns its progress bar.
     fn create(path: &Path, output: Output) -> io::Result<(Sink, Progress)> {
         use std::os::unix::fs::OpenOptionsExt as _;
-        // A backup contains all of the cluster's secrets.
+        // Only the owner may read the file, because a backup contains all of the cluster's secrets.
         let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
         let (progress, how_far) = watch::channel((0, 0));
         let bar = Progress::bytes(output, "backing up", move || *how_far.borrow());
@@ -252,8 +252,8 @@ impl Sink {
     }
 }
 
-/// Names a backup after the time of its data, which may be long ago if the node has been down. A `--local` backup has
-/// data of unknown age, so it gets a different prefix and sorts apart from other backups.
+/// Returns the backup's file name. Its timestamp is that of the data, which may be old if the node has been down. A
+/// `--local` backup has data of unknown age, so it gets a different prefix and sorts apart from other backups.
 fn name(args: &BackupArgs, head: &Head) -> String {
     let kind = if args.local { "local" } else { "holdfast" };
     let time = Timestamp::from_millisecond(head.unix_ms.cast_signed()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `holdfast recover`: compares the surviving data directories, and creates a new cluster from the best one.
+//! `holdfast recover`: creates a new cluster from the surviving data directory that has the most complete log.
 
 use std::env::temp_dir;
 use std::path::PathBuf;
@@ -40,8 +40,8 @@ pub(crate) struct RecoverArgs {
 
 pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
     match credential::choose(args.credential.as_deref()) {
-        // HOLDFAST_CREDENTIAL often names a file in the directory that was just moved aside. Only a node that is still
-        // running needs a credential, and `check_lost` then asks the user for it.
+        // Tolerate an unusable HOLDFAST_CREDENTIAL: it often names a file in the directory that was just moved aside.
+        // We need a credential only to query a node that still runs, and `check_lost` then asks the user for one.
         Err(unusable) if args.credential.is_none() => {
             output.note(&format!("going on without HOLDFAST_CREDENTIAL: {}", unusable.what));
         }
@@ -180,7 +180,7 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
     let leader = match leader(&answers) {
         Some(leader) => Some(leader.header.node_id),
         None if answers.is_empty() => None,
-        // A ready follower suggests a leader that this machine cannot reach, so ask for the nodes' verdict.
+        // A ready follower may have a leader that this machine cannot reach, so ask the nodes whether one exists.
         None => status::look(&probe).await.leader,
     };
     let Some(leader) = leader else { return Ok(()) };

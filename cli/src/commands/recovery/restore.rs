@@ -1,4 +1,4 @@
-//! `holdfast restore`.
+//! `holdfast restore`: creates the data directory of a new cluster from a backup.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -55,10 +55,10 @@ pub(crate) async fn run(args: &RestoreArgs, output: Output) -> Outcome<Exit> {
     Ok(Exit::Done)
 }
 
-/// Restores a backup into a scratch directory.
+/// Verifies a backup by restoring it into a scratch directory. Returns the backup's header.
 pub(super) async fn verify(file: &Path, scratch: &Scratch, output: Output) -> Outcome<Head> {
     let (Input { file, name }, data_dir) = (open(file)?, scratch.path().join("restored"));
-    // A wrong clock is harmless here, because the scratch cluster never issues revisions or ids.
+    // Skip the clock check. The clock matters only for new revisions and ids, which this throwaway copy never issues.
     let restore = move || recovery::restore_from(file, name.as_ref(), &data_dir, Clock::Trusted);
     Ok(blocking(output, "verifying", restore).await?.0)
 }

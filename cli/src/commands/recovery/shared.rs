@@ -1,4 +1,4 @@
-//! The flag, the worker thread and the output that `backup`, `restore` and `recover` share.
+//! Code that `backup`, `restore` and `recover` share: a command-line flag, running blocking work, and printing results.
 
 use clap::Args;
 use holdfast_node::ServeError;
@@ -78,7 +78,7 @@ pub(super) fn founded_json(founded: &Founded) -> Value {
     })
 }
 
-/// A paragraph that lists what was left out; empty if nothing was.
+/// Returns lines that list the log entries and objects that could not be recovered; empty if nothing was lost.
 pub(super) fn losses_lines(losses: &Losses) -> Vec<String> {
     let entries = losses.entries.iter().map(|entries| format!("  {entries}"));
     let mut lines: Vec<String> =

@@ -148,9 +148,8 @@ missing objects are created:
 /// A claim of a change source or a lock: its name and the fence that was granted with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FenceRef {
-    /// The name, which may contain colons.
+    /// The name of the change source or lock. It may contain colons.
     pub(crate) name: String,
-    /// The fencing token.
     pub(crate) token: u64,
 }
 

@@ -1,9 +1,9 @@
 //! `holdfast state import --from-buildbot-sql URL` and `holdfast state export --to-buildbot-sql URL`: copies rows from
 //! and to a Buildbot master's SQL database.
 //!
-//! The Python package accesses the database, because SQLAlchemy is installed wherever Buildbot is. `python -m
-//! holdfast.buildbot.sql` converts a database to an export and back. A database is thus imported and checked like a
-//! file.
+//! Our Python package accesses the database, because SQLAlchemy is installed wherever Buildbot is. `python -m
+//! holdfast.buildbot.sql` converts between a database and an export file. Importing a database therefore uses the same
+//! code and checks as importing a file.
 
 use std::env;
 use std::ffi::OsString;
@@ -21,16 +21,16 @@ use crate::cluster::Connection;
 use crate::files::input::Replay;
 use crate::output::{Audience, Code, Exit, Failure, Outcome, Output, Progress};
 
-/// The Python package's report.
+/// The counts that the Python subprocess reports after writing to the database.
 #[derive(Debug, Deserialize)]
 struct Written {
     /// How many rows were missing from the database or had a different value in it.
     written: u64,
-    /// Number of change sources that are in groups. Buildbot does not support groups.
+    /// Number of change sources that were exported without their group, because Buildbot has no groups.
     ungrouped: u64,
 }
 
-/// Imports all rows of a database.
+/// Copies all rows from the Buildbot database at `url` into the cluster.
 pub(super) async fn import(connection: &Connection, url: &str, output: Output) -> Outcome<Exit> {
     let mut file = aside()?;
     let out = file.try_clone().map_err(|error| no_room(&error))?;
@@ -45,7 +45,7 @@ pub(super) async fn import(connection: &Connection, url: &str, output: Output) -
     Ok(Exit::Done)
 }
 
-/// Writes all rows into a database.
+/// Copies all rows of the cluster's namespace into the Buildbot database at `url`.
 pub(super) async fn export(
     connection: &Connection,
     url: &str,
@@ -81,7 +81,7 @@ pub(super) async fn export(
     Ok(Exit::Done)
 }
 
-/// Creates an unnamed temporary file for the rows in transit.
+/// Creates an unnamed temporary file, through which rows pass between this process and the Python subprocess.
 fn aside() -> Outcome<File> {
     tempfile::tempfile().map_err(|error| no_room(&error))
 }
@@ -90,7 +90,7 @@ fn no_room(error: &io::Error) -> Failure {
     Failure::file("write", &env::temp_dir(), error)
 }
 
-/// One run of the Python package.
+/// One invocation of `python -m holdfast.buildbot.sql`.
 struct Python {
     interpreter: OsString,
     command: Command,

@@ -1,8 +1,9 @@
 //! `holdfast state create --exclusive --exec CMD`: creates a value with a command that only one caller in the cluster
 //! runs at a time.
 //!
-//! `sh` runs the command, and its standard output becomes the value. `HOLDFAST_TOKEN` holds the token of its right to
-//! create. If the right is lost, the command gets SIGTERM, and is killed if it does not exit.
+//! The cluster grants one caller the right to create the value. That caller runs the command with `sh`, and the
+//! standard output becomes the value. `HOLDFAST_TOKEN` holds the grant's fencing token. If the caller loses the right,
+//! the command gets SIGTERM, and is killed if it does not exit.
 
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -42,11 +43,11 @@ pub(crate) struct ExclusiveArgs {
 enum Unmade {
     /// The error to show to the user.
     Failed(Failure),
-    /// The right to create was lost meanwhile.
+    /// This caller lost its exclusive right to create the value while the command ran.
     Lost,
 }
 
-/// Returns the value of a key. If the key has no value, creates one with the command.
+/// Returns the value of a key. If the key has no value, runs `command` and stores its output as the value.
 pub(crate) async fn create(
     connection: &Connection,
     (object, key): (i64, &str),
@@ -80,7 +81,7 @@ fn waited(key: &str, wait: Duration) -> Failure {
     Failure::new(Code::BeingCreated, what).help("wait longer with --wait")
 }
 
-/// Runs the command, for as long as the right lasts.
+/// Runs the command and returns its output. Ends the command early if `creator` loses the right to create the value.
 async fn make(command: &str, creator: Creator, raw: bool) -> Result<Vec<u8>, Unmade> {
     let mut child = Command::new("sh")
         .args(["-c", command])
@@ -112,8 +113,7 @@ async fn make(command: &str, creator: Creator, raw: bool) -> Result<Vec<u8>, Unm
     Ok(bytes)
 }
 
-/// Returns the command's output and exit status, or `None` as soon as the output exceeds the largest value plus a
-/// newline.
+/// Returns the command's output and exit status, or `None` once the output exceeds `VALUE_BYTES_MAX` plus a newline.
 async fn run(child: &mut Child) -> std::io::Result<Option<(Vec<u8>, ExitStatus)>> {
     let mut bytes = Vec::new();
     if let Some(stdout) = child.stdout.take() {

@@ -78,7 +78,7 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
         }
         StateVerb::Del { object, key } => key_of(object, key).delete().await,
         StateVerb::Watch { object, key, from_revision } => {
-            // An object that does not exist yet can be watched too.
+            // Watch by name instead of looking up an id, so that the object need not exist yet.
             let prefix = format!("state/{object}/{key}");
             watch::watch(connection, &prefix, *from_revision, output).await
         }

@@ -21,7 +21,7 @@ use crate::words::ObjectName;
 
 /// Maximum number of rows in one import call.
 const ROWS_MAX: usize = 1000;
-/// A batch is sent once its names and values total this many bytes. The cluster accepts twice this size.
+/// A batch is sent once its names and values total this many bytes. The cluster's limit for a batch is twice this.
 const BYTES_MAX: usize = 1 << 20;
 /// The hint for an import that ended early.
 const GO_ON: &str = "earlier lines may have been imported; run the command again to continue";
@@ -86,7 +86,7 @@ pub(crate) async fn import(connection: &Connection, from: &Path, output: Output)
     Ok(Exit::Done)
 }
 
-/// Imports handwritten values, and creates their objects.
+/// Imports a file of values that a user wrote by hand, as opposed to an export. Creates any missing objects.
 async fn import_values(
     connection: &Connection,
     mut file: Replay,
@@ -123,7 +123,6 @@ async fn import_values(
     Ok(Exit::Done)
 }
 
-/// The summary of an import.
 pub(super) struct Imported {
     pub(super) head: Head,
     pub(super) counts: Counts,
@@ -152,7 +151,6 @@ pub(super) async fn import_rows(
     Ok(Imported { head, counts, written })
 }
 
-/// The text summary of an import.
 pub(super) fn imported_text(counts: &Counts, written: u64) -> String {
     let there = counts.total() - written;
     format!("imported  {written} rows, {there} were there already ({counts})")
@@ -253,7 +251,7 @@ impl<'a> Batches<'a> {
     }
 }
 
-/// A row's size, as the cluster counts it.
+/// Returns the number of bytes that the cluster counts for this row against the size limit of a batch.
 fn row_bytes(row: &Row) -> usize {
     /// The fixed overhead per row.
     const ROW_BYTES: usize = 40;

@@ -9,7 +9,7 @@ use crate::output::{Code, Failure, Outcome, bytes_line};
 const SHOWN_MAX: usize = 60;
 /// The hint for storing a value that is not JSON.
 const RAW: &str = "--raw stores any bytes as they are";
-/// The largest value, in bytes.
+/// Maximum size of a value, in bytes.
 pub(super) const VALUE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads a value given on the command line. `-` means stdin.

@@ -1,4 +1,4 @@
-//! The keys of variables on the command line.
+//! Parses the key of an STM variable from a command-line argument.
 
 use holdfast_client::stm::{Key, KeyError, Part};
 
@@ -21,7 +21,7 @@ pub(super) fn split_key(text: &str) -> Result<(Key, &str), String> {
     Ok((key, rest))
 }
 
-/// Checks the numbers in a parsed key: the word itself, or each unquoted part of a tuple.
+/// Refuses numbers that are not in canonical form. Checks the whole key, or each unquoted part of a tuple.
 fn check_numbers(key: &str) -> Result<(), String> {
     if !key.starts_with('(') {
         return check_number(key, |text| format!(" (\"{text}\" in a shell)"));

@@ -1,8 +1,9 @@
-//! `holdfast stm`: variables with versions.
+//! `holdfast stm`: reads and writes the versioned variables that programs share through optimistic transactions.
 //!
 //! A key is a Python literal or plain text: `balance`, `7`, `'7'`, `('account', 7)`. The module `key` has the exact
-//! rule. A prefix is written like a key. A text prefix matches the texts that start with it, and a tuple prefix matches
-//! the tuples that start with its parts. Values are JSON by default. A pickle is shown as bytes and never decoded.
+//! rule. A key prefix has the same syntax. A string prefix matches the string keys that start with it, and a tuple
+//! prefix matches the tuple keys that start with its elements. Values are JSON by default. A value pickled by Python is
+//! shown as bytes and never decoded.
 
 mod args;
 mod key;
@@ -29,7 +30,7 @@ use script::plan;
 
 pub(crate) use args::StmArgs;
 
-/// Maximum size of a script, in bytes. No script needs more than 2 × 4,096 keys of 1 KiB, plus 8 MiB of values.
+/// Maximum size of an `stm txn` script, in bytes. Fits the largest commit: 2 × 4,096 keys of 1 KiB and 8 MiB of values.
 const SCRIPT_BYTES_MAX: u64 = 32 << 20;
 
 /// Runs `holdfast stm …`.
@@ -126,12 +127,12 @@ fn put_text(committed: &Result<u64, Conflict>) -> String {
     }
 }
 
-/// A store that retries a commit on a busy cluster until the call timeout has passed.
+/// Returns an STM handle that retries a commit while the cluster is busy, until the call timeout has passed.
 fn writer(connection: &Connection) -> Store {
     connection.client.stm().with_budget(connection.client.call_timeout())
 }
 
-/// Commits, and returns the revision or a user-facing error.
+/// Commits `plan`. Returns the commit's revision, or the conflict if a comparison failed.
 async fn commit(connection: &Connection, plan: Plan) -> Outcome<Result<u64, Conflict>> {
     let mut commit = writer(connection).prepare(plan);
     let committed = async {

@@ -1,4 +1,4 @@
-//! Parses the steps of `holdfast stm txn`.
+//! Parses the script of `holdfast stm txn`. Each step of a script is one `expect`, `put` or `del`.
 
 use holdfast_client::stm::{Codec, Content, Plan};
 
@@ -10,7 +10,7 @@ use crate::output::{Code, Failure, Outcome};
 const QUOTED_MAX: usize = 200;
 const STEPS: &str = "steps are: expect KEY VERSION, expect KEY absent, put KEY JSON, del KEY";
 
-/// Builds a plan from the steps of a script.
+/// Converts the steps of a script to the comparisons and writes of one transaction.
 pub(super) fn plan<'a>(steps: impl Iterator<Item = &'a str>) -> Outcome<Plan> {
     let mut plan = Plan::new();
     for (number, step) in (1..).zip(steps.map(without_comments)) {
@@ -83,7 +83,7 @@ mod tests {
         word.parse().unwrap()
     }
 
-    /// Regression: both cases printed "committed" but wrote nothing.
+    /// Regression: an empty script, or a step swallowed by a comment, printed "committed" but wrote nothing.
     #[test]
     fn no_step_is_lost_in_a_comment_and_one_is_needed() {
         assert_eq!(plan(["# a\r# b\ndel x"].into_iter()), Ok(Plan::new().delete(key("x"))));

@@ -1,7 +1,7 @@
 //! `holdfast trust`: secures a cluster, and replaces its CA.
 //!
-//! Both operations close the requesting connection, so the answer may be lost. The command therefore writes the new
-//! files first, and is done once the cluster accepts one of the new credentials.
+//! During both operations the node closes the caller's connection, so the reply may be lost. The command therefore
+//! writes the new credential files first, and reports success once the cluster accepts one of them.
 
 pub(super) mod seed;
 
@@ -93,7 +93,7 @@ async fn renew(args: &TrustArgs, dir: &Path, wants_seed: bool, output: Output) -
     let trust = connection.client.trust();
     let all = connection.call(trust.list()).await?.credentials;
     if wants_seed {
-        // Change the seed first, because a cluster with nodes of older releases refuses this call.
+        // Make this call first: if some nodes run an older release, it fails before anything has changed.
         connection.call(trust.change_seed(None, &change.members, &[])).await?;
     }
     let stored = seed::stored(&connection).await?;
@@ -119,7 +119,7 @@ async fn renew(args: &TrustArgs, dir: &Path, wants_seed: bool, output: Output) -
 }
 
 struct Change {
-    /// The endpoints for the new files.
+    /// The members' endpoints, to be written into the new credential files.
     members: Vec<String>,
     /// The endpoints that answered before the change.
     running: Vec<String>,
@@ -152,7 +152,7 @@ impl Change {
             )),
             false => take_back(failure, &[path]),
         })?;
-        // Replace the first CA at once, because its key was sent before TLS was on.
+        // Replace the initial CA at once, because its private key crossed the network before TLS was enabled.
         let next = path.with_added_extension("new");
         let credential = v1::Credential { name: FIRST_ADMIN.to_owned(), ..Default::default() };
         self.renew(&admin, &[(&credential, next.clone())], None).await.map_err(|failure| {
@@ -162,8 +162,8 @@ impl Change {
         std::fs::rename(&next, path).map_err(|error| Failure::file("rename", &next, &error))
     }
 
-    /// Secures the cluster, and writes only the final credential to a stream. Meanwhile the credential is kept in a
-    /// temporary directory that is not removed automatically.
+    /// Secures the cluster, and writes the admin credential to a stream at the very end. Until then the credential is
+    /// kept in a temporary directory, which is left in place on failure so that the user is not locked out.
     async fn secure_to_stream(&self, client: &Client, destination: &Destination) -> Outcome<()> {
         let private = std::fs::Permissions::from_mode(0o700);
         let dir =
@@ -226,7 +226,7 @@ impl Change {
         Ok(())
     }
 
-    /// Makes a call, waits until the running nodes accept the credential at `path`, and returns a client that uses it.
+    /// Runs `call`, then waits until the running nodes accept the credential at `path`. Returns a client that uses it.
     async fn carry_out(
         &self,
         call: impl Future<Output = Result<(), Error>>,

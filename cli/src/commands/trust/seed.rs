@@ -1,4 +1,4 @@
-//! `holdfast trust new`, and the seed of a cluster.
+//! `holdfast trust new`, and helpers for the *seed*: a file with a CA and a secret that lets new nodes join a cluster.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -19,7 +19,7 @@ pub(super) const FILE: &str = "seed";
 /// The name that a cluster gives its first credential.
 pub(super) const FIRST_ADMIN: &str = "admin";
 
-/// Writes the files for a cluster that does not exist yet.
+/// Writes a seed file and the first admin credential into `dir`, for a cluster that does not exist yet.
 pub(super) fn new(dir: &Path, named: &[String], output: Output) -> Outcome<()> {
     let (endpoints, list) = match named {
         [] => (vec![endpoints::DEFAULT.to_owned()], "A:7480,B:7480,C:7480".to_owned()),
@@ -50,7 +50,7 @@ pub(super) fn new(dir: &Path, named: &[String], output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// Returns the cluster's seed. If the cluster cannot have a seed, the result is an invalid seed that lists no names.
+/// Returns what the cluster stores about its seed, or an empty default if it cannot have one (as when not secured).
 pub(crate) async fn stored(connection: &Connection) -> Outcome<v1::GetSeedResponse> {
     if credential::chosen().is_none() {
         return Ok(Default::default());

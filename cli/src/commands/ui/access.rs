@@ -1,9 +1,9 @@
-//! Decides which browser may see the page, since every user of the machine can connect to the proxy.
+//! Decides which browser may see the status page. This is needed because any local user can connect to `holdfast ui`.
 //!
-//! A link works once, and gives the browser a secret path and a cookie. A request needs both the path and the cookie.
-//! The path alone is not enough, because it shows in the address bar and the history. Cookies ignore ports (RFC 6265,
-//! section 8.5), so an unrestricted cookie would reach every server on this host. The cookie is therefore restricted to
-//! the secret path, which the other servers do not know.
+//! The user opens a single-use login link, which gives the browser a secret URL path and a cookie. Later requests need
+//! both. The path alone would not be safe, because it shows in the address bar and the history. Cookies ignore ports
+//! (RFC 6265, section 8.5), so an unrestricted cookie would reach every server on this host. The cookie is therefore
+//! restricted to the secret path, which the other servers do not know.
 //!
 //! Invariant: a link that is passed to a browser as an argument expires after [`ARGUMENT_LIFE`], because other users
 //! can read a process's arguments.
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_proto::secrets::sha256;
 
-/// The beginning of every link's path.
+/// The URL path prefix of the single-use login links.
 pub(super) const LINKS: &str = "/open/";
 /// How long the link passed to a browser is valid: long enough for the browser to start. The link printed in the
 /// terminal still works after this time.
@@ -22,12 +22,12 @@ pub(super) struct Access {
     path: String,
     /// The cookie, as `name=value`.
     cookie: String,
-    /// The paths of the links that are still unused.
+    /// The URL paths of the unused login links: the one printed in the terminal, and the one passed to a browser.
     terminal: Option<String>,
     browser: Option<(String, Instant)>,
 }
 
-/// What a browser gets for redeeming a link.
+/// The secret path and the cookie that a browser receives when it opens a valid login link.
 pub(super) struct Pass {
     /// The secret path of the page.
     pub(super) path: String,
@@ -41,17 +41,17 @@ impl Access {
         Access { path, cookie, terminal: None, browser: None }
     }
 
-    /// The path of a new link to print. Returns `None` while the last printed link is unused.
+    /// Creates a login link to print, and returns its URL path. Returns `None` while the last printed link is unused.
     pub(super) fn terminal_link(&mut self) -> Option<String> {
         self.terminal.is_none().then(|| self.terminal.insert(link()).clone())
     }
 
-    /// The path of a link to start a browser with.
+    /// Creates a short-lived login link to pass on a browser's command line, and returns its URL path.
     pub(super) fn browser_link(&mut self, now: Instant) -> String {
         self.browser.insert((link(), now + ARGUMENT_LIFE)).0.clone()
     }
 
-    /// Redeems a link, so that the link cannot be used again.
+    /// Exchanges a login link for a `Pass`, and invalidates the link. Returns `None` if it is unknown or expired.
     pub(super) fn redeem(&mut self, path: &str, now: Instant) -> Option<Pass> {
         let printed = self.terminal.take_if(|link| is_secret(path.as_bytes(), link));
         let passed = self.browser.take_if(|(link, _)| is_secret(path.as_bytes(), link));
@@ -81,7 +81,7 @@ fn secret() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
-/// Compares hashes, so that timing reveals nothing about the secret.
+/// Returns whether `shown` equals `secret`. Compares their hashes, so that timing reveals nothing about the secret.
 fn is_secret(shown: &[u8], secret: &str) -> bool {
     sha256(shown) == sha256(secret.as_bytes())
 }

@@ -6,13 +6,13 @@ use tokio::process::Command;
 
 use crate::output::Output;
 
-/// The commands to try, based on the environment. `BROWSER` is a colon-separated list, as for xdg-open.
+/// Returns the commands that may start a browser. `BROWSER` is a colon-separated list of them, as for xdg-open.
 pub(super) fn commands(variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
     if let Some(list) = variable("BROWSER") {
         return list.split(':').map(str::to_owned).collect();
     }
-    // Without a display, xdg-open starts a text browser. Over SSH, the window would open on the wrong machine, or
-    // slowly.
+    // Use xdg-open only on a local display. Without a display, it would start a text browser. Over SSH, the window
+    // would open on the wrong machine, or slowly.
     let has_display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY")).is_some();
     let is_here = has_display && variable("SSH_CONNECTION").is_none();
     is_here.then(|| "xdg-open".to_owned()).into_iter().collect()
@@ -38,9 +38,9 @@ pub(super) async fn open(commands: Vec<String>, link: String, output: Output) {
     }
 }
 
-/// Splits a command into at least one word. The link replaces `%s`. If there is no `%s`, the link is appended.
+/// Splits a command into program and arguments. The link replaces `%s`, or is appended if there is no `%s`.
 fn words(command: &str, link: &str) -> Vec<String> {
-    // A program's path may contain spaces, like those of Windows browsers under WSL.
+    // Do not split the path of an existing file. It may contain spaces, like those of Windows browsers under WSL.
     let mut words: Vec<String> =
         match command.trim().is_empty() || std::path::Path::new(command).is_file() {
             true => vec![command.to_owned()],

@@ -1,9 +1,9 @@
-//! `holdfast ui`: shows the status page in a browser, which has no credential and does not trust the cluster's CA.
+//! `holdfast ui`: shows the status page in a browser. By itself, a browser lacks a credential and the cluster's CA.
 //!
 //! The command is a proxy on loopback. `access` decides which browser may use it, `nodes` fetches the page with the
 //! command's credential, and `browser` starts a browser. It runs until a signal ends it, and leaves nothing behind.
 //!
-//! Invariant: only a GET of the page reaches a node, and only the query is forwarded from the browser's request.
+//! Invariant: the proxy forwards only GET requests for the page, and copies only their query string to the node.
 
 mod access;
 mod browser;
@@ -59,7 +59,7 @@ pub(crate) struct UiArgs {
 
 struct Proxy {
     port: u16,
-    /// The query with which the page opens.
+    /// The URL query string with which the browser first opens the status page.
     first_query: String,
     guard: Guard,
     access: Mutex<Access>,
@@ -130,7 +130,7 @@ async fn serve(proxy: Arc<Proxy>, stream: TcpStream) {
             Ok::<_, Infallible>(response)
         }
     });
-    // With a timer, hyper closes a connection that sends no request for 30 s.
+    // hyper needs a timer for its default timeout, which closes a connection that sends no request for 30 s.
     let mut server = http1::Builder::new();
     let served = server.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
     // A browser that disconnects is not an error.
@@ -199,7 +199,6 @@ impl Proxy {
     }
 }
 
-/// Percent-encodes a query value.
 fn encoded(value: &str) -> String {
     form_urlencoded::byte_serialize(value.as_bytes()).collect()
 }

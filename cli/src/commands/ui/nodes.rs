@@ -42,7 +42,7 @@ pub(super) struct Nodes {
     order: Mutex<Vec<String>>,
 }
 
-/// Why each endpoint gave no page.
+/// The endpoints that failed to serve the status page, each with the reason.
 pub(super) struct Misses(Vec<(String, Miss)>);
 
 enum Miss {
@@ -52,7 +52,7 @@ enum Miss {
 }
 
 impl Nodes {
-    /// Fails unless one of these nodes, or another member of their cluster, serves the page now.
+    /// Builds the list from `named` and the other members of their cluster. Fails if no node serves the page now.
     pub(super) async fn find(named: Vec<String>) -> Outcome<Nodes> {
         let nodes = Nodes { order: Mutex::new(named.clone()), named };
         nodes.add_members().await;
@@ -107,7 +107,8 @@ impl Nodes {
         }
     }
 
-    /// Adds the members that answer for this cluster. Behind a tunnel, a member's address may lead to another cluster.
+    /// Adds the members' endpoints, if they answer with our cluster id. Behind a tunnel, they may reach another
+    /// cluster.
     async fn add_members(&self) {
         let known = self.order().clone();
         let seen = Probe::new(&known).all(NEXT_AFTER).await;
@@ -153,7 +154,7 @@ async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
     if head.status == StatusCode::NOT_FOUND || starts_with(b"application/grpc") {
         return Err(Miss::Old);
     }
-    // Another node may know the token, or may have finished starting.
+    // Try another node: this one may not know the credential's token yet, or may still be starting.
     if head.status == StatusCode::UNAUTHORIZED || head.status.is_server_error() {
         let text = String::from_utf8_lossy(&body);
         let line = text.lines().next().filter(|_| starts_with(b"text/plain"));
@@ -180,7 +181,8 @@ async fn get(
     let (stream, request): (Box<dyn Transport>, _) = match credential::chosen() {
         None => (Box::new(stream), request),
         Some(chosen) => {
-            // The credential may have been rotated. The credential file is briefly missing while it is being replaced.
+            // Reread the file, as the token may have been rotated. During a rotation it is briefly missing: use our
+            // copy.
             let file = match chosen.path().is_file() {
                 true => CredentialFile::read(chosen.path())?,
                 false => chosen.file().clone(),

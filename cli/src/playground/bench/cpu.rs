@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::system::Stat;
 
-/// The tick unit of `/proc/PID/stat`, independent of the kernel's timer (USER_HZ, times(2)).
+/// The unit of the CPU times in `/proc/PID/stat`. It is the same for any kernel timer frequency (USER_HZ, times(2)).
 const TICK: Duration = Duration::from_millis(10);
 
 /// Total user and system time of all threads of a process, with 10 ms resolution. `None` if the process has exited.
@@ -12,7 +12,7 @@ pub(super) fn used(pid: u32) -> Option<Duration> {
     total(&Stat::read(pid)?)
 }
 
-/// Fields 14 and 15 are the user and the system time.
+/// Adds up user and system CPU time, which are fields 14 and 15 of `/proc/PID/stat`.
 fn total(stat: &Stat) -> Option<Duration> {
     Some(TICK * stat.field::<u32>(14)?.checked_add(stat.field(15)?)?)
 }

@@ -40,7 +40,7 @@ pub(super) async fn run(args: &BenchArgs, target: &Target, stop: &Stop) -> Outco
 }
 
 async fn round(places: &Places, target: &Target, caller: &mut Caller) -> Outcome<Duration> {
-    // Find the leader before measuring, as a long-running client would already have done.
+    // Make one unmeasured call so that the client knows the leader, as a long-running client would.
     caller.call().await.map_err(|failed| failed.failure())?;
     let leader = leader_node(places).await?;
     let killed = Instant::now();

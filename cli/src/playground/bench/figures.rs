@@ -1,7 +1,7 @@
 //! Benchmark results as text, JSON and CSV.
 //!
-//! Times are in microseconds in JSON and CSV, and in milliseconds in text. A cost is CPU time per operation, reported
-//! both for all cluster processes together and for this process.
+//! Times are in microseconds in JSON and CSV, and in milliseconds in text. CPU time per operation is reported twice:
+//! summed over the cluster's processes, and for this process, which runs the clients.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const CSV_HEADER: &str = "workload,nodes,value_bytes,rate,clients,seconds,ops,er
                           ops_per_s,p50_us,p90_us,p99_us,p99_9_us,max_us,node_cpu_us_per_op,\
                           client_cpu_us_per_op";
 
-/// All results of one command.
+/// All results of one invocation of `holdfast bench`.
 #[derive(Debug)]
 pub(super) struct Report {
     args: BenchArgs,
@@ -32,7 +32,7 @@ pub(super) struct Report {
     pub(super) runs: Vec<Run>,
 }
 
-/// The results for one number of clients.
+/// The results of one benchmark run, which uses a fixed number of clients.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Run {
     clients: u32,
@@ -165,7 +165,6 @@ impl Report {
         Table::new(&header.concat(), rows)
     }
 
-    /// The report as JSON.
     pub(super) fn json(&self) -> Value {
         json!({
             "schema": "holdfast.bench/v1",

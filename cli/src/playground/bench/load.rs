@@ -1,9 +1,9 @@
 //! Schedules the benchmark's calls and measures them.
 //!
-//! The measurement window begins after the warm-up. A closed loop counts the calls answered within the window. An open
-//! loop counts every call that was due within the window, and waits one more window length for late answers. A call
-//! that has no answer after that extra wait counts as unfinished. The latency of an unfinished call is the time that
-//! the call has waited so far.
+//! The measurement window begins after the warm-up. In a closed loop (each client waits for an answer before its next
+//! call), the calls answered within the window count. In an open loop (calls start at a fixed rate), every call that
+//! was due within the window counts, and the run waits one more window length for late answers. A call still unanswered
+//! then counts as unfinished, and its latency is the time that it has waited so far.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,22 +32,21 @@ const NAP_MAX: Duration = Duration::from_millis(50);
 pub(super) struct Step {
     pub(super) warm_up: Duration,
     pub(super) duration: Duration,
-    /// Calls per second in an open loop, or `None` for a closed loop.
+    /// Calls to start per second (open loop). With `None`, each client calls again once answered (closed loop).
     pub(super) rate: Option<u32>,
-    /// The processes of the cluster, if they are known.
+    /// The pids of the cluster's processes, if known, for measuring their CPU time.
     pub(super) processes: Option<Vec<u32>>,
 }
 
-/// What was measured.
 #[derive(Debug, Clone)]
 pub(super) struct Measured {
     /// Latencies of successful and unfinished calls, in microseconds.
     pub(super) latency_us: Histogram<u64>,
     /// Calls that succeeded.
     pub(super) ops: u64,
-    /// Calls that failed, by the code of the error.
+    /// Number of failed calls for each error code.
     pub(super) errors: BTreeMap<&'static str, u64>,
-    /// Number of open-loop calls that were due but never answered.
+    /// With `--rate`, the number of scheduled calls that had no answer when the run ended.
     pub(super) unfinished: u64,
     /// The length of the measurement.
     pub(super) elapsed: Duration,
@@ -82,7 +81,7 @@ impl Measured {
     }
 }
 
-/// State shared by all clients. The std lock inside is held only to record one call.
+/// Collects the results of all clients. Its blocking mutex is held only while one call's result is recorded.
 #[derive(Debug)]
 struct Tally {
     begin: Instant,
@@ -116,7 +115,7 @@ impl Tally {
     }
 }
 
-/// Runs the clients for the length of the step, or until stopped. Returns the clients.
+/// Runs the clients through the warm-up and duration of `step`, or until stopped. Also hands the clients back.
 ///
 /// # Errors
 /// Returns the last call's error if no call succeeded.
@@ -190,7 +189,7 @@ async fn collect(running: &mut JoinSet<Caller>, finished: &mut Vec<Caller>) {
     }
 }
 
-/// Makes the next call as soon as the previous one is answered.
+/// Runs one client in a closed loop: it makes the next call as soon as the previous one is answered.
 async fn closed(mut caller: Caller, tally: Arc<Tally>) -> Caller {
     while !tally.is_over() {
         let called = Instant::now();
@@ -203,7 +202,7 @@ async fn closed(mut caller: Caller, tally: Arc<Tally>) -> Caller {
     caller
 }
 
-/// Makes each call when it is due, but not before the previous call has been answered.
+/// Runs one client in an open loop: each call starts at its scheduled time, or once the previous one is answered.
 async fn open(
     mut caller: Caller,
     mut dues: mpsc::UnboundedReceiver<Instant>,
@@ -267,7 +266,7 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of which calls count, and of when a call's latency starts.
+    //! Tests of which calls are included in the results, and from which moment a call's latency is measured.
     use super::*;
 
     #[test]

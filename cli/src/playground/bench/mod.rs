@@ -1,4 +1,4 @@
-//! `holdfast bench`: measures a cluster's speed and the cost of an operation.
+//! `holdfast bench`: measures a cluster's throughput, latency and CPU time per operation.
 //!
 //! - `target`: the cluster and its processes.
 //! - `workload`: the calls to make.
@@ -44,7 +44,7 @@ pub(crate) async fn run(args: &BenchArgs, output: Output) -> Outcome<Exit> {
     if cfg!(debug_assertions) {
         output.note("This build is not optimised. For real figures: cargo build --profile dist");
     }
-    // Each client has a connection to each node. Clients beyond the descriptor limit fail and report the error.
+    // Each client needs a file descriptor per node. If even the raised limit is too low, clients report the error.
     program::raise_descriptor_limit();
     let stop = Stop::listen()?;
     let scratch = args.local.then(Scratch::make).transpose()?;
@@ -54,7 +54,7 @@ pub(crate) async fn run(args: &BenchArgs, output: Output) -> Outcome<Exit> {
     };
     let done = match opened {
         Ok(Some(target)) => measure_all(args, &target, &stop, output).await,
-        // There is nothing to print yet.
+        // A signal arrived before the cluster was ready, so there are no results to print.
         Ok(None) => Ok(()),
         Err(failure) => Err(failure),
     };

@@ -5,7 +5,7 @@ use tokio::sync::watch;
 use crate::output::{Exit, Outcome};
 use crate::system::StopSignals;
 
-/// The exit code of the first signal, once one has arrived.
+/// Tells whether SIGINT or SIGTERM has arrived. Holds the exit code that corresponds to the first such signal.
 #[derive(Debug)]
 pub(super) struct Stop(watch::Receiver<Option<Exit>>);
 
@@ -26,9 +26,9 @@ impl Stop {
         self.0.borrow().unwrap_or(Exit::Done)
     }
 
-    /// Waits for the signal.
+    /// Waits until SIGINT or SIGTERM has arrived.
     pub(super) async fn requested(&self) {
-        // The sender is never dropped before it has sent.
+        // The wait cannot fail, because the sender is dropped only after it has sent the exit code.
         let _sent = self.0.clone().wait_for(Option::is_some).await.is_ok();
     }
 }

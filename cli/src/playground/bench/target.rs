@@ -10,8 +10,8 @@ use crate::cluster::{Probe, endpoints, status};
 use crate::output::{Code, Failure, Outcome, Output};
 use crate::playground::local::up::{UpArgs, up};
 
-/// The files of a temporary cluster. The files are stored next to other local clusters, not in the temp directory. The
-/// temp directory may be in memory, where a sync costs nothing.
+/// The files of a temporary cluster. They are stored next to other local clusters, not in the temp directory. That may
+/// be in memory, where syncs cost nothing and the results would be unrealistic.
 #[derive(Debug)]
 pub(super) struct Scratch {
     pub(super) places: Places,
@@ -32,7 +32,7 @@ impl Scratch {
     }
 }
 
-/// A cluster that answers.
+/// The running cluster that the benchmark measures.
 #[derive(Debug)]
 pub(super) struct Target {
     pub(super) endpoints: Vec<String>,
@@ -77,7 +77,7 @@ impl Target {
         Ok(Target { endpoints, nodes, is_scratch: false, places })
     }
 
-    /// The pids of the cluster, including its network process. `None` if the cluster is not local or a pid is unknown.
+    /// Returns the pids of the nodes and the proxy between them. `None` for a non-local cluster or an unknown pid.
     pub(super) fn processes(&self) -> Option<Vec<u32>> {
         let cluster = LocalCluster::load(self.places.as_ref()?).ok()??;
         let nodes = cluster.nodes.iter().map(|node| node.pid());

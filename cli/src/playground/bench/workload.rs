@@ -25,7 +25,7 @@ const READS_PER_WRITE: u64 = 3;
 /// The lease duration, long enough that no lease is lost on a busy machine.
 const LEASE: Duration = Duration::from_secs(60);
 
-/// One client, ready to call.
+/// One benchmark client, with its workload already set up.
 #[derive(Debug)]
 pub(super) struct Caller {
     client: Client,
@@ -41,7 +41,7 @@ enum Kind {
     Object { store: ClusterStore, ids: Vec<Id>, value: Value },
 }
 
-/// Generates distinct values of one size, because an unchanged value is not written again.
+/// Generates distinct values of one size. They must differ, because the cluster does not rewrite an unchanged value.
 #[derive(Debug)]
 struct Value {
     bytes: usize,
@@ -65,7 +65,7 @@ pub(super) async fn callers(args: &BenchArgs, target: &Target, count: u32) -> Ou
 }
 
 fn client(target: &Target, index: u32) -> Client {
-    // Spread the clients over the nodes, like the masters of a site. Each client soon finds the leader.
+    // Start each client at a different node, as with real Buildbot masters. Each client soon finds the leader.
     let mut endpoints = target.endpoints.clone();
     let shift = usize::try_from(index).unwrap_or(0) % endpoints.len().max(1);
     endpoints.rotate_left(shift);
@@ -89,7 +89,7 @@ async fn caller(
             let object = state.get_object_id(&name, "bench").await?;
             let reads_per_write = if workload == Workload::Mixed { READS_PER_WRITE } else { 0 };
             let value = Value::of(value_bytes);
-            // Create a value to read, and a session for writes.
+            // Write once before measuring. This gives reads a value to find, and opens the client's session.
             state.set(object, &key(0), value.number(u64::MAX)).await?;
             Kind::State { state, object, value, reads_per_write }
         }
@@ -98,7 +98,7 @@ async fn caller(
             let holder = loop {
                 match LeaseHolder::open(&client, &name, &Instance::random(), LEASE).await? {
                     Opened::Granted(holder) => break holder,
-                    // A killed run left this lease behind.
+                    // An earlier benchmark was killed and left this lease behind. End it by deactivating its master.
                     Opened::HeldBy(held) => {
                         client.masters().set_state(held.master, false).await?;
                     }
@@ -179,9 +179,8 @@ impl Caller {
 /// Why a call does not count as a successful operation.
 #[derive(Debug)]
 pub(super) enum Failed {
-    /// The call failed.
     Call(Error),
-    /// A store failed.
+    /// An operation on the object store failed.
     Store(Box<persistence::Error>),
     /// The call returned an unexpected answer.
     Wrong(&'static str),

@@ -1,4 +1,4 @@
-//! Act two: the leader is killed while a client writes, and no acknowledged write is lost.
+//! The demo's second act: kills the leader while a client writes, and shows that no acknowledged write is lost.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::words::{measured, millis, node_name};
 const WRITES: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The result of the kill.
+/// What the demo observed after it killed the leader.
 pub(super) struct Killed {
     /// The node that was killed.
     pub(super) node: u64,

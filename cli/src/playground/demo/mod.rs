@@ -1,8 +1,8 @@
 //! `holdfast demo`: shows the main features in ten seconds, on a temporary cluster.
 //!
-//! It starts three real nodes on free ports. It then shows a create-once race, a leader kill under load, and an
-//! ownership fail-over. Each act checks its result, and a failed check ends the demo with exit code 70. The nodes are
-//! always stopped and their files deleted, even on Ctrl-C.
+//! It starts three real nodes on free ports, and plays three acts: clients race to create one value, the leader is
+//! killed under load, and a change source fails over to another master. Each act checks its result, and a failed check
+//! ends the demo with exit code 70. The nodes are always stopped and their files deleted, even on Ctrl-C.
 
 mod leader_kill;
 mod race;
@@ -57,7 +57,6 @@ impl Story {
     }
 }
 
-/// Runs the demo.
 pub(crate) async fn run(args: &DemoArgs, output: Output) -> Outcome<Exit> {
     let root = tempfile::Builder::new()
         .prefix("holdfast-demo-")
@@ -117,7 +116,7 @@ async fn acts(args: &DemoArgs, places: &Places, output: Output) -> Outcome<Exit>
     Ok(Exit::Done)
 }
 
-/// A check that must hold.
+/// Fails the demo with the message from `what`, unless `holds` is true.
 fn require(holds: bool, what: impl FnOnce() -> String) -> Outcome<()> {
     match holds {
         true => Ok(()),
@@ -126,7 +125,7 @@ fn require(holds: bool, what: impl FnOnce() -> String) -> Outcome<()> {
     }
 }
 
-/// Adds the tail of each log to the error's help, because the logs are deleted with everything else.
+/// Adds the tail of each node's log to the error's help, because the demo deletes the logs when it ends.
 fn with_logs(mut failure: Failure, places: &Places) -> Failure {
     failure.help.get_or_insert_with(|| "try again".to_owned());
     let Ok(Some(cluster)) = LocalCluster::load(places) else { return failure };

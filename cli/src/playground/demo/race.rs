@@ -1,4 +1,4 @@
-//! Act one: callers on all nodes race to create one value, and exactly one of them succeeds.
+//! The demo's first act: clients of all nodes race to create one value, and exactly one of them succeeds.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,7 +56,7 @@ pub(super) async fn run(endpoints: &[String]) -> Outcome<Race> {
     let start = Arc::new(Barrier::new(callers + 1));
     let mut racing = JoinSet::new();
     for caller in 0..callers {
-        // Each caller knows only its own node, so that all nodes take part.
+        // Give each caller the endpoint of just one node, so that the calls are spread over all nodes.
         let endpoint = endpoints[caller % endpoints.len()].clone();
         racing.spawn(race(endpoint, caller, start.clone()));
     }

@@ -13,7 +13,7 @@ use crate::cluster::local::{LocalCluster, LocalNameArgs, LocalNode, Lock, Places
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{human, listed, millis};
 
-/// How long a node may take to hand over and shut down before it is killed.
+/// How long a node may take to transfer its leadership, if it leads, and shut down. After that it is killed.
 pub(super) const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// How long a killed process may take to exit.
 const KILL_WITHIN: Duration = Duration::from_secs(2);
@@ -135,7 +135,7 @@ async fn stop_all(cluster: &LocalCluster) -> Outcome<Vec<(String, Ended)>> {
 pub(crate) fn ask_to_stop(node: &LocalNode) -> Outcome<bool> {
     let Some(process) = &node.process else { return Ok(false) };
     let asked = process.signal(Signal::TERM).map_err(|error| unable("stop", node, &error))?;
-    // A paused node would handle the signal only after it resumes.
+    // Resume a paused node, because it cannot handle SIGTERM while paused.
     if process.state() == ProcessState::Paused {
         process.signal(Signal::CONT).map_err(|error| unable("resume", node, &error))?;
     }
@@ -156,7 +156,7 @@ pub(crate) async fn finish(node: &LocalNode, within: Duration) -> Outcome<Ended>
 /// Silently stops a temporary cluster. Deleting its directory is left to the caller.
 pub(crate) async fn tear_down(places: &Places) {
     let Ok(Some(cluster)) = LocalCluster::load(places) else { return };
-    // A process that cannot be stopped has exited, or no longer belongs to this cluster.
+    // Ignore errors: a process that cannot be stopped has exited, or no longer belongs to this cluster.
     let _ended = stop_all(&cluster).await;
     network::stop(&cluster).await;
 }
@@ -183,7 +183,7 @@ async fn forget_processes(places: &Places) -> Outcome<()> {
     fresh.save(places, &lock)
 }
 
-/// Deletes the node directories that Holdfast created, and the data directory if it is then empty.
+/// Deletes the nodes' data directories that Holdfast created, and their parent directory if it is then empty.
 async fn purge_files(places: &Places, cluster: &LocalCluster) -> Outcome<()> {
     let _lock = Lock::take(places).await?;
     let ours = cluster.nodes.iter().filter(|node| node.made_here).map(|node| &node.data_dir);

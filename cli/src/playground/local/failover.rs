@@ -1,7 +1,8 @@
-//! A live fail-over demonstration: an owner is killed, its heir takes over, and the old fence is refused.
+//! Demonstrates a fail-over: kills the master that owns a change source, lets a second master (the *heir*) take over,
+//! and checks that a write with the old owner's fence is refused.
 //!
 //! The owner is a separate process, so it is killed with a real `kill -9` and cannot clean up. The heir waits in this
-//! process. Time is measured from the kill to the heir's grant.
+//! process. Time is measured from the kill until the heir is granted the claim.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ use crate::words::{human, measured, millis, parse_duration};
 const SOURCE: &str = "git-main";
 const OWNER: &str = "master-a";
 const HEIR: &str = "master-b";
-/// How often the heir asks for the change source.
+/// How often the standby master tries to claim the change source.
 const CLAIM_EVERY: Duration = Duration::from_millis(10);
 /// Extra time allowed for a fail-over beyond the lease's ttl, including an election.
 const SLACK: Duration = Duration::from_secs(20);
@@ -42,16 +43,16 @@ pub(crate) struct StandInArgs {
     pub(crate) ttl: Duration,
 }
 
-/// What happened, and how long it took.
+/// The result of one fail-over: the fences before and after it, and its duration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failover {
     /// The fence of the owner that was killed.
     pub(crate) old_fence: u64,
-    /// The fence of its heir.
+    /// The fence of the master that took over.
     pub(crate) new_fence: u64,
     /// How long the owner's lease lasted without a renewal.
     pub(crate) ttl: Duration,
-    /// From the kill to the heir's grant.
+    /// The time from killing the old owner until the new owner was granted the claim.
     pub(crate) took: Duration,
 }
 
@@ -69,7 +70,6 @@ impl Failover {
         )
     }
 
-    /// The result as JSON.
     pub(crate) fn json(&self) -> Value {
         json!({
             "schema": "holdfast.failover/v1",
@@ -113,7 +113,7 @@ pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Fa
     let new_fence = wait_for_claim(&connection, &heir, source, killed + ttl + SLACK).await?;
     let took = killed.elapsed();
     check_fences(&connection, &heir, source, old_fence, new_fence).await?;
-    // If closing fails, the lease expires.
+    // A failure to close the lease is harmless, because it expires after its ttl.
     let _lapses = heir.close().await;
     connection.close().await;
     Ok(Failover { old_fence, new_fence, ttl, took })
@@ -194,7 +194,7 @@ async fn wait_for_claim(
     }
 }
 
-/// The old owner's fence must be refused, and the heir's must not.
+/// Checks that the cluster refuses a write with the old owner's fence, and accepts one with the new owner's.
 async fn check_fences(
     connection: &Connection,
     heir: &LeaseHolder,

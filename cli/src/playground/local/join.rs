@@ -15,7 +15,7 @@ use crate::cluster::status::look;
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{can_fail, human, millis, node_name};
 
-/// Adds a node and waits until it votes and has caught up.
+/// Adds a node, and waits until it is a voter and has caught up with the leader.
 pub(crate) async fn run(places: &Places, timeout: Duration, output: Output) -> Outcome<()> {
     let begin = Instant::now();
     let (cluster, id, mut started) = launch(places).await?;

@@ -15,7 +15,7 @@ use crate::cluster::local::{LocalCluster, LocalNameArgs, Places};
 use crate::output::{Code, Failure, Format, Outcome, Output, print_json, print_line, with_schema};
 use crate::words::NodeRef;
 
-/// How often followed logs are polled.
+/// How often `--follow` checks the log files for new lines.
 const FOLLOW_EVERY: Duration = Duration::from_millis(200);
 /// Maximum bytes read from one log at a time. Older lines are skipped.
 const READ_BYTES_MAX: u64 = 16 << 20;
@@ -31,7 +31,6 @@ pub(crate) struct LogsArgs {
     pub(crate) follow: bool,
 }
 
-/// A log line and its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Line {
     time: String,
@@ -45,7 +44,7 @@ struct Tail {
     node: String,
     path: PathBuf,
     read_to: u64,
-    /// An incomplete last line.
+    /// The bytes read after the last newline, kept until the rest of their line arrives.
     rest: Vec<u8>,
     time: String,
 }
@@ -143,7 +142,7 @@ impl Tail {
     }
 }
 
-/// The time that a line begins with: `2026-01-31T18:31:04.123456Z`, which sorts as text.
+/// Returns the timestamp at the start of a line, such as `2026-01-31T18:31:04.123456Z`. Its text order is time order.
 fn time_of(line: &str) -> Option<&str> {
     let first = line.split(' ').next()?;
     (first.len() >= 20 && first.ends_with('Z') && first.as_bytes()[10] == b'T').then_some(first)

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Nodes outlive the command that started them.
-//! - No process is ended by name, and a process that has reused the pid of a node gets no signal.
+//! - Processes are never killed by program name. An unrelated process that has reused a node's pid gets no signal.
 //! - Several clusters can run side by side.
 
 pub(crate) mod down;

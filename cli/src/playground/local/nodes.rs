@@ -55,7 +55,7 @@ pub(crate) async fn restart(places: &Places, node: NodeRef, output: Output) -> O
     Ok(())
 }
 
-/// Freezes a node.
+/// Pauses a node's process with SIGSTOP.
 pub(crate) async fn pause(places: &Places, node: NodeRef, output: Output) -> Outcome<()> {
     let node = running(places, node).await?;
     send(&node, Signal::STOP, "pause")?;
@@ -85,7 +85,7 @@ pub(crate) async fn resume(places: &Places, node: Option<NodeRef>, output: Outpu
     Ok(())
 }
 
-/// Resolves a node, which must be running.
+/// Looks up the node that the user named, by id or as `leader`. Fails if its process has stopped.
 async fn running(places: &Places, node: NodeRef) -> Outcome<LocalNode> {
     let cluster = LocalCluster::require(places)?;
     let id = match node {
@@ -136,7 +136,7 @@ pub(super) async fn stop_one(node: &LocalNode, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// Starts a node that has data, or that has not joined yet.
+/// Starts a stopped node and waits until it answers. The node may have its data already, or may still need to join.
 pub(crate) async fn start_one(places: &Places, id: u64, output: Output) -> Outcome<LocalNode> {
     let (node, mut started) = launch(places, id).await?;
     let _waiting = Progress::start(output, format!("waiting for {}", node.name()));
@@ -173,8 +173,8 @@ async fn launch(places: &Places, id: u64) -> Outcome<(LocalNode, Vec<Started>)> 
     Ok((node, started))
 }
 
-/// Stops a removed member and deletes its record. Keeps the member's data directory and returns that directory's path.
-/// Returns `None` if no node of this cluster has `endpoint`.
+/// Stops a node that was removed from the cluster, and deletes its entry in the state file. Keeps its data directory
+/// and returns that directory's path. Returns `None` if no node of this cluster has `endpoint`.
 pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<PathBuf>> {
     let cluster = LocalCluster::require(places)?;
     let Some(node) = cluster.nodes.iter().find(|node| node.endpoint == endpoint) else {
@@ -195,7 +195,7 @@ pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<Pa
     Ok(Some(node.data_dir.clone()))
 }
 
-/// Records that a node has no process.
+/// Clears the node's process in the state file, after that process has been stopped.
 async fn forget(places: &Places, id: u64) -> Outcome<()> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;

@@ -1,21 +1,21 @@
 //! Assigns ports to the nodes of a local cluster.
 //!
-//! With base port B, node i serves clients on port B + 10 i, and peers on the next port. A base port of 0 picks free
-//! ports. The picked ports lie below the kernel's ephemeral range, so that a restarted node finds its port free. The
-//! block of ports is derived from the pid, so that clusters started at the same time do not collide.
+//! With base port B, node i (from 0) serves clients on port B + 10 × i, and peers on the next port. A base port of 0
+//! picks free ports. These lie below the kernel's ephemeral range, so that no outgoing connection takes a port while
+//! its node restarts. The pid decides where the search starts, so that clusters started together do not collide.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::{fs, io};
 
 use crate::output::{Code, Failure, Outcome};
 
-/// Distance between the ports of two nodes.
+/// Difference between the client port numbers of two consecutive nodes.
 const STEP: u16 = 10;
 /// The default base port.
 pub(crate) const BASE_DEFAULT: u16 = 7480;
 /// The search for free ports starts here.
 const FREE_MIN: u16 = 10_000;
-/// Number of ports in a block. A block is large enough for nine nodes, the maximum that `up` starts.
+/// Free ports are searched in blocks of this size. One block fits nine nodes, the maximum that `up` starts.
 const BLOCK: u16 = 32;
 
 /// The client and the peer port of a node.

@@ -8,7 +8,6 @@ use super::network::text::{node_json, of_node};
 use crate::cluster::local::{Links, LocalCluster, LocalNode, Places};
 use crate::output::{Outcome, Output, Table, or_dash};
 
-/// Prints the nodes.
 pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
     let cluster = LocalCluster::require(places)?;
     let rules = network::rules(places, &cluster).await;
@@ -28,7 +27,7 @@ pub(crate) async fn run(places: &Places, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// The `network` field is null if there is no network process, or if that process does not answer.
+/// Returns a node as JSON. Its `network` field is null if there is no proxy process, or if the proxy does not answer.
 fn row(node: &LocalNode, rules: Option<&Rules>, all: &[u64]) -> Value {
     json!({
         "node": node.name(),

@@ -1,4 +1,4 @@
-//! Waits for a local cluster until its nodes are voters and a write has reached all of them.
+//! Waits until a local cluster is ready: its nodes are voters, and all of them have applied a test write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,18 +12,15 @@ use crate::cluster::{Probe, connect};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::node_name;
 
-/// The namespace for the local cluster's own writes.
+/// The namespace of the test write that checks whether a local cluster is ready.
 pub(crate) const NAMESPACE: &str = "_local";
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Waits for newly started nodes, and notices if one of them exits.
 #[derive(Debug)]
 pub(crate) struct Startup<'a> {
-    /// Asks the nodes.
     pub(crate) probe: Probe,
-    /// The nodes that were just started.
     pub(crate) started: &'a mut Vec<Started>,
-    /// When to give up.
     pub(crate) deadline: Instant,
 }
 
@@ -120,7 +117,7 @@ fn answers(seen: &BTreeMap<String, Seen>) -> Vec<NodeStatus> {
     seen.values().filter_map(|seen| seen.as_ref().ok().cloned()).collect()
 }
 
-/// Writes a new value, and returns its revision.
+/// Makes a test write to prove that the cluster can commit. Returns the write's revision.
 pub(crate) async fn write(endpoints: &[String], deadline: Instant) -> Outcome<u64> {
     let within = deadline.saturating_duration_since(Instant::now()).max(NODE_WITHIN);
     let client = Client::connect(ClientConfig {
@@ -177,7 +174,7 @@ fn has_applied(seen: &[NodeStatus], id: u64, revision: u64) -> Result<(), String
     }
 }
 
-/// The voters according to one node.
+/// Returns the ids of the voters in the member list that one node reported.
 pub(crate) fn voters(status: &NodeStatus) -> BTreeSet<u64> {
     status.members.iter().filter(|m| m.voter).map(|m| m.node_id).collect()
 }

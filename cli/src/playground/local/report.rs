@@ -26,9 +26,8 @@ pub(crate) struct Report {
     pub(crate) data_dir: PathBuf,
     /// All nodes of the cluster.
     pub(crate) nodes: Vec<NodeLine>,
-    /// The number of voters.
     pub(crate) voters: usize,
-    /// The time from the start until a write had reached all nodes.
+    /// The time from starting the cluster until all nodes had applied a test write.
     pub(crate) took: Duration,
 }
 
@@ -76,15 +75,15 @@ impl Report {
         )
     }
 
-    /// The node lines and the summary sentence.
+    /// Returns the first part of the report: one line for each node, then the "Ready in …" sentence.
     pub(crate) fn head(&self) -> String {
         let mut lines: Vec<String> = self.nodes.iter().map(NodeLine::text).collect();
         lines.push(self.sentence());
         lines.join("\n")
     }
 
-    /// The address of the status page. Every node serves the page. A follower is chosen, because the printed "Break"
-    /// hint tells the user to kill the leader.
+    /// Returns the status page's URL at a follower. Every node serves the page, but the output invites the user to kill
+    /// the leader, and the page should survive that.
     fn page(&self) -> String {
         let follower = self.nodes.iter().find(|node| node.role == "follower");
         let line = follower.or(self.nodes.first()).expect("a cluster has a node");

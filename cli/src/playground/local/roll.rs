@@ -1,7 +1,7 @@
 //! `holdfast local roll`: a rolling restart.
 //!
-//! Invariant: a node is stopped only while the cluster is healthy and can lose a node. A cluster of one or two voters
-//! can never afford to lose a node, so its writes pause during the restart.
+//! Invariant: a node is stopped only while the cluster is healthy and keeps its quorum without that node. The exception
+//! is a cluster of one or two voters, which needs them all. Its writes pause during the restart.
 
 use std::time::{Duration, Instant};
 

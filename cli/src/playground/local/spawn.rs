@@ -1,8 +1,8 @@
 //! Starts a node's process so that it outlives this command.
 //!
-//! The node runs in its own session (`--own-session`), reads no input, and writes to its log file. The node is
+//! The node runs in its own Unix session (`--own-session`), reads no input, and writes to its log file. The node is
 //! configured by flags. It inherits from the environment only those settings that are the same for all nodes, such as
-//! the heartbeat.
+//! the heartbeat interval.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -29,10 +29,10 @@ const ENV_OF_ONE_NODE: &[&str] = &[
     "HOLDFAST_JOIN",
 ];
 
-/// Number of bytes of a log that are searched for a node's final error.
+/// How many bytes of a node's log are searched for the error with which the node exited.
 const LAST_WORDS_BYTES: u64 = 64 * 1024;
 
-/// A node that was just started and is still being watched.
+/// The child process of a newly started node, kept so that this command notices if it exits during startup.
 #[derive(Debug)]
 pub(crate) struct Started {
     pub(crate) id: u64,
@@ -73,7 +73,7 @@ pub(crate) fn spawn(node: &mut LocalNode, start: &Start, links: Links) -> Outcom
 }
 
 impl Started {
-    /// The node's final error if it has exited, or `None` while it runs.
+    /// Returns the error with which the node exited, or `None` while it runs.
     pub(crate) fn ended(&mut self) -> Option<Failure> {
         let status = match self.child.try_wait() {
             Ok(None) => return None,
@@ -168,7 +168,7 @@ fn read_from(path: &Path, begin: u64) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of how a node is started, and that its final error is found.
+    //! Tests of how a node is started, and that the error with which it exits is found in its log.
     use super::*;
 
     fn node() -> LocalNode {

@@ -1,8 +1,8 @@
 //! `holdfast up`: starts a cluster of real processes on this machine, either new or from existing data.
 //!
 //! The first node forms a new cluster, and the others join it. A node that has been a voter is started without form or
-//! join flags, so that a wiped directory is noticed instead of initialised again. A failed first start leaves nothing
-//! behind. A failed later start leaves running nodes running.
+//! join flags, so that a wiped directory is noticed instead of initialised again. If a new cluster fails to start, its
+//! processes and data are removed. If an existing cluster fails to start, its running nodes keep running.
 
 use std::fs;
 use std::path::PathBuf;
@@ -95,7 +95,7 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
     })
 }
 
-/// A start in progress.
+/// The state of `holdfast up` while it starts the nodes.
 struct Launch {
     cluster: LocalCluster,
     started: Vec<Started>,
@@ -104,7 +104,7 @@ struct Launch {
 }
 
 impl Launch {
-    /// Plans the nodes, starts each node that need not wait for another, and writes the state file.
+    /// Loads or defines the cluster, starts all nodes except those that still have to join, and writes the state file.
     async fn prepare(places: &Places, args: &UpArgs) -> Outcome<Self> {
         let lock = Lock::take(places).await?;
         let loaded = LocalCluster::load(places)?;
@@ -131,7 +131,7 @@ impl Launch {
         Ok(launch)
     }
 
-    /// Joins the remaining nodes, then waits until all are voters and a write has reached them.
+    /// Starts the nodes that have to join. Then waits until all nodes are voters and have applied a test write.
     async fn run(&mut self, places: &Places, deadline: Instant) -> Outcome<Vec<NodeStatus>> {
         let endpoints = self.cluster.endpoints();
         let probe = Probe::eager(&endpoints);
@@ -167,7 +167,7 @@ impl Launch {
             return Ok(());
         }
         let lock = Lock::take(places).await?;
-        // Another command may have changed the file while we waited.
+        // Reload the state file, because another command may have changed it while we waited for the nodes.
         let mut fresh = LocalCluster::require(places)?;
         for node in &mut fresh.nodes {
             node.joined |= self.cluster.nodes.iter().any(|ours| ours.id == node.id);
@@ -177,7 +177,7 @@ impl Launch {
         Ok(())
     }
 
-    /// Undoes a failed start, if it was the cluster's first.
+    /// Cleans up after a new cluster failed to start. Does nothing for a cluster that existed before.
     async fn give_up(&mut self, places: &Places) {
         if !self.is_new {
             return;
@@ -188,7 +188,7 @@ impl Launch {
         network::stop(&self.cluster).await;
         let Ok(_lock) = Lock::take(places).await else { return };
         for node in &self.cluster.nodes {
-            // The next start finds and reports any leftovers.
+            // Ignore errors, because the next `holdfast up` finds and reports any leftover files.
             let _left = fs::remove_dir_all(&node.data_dir);
         }
         let _left = fs::remove_file(places.state_file());
@@ -202,7 +202,7 @@ impl Launch {
     }
 }
 
-/// Plans a cluster that has never been started.
+/// Chooses the nodes, ports and directories of a new cluster, without starting anything.
 fn new_cluster(places: &Places, args: &UpArgs) -> Outcome<LocalCluster> {
     let count = args.nodes.unwrap_or(NODES_DEFAULT);
     let pairs = match args.base_port.unwrap_or(ports::BASE_DEFAULT) {
@@ -284,7 +284,7 @@ fn require_ports(cluster: &LocalCluster) -> Outcome<()> {
             .flat_map(|node| [&node.endpoint, &node.peer])
             .filter_map(|a| ports::of(a))
             .collect(),
-        // The network listens on all peer ports.
+        // The proxy binds the peer ports, so they need to be free only if it is not running yet.
         Links::Network => {
             let peers = cluster.nodes.iter().filter(|_| !cluster.network_runs());
             let peers = peers.map(|node| &node.peer);

@@ -1,5 +1,5 @@
-//! Escapes log events, because they can contain names chosen by clients. In both formats, an event is one line without
-//! control characters.
+//! Escapes log events, because they can contain names chosen by clients. In text and JSON logs alike, an event is one
+//! line without control characters.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
 use crate::output::escape;
 
-/// Formats the message and fields of a text line.
+/// Formats and escapes an event's message and fields for the text log.
 pub(super) struct Fields;
 
 impl<'writer> FormatFields<'writer> for Fields {

@@ -26,7 +26,7 @@ use sink::Sink;
 /// The log target of this module's own lines. `HOLDFAST_LOG` and readers of a JSON log match on this target.
 const TARGET: &str = "holdfast::log";
 /// The log filter used unless `HOLDFAST_LOG` is set. It hides openraft's warnings, because openraft warns about an
-/// absent node twenty times a second.
+/// unreachable node twenty times a second.
 const LEVELS_DEFAULT: &str = "warn,openraft=error,holdfast=info";
 /// The levels that `HOLDFAST_LOG` may name.
 const LEVELS: &str = "off, error, warn, info, debug or trace";
@@ -46,7 +46,7 @@ pub(crate) fn start(format: LogFormat, is_noise: fn(&Metadata<'_>) -> bool) -> O
     let sink = SINK.get_or_init(|| sink);
     let is_wanted = move |event: &Metadata<'_>| !is_noise(event);
     let colours = io::stderr().is_terminal() && env::var_os("NO_COLOR").is_none();
-    // The subscriber would report its own errors with `eprintln!`, which panics if stderr is closed.
+    // Turn off the subscriber's own error reports. They use `eprintln!`, which panics if stderr is closed.
     let log = tracing_subscriber::fmt().log_internal_errors(false);
     let log = log.with_env_filter(filter);
     match format {
@@ -74,7 +74,7 @@ pub(crate) fn finish(exit: Exit) {
     if !is_node() {
         return;
     }
-    // If the thread cannot be spawned, still try to print the message.
+    // This watchdog thread ends the process if stderr blocks. If it cannot be spawned, go on without it.
     let _detached = std::thread::Builder::new().spawn(move || {
         std::thread::sleep(2 * LAST_LINES_WITHIN);
         std::process::exit(exit.number().into());
@@ -90,7 +90,7 @@ fn levels(wanted: &str) -> Outcome<(EnvFilter, Option<&str>)> {
         wanted.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     let is_module = |part: &&str| !part.contains('=') && part.parse::<LevelFilter>().is_err();
     let doubtful = parts.iter().copied().find(is_module);
-    // A mistyped level such as `warning` parses as a module name and would silence all else, so keep the defaults.
+    // A mistyped level such as `warning` parses as a module name and would mute all other modules. So add the defaults.
     if parts.is_empty() || doubtful.is_some() {
         parts.insert(0, LEVELS_DEFAULT);
     }
@@ -104,7 +104,7 @@ fn levels(wanted: &str) -> Outcome<(EnvFilter, Option<&str>)> {
     Ok((filter, doubtful))
 }
 
-/// The notice that replaces dropped lines. It is written regardless of the log levels.
+/// Formats the log line that says how many lines were dropped. It is written regardless of the log levels.
 fn notice(log_format: LogFormat, dropped: u64) -> String {
     let message = "log lines were dropped, because standard error was full or could not be written";
     let mut now = String::new();

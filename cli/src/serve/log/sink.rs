@@ -36,7 +36,7 @@ struct Queue {
     items: VecDeque<Item>,
     /// Total size of the lines in `items`.
     bytes: usize,
-    /// How many items were ever added, and how many of them the thread has finished.
+    /// The number of items ever queued (`added`), and how many of them the writer thread has handled (`done`).
     added: u64,
     done: u64,
     is_stalled: bool,
@@ -118,7 +118,7 @@ impl Shared {
         item
     }
 
-    /// Waits for the items queued so far. On timeout, the output counts as stalled.
+    /// Waits until the writer thread has handled all items queued so far. On timeout, marks the output as stalled.
     fn wait(&self, queue: MutexGuard<'_, Queue>, within: Duration) {
         let last = queue.added;
         let waited = self.done.wait_timeout_while(queue, within, |queue| queue.done < last);

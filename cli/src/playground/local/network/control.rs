@@ -1,5 +1,5 @@
-//! The control protocol of a local cluster's network. Each request and each answer is one line of JSON. The lines go
-//! over a socket in the cluster's state directory, and only the owner can open that socket.
+//! The protocol with which commands control the proxy between a local cluster's nodes. Each request and answer is one
+//! line of JSON, sent over a Unix socket in the cluster's state directory. Only the user who owns it can connect.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -22,20 +22,20 @@ use crate::output::{Code, Failure, Outcome};
 const OBEY_WITHIN: Duration = Duration::from_secs(2);
 /// Maximum line length in bytes. The routes of a hundred nodes take 10 KiB.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// The socket's name in its directory.
+/// The file name of the control socket in the cluster's state directory.
 const SOCKET: &str = "network.sock";
 
-/// A request to the network.
+/// A request from a command to the proxy process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Order {
-    /// Route to exactly these nodes.
+    /// Replace the proxy's routes, so that it relays connections to exactly these nodes.
     Routes(Vec<Route>),
     /// Cut the links between these groups in both directions.
     Partition(Vec<BTreeSet<u64>>),
     /// Cut the links from the first group of nodes to the second.
     Cut(BTreeSet<u64>, BTreeSet<u64>),
-    /// Delay everything that a node sends and receives. The delay is in milliseconds, and 0 removes the delay.
+    /// Delay all traffic of a node. The fields are the node id and the delay in milliseconds; 0 removes the delay.
     Slow(u64, u64),
     /// Remove all cuts and delays.
     Heal,
@@ -148,8 +148,8 @@ async fn read_line(from: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<O
     Ok(text.ends_with('\n').then_some(text))
 }
 
-/// Returns the socket's path, and a directory that must stay open while the path is used. The path goes through the
-/// directory's descriptor, because a socket path has at most 107 bytes (unix(7)).
+/// Returns the socket's path, and a directory handle that must stay open while the path is used. The path goes through
+/// `/proc/self/fd`, because the real path might exceed the 107-byte limit for sockets (unix(7)).
 pub(super) fn socket(places: &Places) -> io::Result<(PathBuf, File)> {
     let dir = File::open(&places.state_dir)?;
     Ok((format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()).into(), dir))

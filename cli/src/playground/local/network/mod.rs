@@ -1,15 +1,15 @@
 //! The network between the nodes of a local cluster: a separate process that cuts and delays links on command.
 //!
-//! The network uses the model of [`holdfast_network`]. Each node has its own address, on which it listens for peers and
-//! from which it dials them. The network process listens on the nodes' advertised addresses. With `up --direct` there
-//! is no network process, and the nodes connect directly.
+//! The process runs the proxy from [`holdfast_network`]. Each node has its own loopback address, on which it listens
+//! for peers and from which it dials them. The proxy listens on the addresses that the nodes advertise to each other.
+//! With `up --direct` there is no network process, and the nodes connect directly.
 //!
 //! `control` has the control protocol, and `process` has the process itself. `verbs` has the partition, heal and slow
 //! commands, and `text` describes the rules.
 //!
 //! Invariants:
 //! - The network process starts before any node, and stops after all nodes have stopped.
-//! - The network process stores no state. If it was killed, `up` starts a new process that has no cuts or delays.
+//! - The network process keeps its rules only in memory. If it is killed, `up` starts a new one without cuts or delays.
 //! - A request has taken effect by the time it is answered.
 
 pub(crate) mod control;
@@ -36,7 +36,7 @@ const END_WITHIN: Duration = Duration::from_secs(2);
 /// How often a starting process is polled.
 const ASK_EVERY: Duration = Duration::from_millis(5);
 
-/// Ensures that the network is running and routes to every node. Does nothing if the nodes connect directly.
+/// Starts the proxy if needed, and gives it a route to every node. Does nothing if the nodes connect directly.
 pub(crate) async fn ensure(
     places: &Places,
     cluster: &mut LocalCluster,
@@ -74,7 +74,7 @@ async fn until_it_answers(places: &Places, process: &ProcessId) -> Outcome<()> {
     }
 }
 
-/// The current rules, or `None` if the nodes connect directly or the network does not answer.
+/// Asks the proxy for its current cuts and delays. `None` if the nodes connect directly or the proxy does not answer.
 pub(crate) async fn rules(places: &Places, cluster: &LocalCluster) -> Option<Rules> {
     if cluster.links == Links::Direct || !cluster.network_runs() {
         return None;
@@ -82,11 +82,11 @@ pub(crate) async fn rules(places: &Places, cluster: &LocalCluster) -> Option<Rul
     control::ask(places, &Order::Show).await.ok()
 }
 
-/// Ends the network, once the nodes are down.
+/// Stops the proxy process. Call this only after all nodes have stopped.
 pub(crate) async fn stop(cluster: &LocalCluster) {
     let Some(process) = &cluster.network else { return };
-    // If the signal cannot be sent, the process has exited or the pid no longer belongs to the network. A frozen
-    // process handles the signal only after it resumes.
+    // Ignore errors: they mean that the proxy has exited, or that its pid now belongs to another process. Send SIGCONT
+    // too, because a paused process cannot handle SIGTERM.
     let _gone = process.signal(Signal::TERM);
     let _gone = process.signal(Signal::CONT);
     if !process.wait_gone(END_WITHIN).await {
@@ -102,7 +102,7 @@ fn route(node: &LocalNode) -> Outcome<Route> {
     Ok(Route { node: node.id, listen, target: behind(node.id, listen.port())? })
 }
 
-/// The address on which a node listens when its peers reach it through the network.
+/// Returns the address on which node `id` really listens for peers, and to which the proxy forwards their connections.
 pub(crate) fn behind(id: u64, port: u16) -> Outcome<SocketAddr> {
     match host_of(id) {
         Some(host) => Ok(SocketAddr::new(host, port)),

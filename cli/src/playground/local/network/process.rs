@@ -1,4 +1,4 @@
-//! The network process. It is started like a node, so that it outlives the command.
+//! The proxy process between a local cluster's nodes. Like a node, it outlives the command that starts it.
 
 use std::fs::{self, File};
 use std::io;
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
     let unable = |error: io::Error| Failure::file("listen in", &args.state_dir, &error);
     let network = Network::start().map_err(|e| Failure::bug(format!("cannot start: {e}")))?;
     let (path, _dir) = control::socket(&places).map_err(unable)?;
-    // Remove a socket left by a killed process. This is safe, because the parent holds the cluster's lock.
+    // Remove a killed proxy's socket. No other proxy can be starting, since our parent holds the cluster's lock file.
     match fs::remove_file(&path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

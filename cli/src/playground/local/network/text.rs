@@ -13,7 +13,7 @@ pub(crate) fn condition(rules: &Rules) -> Option<String> {
         let (one, other) = (node_name(*from), node_name(*to));
         match rules.cuts().contains(&(*to, *from)) {
             true if from < to => cuts.push(format!("{one} | {other}")),
-            // Already listed for the reverse direction.
+            // List a two-way cut only once. The reverse link has already added it.
             true => {}
             false => cuts.push(format!("{one} -> {other}")),
         }
@@ -50,7 +50,7 @@ pub(crate) fn of_node(rules: &Rules, node: u64, all: &[u64]) -> String {
     if parts.is_empty() { "whole".to_owned() } else { parts.join(", ") }
 }
 
-/// The nodes that do not hear `node`, and the nodes that `node` does not hear.
+/// Returns two lists of names: the nodes that `node` cannot send to, and the nodes that it cannot receive from.
 fn cut_off(rules: &Rules, node: u64, all: &[u64]) -> (Vec<String>, Vec<String>) {
     let names = |is_cut: &dyn Fn(u64) -> bool| -> Vec<String> {
         all.iter().copied().filter(|other| is_cut(*other)).map(node_name).collect()
@@ -67,7 +67,6 @@ pub(crate) fn node_json(rules: &Rules, node: u64, all: &[u64]) -> Value {
     json!({ "not_heard_by": to, "deaf_to": from, "delay_ms": delay_ms })
 }
 
-/// All rules as JSON.
 pub(crate) fn json(rules: &Rules) -> Value {
     json!({
         "schema": "holdfast.network/v1",
@@ -82,7 +81,7 @@ pub(crate) fn json(rules: &Rules) -> Value {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of the exact text and JSON for a broken network.
+    //! Tests of the exact text and JSON that describe cut and delayed links.
 
     use std::time::Duration;
 
