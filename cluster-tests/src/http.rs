@@ -18,13 +18,13 @@ pub struct Page {
 /// Asks `endpoint` (host:port) for a page, and reads until the server closes the connection.
 ///
 /// # Errors
-/// If the server does not answer and close the connection within 10 s.
+/// Fails unless the server has both answered and closed the connection within 10 s.
 pub async fn ask(endpoint: &str, method: &str, path: &str) -> anyhow::Result<Page> {
     ask_in("HTTP/1.1", endpoint, method, path).await
 }
 
-/// Fetches a page like [`get`], but with HTTP/1.0. With HTTP/1.1, some servers keep the connection open and send
-/// chunks.
+/// Fetches a page like [`get`], but with HTTP/1.0. Use it for servers that answer HTTP/1.1 with chunked encoding and
+/// keep the connection open, which this client cannot handle.
 pub(crate) async fn get_whole(endpoint: &str, path: &str) -> anyhow::Result<Page> {
     ask_in("HTTP/1.0", endpoint, "GET", path).await
 }

@@ -8,27 +8,27 @@
 //!   for each direction separately.
 //! - [`StandIn`] is a master in a separate process, which can be killed and frozen. [`CreatorProcess`] creates a value
 //!   in such a process, and [`mod@saver`] saves trees of objects.
-//! - [`machines`] have their own addresses, for faults between machines.
+//! - [`machines`] simulates hosts with separate IP addresses, to test network faults between hosts.
 //! - [`Faults`] injects random faults from a seed, while a [`Recorder`] records the clients' answers.
 //! - [`Prometheus`] scrapes nodes and evaluates the alert rules.
-//! - [`scale`] and [`bound`] set a test's counts and time limits, and [`report`] records its figures.
+//! - [`scale`] sets a test's workload size and [`bound`] its time limits. [`report`] records its measurements.
 //!
 //! # Invariants
 //! - Processes are killed only through their child handle. Dropping a [`Cluster`] or a [`StandIn`] kills its children
 //!   and waits for them. The processes of [`machines`] are also recorded by pid and start time, so the next run can
 //!   kill them if a test was killed.
 //! - A node keeps its ports across restarts, and no two tests get the same ports ([`ports`]).
-//! - A cluster never elects a leader by itself, unless its test asks for that ([`Options::elections`]).
+//! - Election timeouts start no elections, unless the test enables them ([`Options::elections`]).
 //! - Every wait has a timeout, whose error says what was awaited ([`wait_for`]).
 //! - A [`Cluster`] that is dropped without [`Cluster::finish`] belongs to a failed test, and prints the tails of its
 //!   nodes' logs.
 //!
 //! # Environment
 //! - `HOLDFAST_BIN`: the program to test. The default is `holdfast` in the build directory.
-//! - `HOLDFAST_SCALE`: `timed` for the promised time bounds, `full` for those and the full counts.
+//! - `HOLDFAST_SCALE`: `timed` enforces the promised time limits. `full` also runs the workloads at full size.
 //! - `HOLDFAST_SKIPS`: a file to which [`skip()`] appends. Under `CI=true` a skip is a failure.
 //! - `HOLDFAST_FIGURES`: a file to which [`report`] appends.
-//! - `HOLDFAST_SEED`: a number that reproduces the same faults and calls.
+//! - `HOLDFAST_SEED`: the random seed. The same seed reproduces the same faults and calls.
 //! - `HOLDFAST_KEEP=1`: keeps the data directories and logs of a failed test.
 
 mod chaos;

@@ -25,18 +25,18 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 /// How long a mount point may stay busy after the processes on it were killed.
 const UNMOUNT_WITHIN: Duration = crate::HANG;
-/// Image size for a trial run, large enough for ext4 with a 16 MiB journal.
+/// Image size for the trial that checks whether power cuts work here. It fits ext4 with a 16 MiB journal.
 const TRIAL_BYTES: u64 = 64 << 20;
-/// Maximum number of power cuts in a trial, because an unsynced file can survive a cut by chance.
+/// Maximum number of power cuts in a trial. One may not be enough: an unsynced file can survive a cut by chance.
 const TRIALS_MAX: usize = 5;
 /// `f_type` of tmpfs, statfs(2).
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 /// Name prefix of the directories that this module creates: `loopfs-<pid>-<count>`.
 const PREFIX: &str = "loopfs-";
-/// Where an [`Overlay`] is mounted, beside its upper layer.
+/// Name of an [`Overlay`]'s mount point. It is next to the mount point of the file system with the upper layer.
 const OVERLAY: &str = "overlay";
 
-/// The default number of inodes: more than the large values of any test need.
+/// The default number of inodes. It exceeds the number of files that any test creates by storing large values.
 const INODES: u32 = 32_768;
 
 /// Shuts down the file systems at the given mount points: `_IOR('X', 125, u32)` with `EXT4_GOING_FLAGS_NOLOGFLUSH`
@@ -89,7 +89,7 @@ pub fn cut(file_systems: &[LoopFs]) -> Result<()> {
 /// simulates a boot that detects the disks in a different order.
 ///
 /// # Errors
-/// As [`LoopFs::reboot`].
+/// Fails for the same reasons as [`LoopFs::reboot`].
 pub fn reboot_in_other_order(file_systems: &mut [LoopFs]) -> Result<()> {
     for file_system in file_systems.iter_mut() {
         file_system.unmount()?;
@@ -108,7 +108,7 @@ impl Overlay {
     /// Mounts the overlay. Anything that was written to an earlier overlay on `upper` is kept.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails if the overlay's directories cannot be created or the mount fails.
     pub fn mount(upper: &LoopFs) -> Result<Overlay> {
         let path = upper.dir.join(OVERLAY);
         let (lower, changes) = (upper.dir.join("lower"), upper.path().join("upper"));
@@ -146,7 +146,7 @@ impl LoopFs {
     /// Creates and mounts a file system of the given size in a new directory below `base`.
     ///
     /// # Errors
-    /// If a tool is missing or the system refuses.
+    /// Fails if a tool such as mkfs is missing, or if the image cannot be created or mounted.
     pub fn create(base: &Path, bytes: u64) -> Result<LoopFs> {
         LoopFs::create_for(base, bytes, INODES)
     }
@@ -187,7 +187,7 @@ impl LoopFs {
     /// Saves a copy of the file system for [`LoopFs::put_back`]. No process may have a file open on it.
     ///
     /// # Errors
-    /// As [`LoopFs::reboot`], or if there is no space for a copy.
+    /// Fails for the same reasons as [`LoopFs::reboot`], or if there is no space for a copy.
     pub fn keep(&mut self) -> Result<()> {
         self.unmount()?;
         copy(&self.image(), &self.kept())?;
@@ -197,7 +197,7 @@ impl LoopFs {
     /// Restores the saved copy. As with a disk snapshot, programs cannot detect the restore.
     ///
     /// # Errors
-    /// As [`LoopFs::keep`].
+    /// Fails for the same reasons as [`LoopFs::keep`].
     pub fn put_back(&mut self) -> Result<()> {
         self.unmount()?;
         // Use a new file, because another mount namespace may keep the old image mounted.
@@ -322,7 +322,7 @@ fn trial(base: &Path) -> Result<()> {
     bail!("an unsynced file survived {TRIALS_MAX} cuts: the power was not cut")
 }
 
-/// Removes the leftovers of dead processes below `base`.
+/// Removes the mounts and directories that dead test processes left below `base`.
 fn sweep(base: &Path) {
     let Ok(entries) = fs::read_dir(base) else { return };
     for entry in entries.flatten() {

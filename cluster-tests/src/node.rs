@@ -25,8 +25,8 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Prepares a `holdfast` process with these arguments and variables, without starting it. The output is appended to
-    /// `log`. The only `HOLDFAST_*` variables that the process sees are those in `env`.
+    /// Prepares a `holdfast` process with these arguments and environment variables, without starting it. Its output is
+    /// appended to `log`. The only `HOLDFAST_*` variables that the process sees are those in `env`.
     ///
     /// # Errors
     /// If the program is missing.
@@ -52,7 +52,7 @@ impl NodeProcess {
         node.start().map(|()| node)
     }
 
-    /// Starts the process, with these arguments appended to the usual ones.
+    /// Starts the process. `more_args` follows the configured arguments, for this start only.
     ///
     /// # Errors
     /// If the process is already running, or cannot be started.
@@ -85,7 +85,7 @@ impl NodeProcess {
     /// Starts the process.
     ///
     /// # Errors
-    /// As [`NodeProcess::start_with`].
+    /// Fails for the same reasons as [`NodeProcess::start_with`].
     pub fn start(&mut self) -> anyhow::Result<()> {
         self.start_with(&[])
     }
@@ -189,7 +189,7 @@ impl Drop for NodeProcess {
     }
 }
 
-/// The arguments for a node that uses this directory. The first port is for clients, and the second for peers.
+/// Builds the `holdfast serve` arguments for the data directory `dir`. `ports` is the client port, then the peer port.
 pub fn serve_args(dir: &Path, ports: &[Port], flags: &[&str]) -> Vec<String> {
     let (dir, client, peer) = (dir.to_string_lossy(), ports[0].address(), ports[1].address());
     let args = ["serve", "--data-dir", &dir, "--client-addr", &client, "--peer-addr", &peer];

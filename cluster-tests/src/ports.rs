@@ -1,5 +1,5 @@
-//! Reserves ports for tests. The ports lie below the kernel's ephemeral range, so that a restarted node finds its port
-//! free.
+//! Reserves ports for tests. The ports lie below the kernel's ephemeral range, so that no outgoing connection takes a
+//! node's port while the node restarts.
 //!
 //! Test processes reserve a port by locking a file named after the port. The kernel releases the lock when the process
 //! exits for any reason.
@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use rustix::fs::{FlockOperation, flock};
 
-/// The first port that is tried.
+/// The lowest port that tests may reserve.
 const FIRST: u16 = 2_000;
-/// The end of the port range. The range lies below the default ports, and below the ports that `holdfast up` picks with
-/// `--base-port 0`. That command ignores the lock files, and could otherwise take a reserved port.
+/// The upper end of the ports that tests may reserve. It is below a node's default ports, and below those that
+/// `holdfast up --base-port 0` picks. That command ignores the lock files, so it could otherwise take a reserved port.
 const END: u16 = 7_400;
 
 /// A port that no other test uses while this value lives.

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 
 use crate::skip::skip;
 
-/// The program under test.
+/// Returns the path of the `holdfast` binary under test.
 ///
 /// # Errors
 /// If the program has not been built.
@@ -21,8 +21,8 @@ pub fn holdfast() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast")
 }
 
-/// The program of a released commit, as `scripts/releases` provides it. If the program is missing, this function
-/// [`skip`]s the test and returns `None`.
+/// Returns the path of the `holdfast` binary that `scripts/releases` provides for the release at `commit`. If the
+/// binary is missing, this function [`skip`]s the test and returns `None`.
 pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
     let own = std::env::current_exe()?;
     // The test executable is TARGET/PROFILE/deps/NAME.
@@ -35,7 +35,7 @@ pub fn released(commit: &str) -> anyhow::Result<Option<PathBuf>> {
         .map(|()| None)
 }
 
-/// The stand-in master of this crate.
+/// Returns the path of `holdfast-stand-in`, the test program that plays a master.
 ///
 /// # Errors
 /// If the program has not been built.
@@ -43,7 +43,7 @@ pub fn stand_in() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-stand-in")
 }
 
-/// This crate's exclusive-create program.
+/// Returns the path of `holdfast-creator`, the test program that creates a value with an exclusive create.
 ///
 /// # Errors
 /// If the program has not been built.
@@ -51,7 +51,7 @@ pub fn creator() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-creator")
 }
 
-/// This crate's tree-saving program.
+/// Returns the path of `holdfast-saver`, the test program that saves trees of stored objects.
 ///
 /// # Errors
 /// If the program has not been built.

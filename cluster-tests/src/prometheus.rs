@@ -65,7 +65,7 @@ impl Prometheus {
     /// Starts the program with a configuration file, and waits until it has scraped the given number of nodes.
     ///
     /// # Errors
-    /// As [`Prometheus::start`].
+    /// Fails for the same reasons as [`Prometheus::start`].
     pub async fn start_with(
         program: &Path,
         config: &Path,

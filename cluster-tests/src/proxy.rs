@@ -1,8 +1,8 @@
 //! A TCP proxy that injects faults on command.
 //!
 //! The proxy runs on a dedicated thread, so that a busy test does not delay traffic. The two directions are controlled
-//! separately. The proxy relays bytes as the network of a practice cluster does ([`holdfast_network::relay`]). Unlike
-//! that network, the proxy has no timeout: bytes are held until the test releases them.
+//! separately. It shares its relay code with the proxy between the nodes of a local cluster
+//! ([`holdfast_network::relay`]). Unlike that proxy, it has no timeout: it buffers bytes until the test releases them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,16 +33,16 @@ pub struct Proxy {
 #[derive(Debug, Clone, Copy)]
 struct Control {
     cut: bool,
-    /// From the client to the server.
+    /// Whether bytes from the client to the server pass, stall or are delayed.
     up: Flow,
-    /// From the server to the client.
+    /// Whether bytes from the server to the client pass, stall or are delayed.
     down: Flow,
     /// Whether further bytes from clients are discarded.
     deaf: bool,
     end: bool,
 }
 
-/// Bytes that were read and not yet written, by direction.
+/// For each direction, the number of bytes that the proxy has received but not yet forwarded.
 #[derive(Debug, Default, Clone)]
 struct Held {
     up: Arc<AtomicUsize>,
@@ -98,12 +98,12 @@ impl Proxy {
         self.is_open(true).await
     }
 
-    /// Sets the flow from clients to the server. The setting also applies to bytes that are already held.
+    /// Sets whether bytes from clients to the server pass, stall or are delayed. This includes buffered bytes.
     pub fn up(&self, flow: Flow) {
         self.control.send_modify(|control| control.up = flow);
     }
 
-    /// Sets the flow from the server to clients. The setting also applies to bytes that are already held.
+    /// Sets whether bytes from the server to clients pass, stall or are delayed. This includes buffered bytes.
     pub fn down(&self, flow: Flow) {
         self.control.send_modify(|control| control.down = flow);
     }
@@ -193,7 +193,7 @@ impl Carrier {
     }
 
     async fn until(&mut self, wanted: impl FnMut(&Control) -> bool) -> Control {
-        // The sender lives in the `Proxy`, which joins this thread when it is dropped.
+        // The channel cannot close: the `Proxy` owns the sender, and joins this thread before dropping it.
         *self.controls.wait_for(wanted).await.expect("the proxy lives")
     }
 
@@ -210,7 +210,7 @@ impl Carrier {
     }
 }
 
-/// Relays one connection, until both ends are closed and nothing is held.
+/// Relays one connection, until both ends have closed and no buffered bytes remain.
 async fn carry(client: TcpStream, target: SocketAddr, rules: watch::Receiver<Control>, held: Held) {
     let Ok(server) = TcpStream::connect(target).await else { return };
     let up = Lane {

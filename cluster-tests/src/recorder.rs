@@ -15,11 +15,11 @@ use holdfast_history::{
 pub struct Record {
     /// The calls that access one object's keys.
     pub calls: Vec<Call>,
-    /// Grants of change sources, as their owners saw them.
+    /// The periods in which a master owned a change source, as that master saw them.
     pub tenures: Vec<Tenure>,
     /// Clients' observations of change sources.
     pub sightings: Vec<Sighting>,
-    /// Writes that were accepted under a fence.
+    /// The writes that carried a fencing token and that the cluster accepted.
     pub fenced: Vec<FencedWrite>,
     /// What the watchers of the recorded object saw.
     pub streams: Vec<Stream>,
@@ -32,13 +32,13 @@ pub struct Recorder {
     record: Mutex<Record>,
 }
 
-/// The current time on the records' clock.
+/// Returns the current time in microseconds since boot, the unit of all recorded times.
 #[must_use]
 pub fn boot_us() -> u64 {
     micros(BootTime::now())
 }
 
-/// Converts a time to the records' clock.
+/// Converts a time to microseconds since boot, the unit of all recorded times.
 #[must_use]
 pub fn micros(moment: BootTime) -> u64 {
     u64::try_from(moment.since_boot().as_micros()).expect("no machine runs that long")
@@ -48,7 +48,7 @@ impl Record {
     /// Checks the record against all rules. Returns the number of steps that the linearizability search took.
     ///
     /// # Errors
-    /// If a rule is violated or the check is undecided. The error names the first violated rule.
+    /// Fails if a rule is violated, and names the first such rule. Also fails if the search reaches its step limit.
     pub fn check(&self) -> Result<u64, holdfast_history::Error> {
         check_revisions(&self.calls)?;
         let steps = check_keys(&self.calls, STEPS_MAX)?;
@@ -72,7 +72,7 @@ impl Recorder {
         self.lock().calls.push(Call { client, key: key.into(), invoked_us, op, outcome });
     }
 
-    /// Records a grant that has ended.
+    /// Records a finished period in which a master owned a change source.
     pub fn tenure(&self, tenure: Tenure) {
         self.lock().tenures.push(tenure);
     }
@@ -82,7 +82,7 @@ impl Recorder {
         self.lock().sightings.push(sighting);
     }
 
-    /// Records a write that was accepted under a fence.
+    /// Records a write that carried a fencing token and that the cluster accepted.
     pub fn fenced(&self, write: FencedWrite) {
         self.lock().fenced.push(write);
     }
@@ -123,7 +123,7 @@ pub async fn ask(state: &State, object: i64, key: &str, op: &Op) -> Outcome {
     outcome(answer)
 }
 
-/// Converts a call's result to an outcome. Call this function as soon as the result arrives.
+/// Converts a call's result to an outcome. Call it as soon as the result arrives, because it takes the timestamp.
 pub fn outcome(result: Result<Answer, Error>) -> Outcome {
     match result {
         Ok(answer) => Outcome::Returned { at_us: boot_us(), answer },
@@ -134,7 +134,7 @@ pub fn outcome(result: Result<Answer, Error>) -> Outcome {
     }
 }
 
-/// The answer to a read.
+/// Converts the result of a read to the `Answer` that the history checker uses.
 #[must_use]
 pub fn found(value: Option<Value>) -> Answer {
     match value {
@@ -145,7 +145,7 @@ pub fn found(value: Option<Value>) -> Answer {
     }
 }
 
-/// The answer to a write that overwrites.
+/// Converts the result of an overwriting write, such as a set, to the `Answer` that the history checker uses.
 #[must_use]
 pub fn written(written: Written) -> Answer {
     let Written { written, value, mod_revision, revision } = written;

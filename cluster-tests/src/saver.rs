@@ -1,4 +1,4 @@
-//! Controls a process that saves trees (`src/bin/saver.rs`), and defines those trees.
+//! Controls the saver (`src/bin/saver.rs`), a process that saves trees of stored objects, and defines those trees.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -11,18 +11,18 @@ use holdfast_client::persistence::{Id, Listed, Object, Tree};
 use crate::child::Child;
 use crate::programs;
 
-/// Timeout for the saver's next line. The timeout is far above the usual wait, and only ends a hung test.
+/// How long to wait for the saver's next line of output. This is far above the usual wait, and only ends a hung test.
 const SAY_MAX: Duration = Duration::from_secs(120);
-/// The class of the roots.
+/// The class name of the root object of each saved tree.
 pub const ROOT: &str = "Tree";
-/// The class of the leaves.
+/// The class name of the leaf objects of each saved tree.
 pub const LEAF: &str = "Leaf";
-/// One tree in this many is too large for one request.
+/// Every `LARGE_EVERY`-th tree is made too large to be saved in a single request.
 const LARGE_EVERY: usize = 25;
-/// One tree in this many has many leaves.
+/// Every `WIDE_EVERY`-th tree has 20 leaves instead of 3.
 const WIDE_EVERY: usize = 5;
 
-/// The number of leaves in this round's tree.
+/// Returns the number of leaves of the tree with index `round`. A saver saves one tree per round.
 #[must_use]
 pub fn leaves(round: usize) -> usize {
     if round % WIDE_EVERY == WIDE_EVERY - 1 { 20 } else { 3 }
@@ -39,7 +39,7 @@ pub fn roots(listing: &[Listed]) -> anyhow::Result<BTreeSet<Id>> {
     Ok(roots.iter().map(|root| root.id).collect())
 }
 
-/// The tree that the named saver saves in a round.
+/// Builds the tree that the saver called `name` saves in iteration `round` of its loop.
 #[must_use]
 pub fn tree(name: &str, round: usize) -> Object {
     let leaf = |nth| Arc::new(Object::new(LEAF, body(name, round, nth)));
@@ -102,10 +102,10 @@ impl SaverProcess {
         if line == "done" { Ok(None) } else { parse(&line).map(Some) }
     }
 
-    /// Sends SIGKILL, waits for the exit, and returns the reported saves that have not been read yet.
+    /// Kills the saver with SIGKILL and waits for it. Returns the saves that it printed but the test had not yet read.
     ///
     /// # Errors
-    /// If the saver printed anything else.
+    /// Fails if the saver printed a line that is neither a save report nor `done`.
     pub async fn kill(&mut self) -> anyhow::Result<Vec<(usize, Id)>> {
         let rest = self.child.kill_and_hear().await;
         rest.iter().filter(|line| *line != "done").map(|line| parse(line)).collect()

@@ -1,4 +1,4 @@
-//! How much a test does, how long it may take, and what it measured.
+//! Chooses the workload sizes and time limits of tests from `HOLDFAST_SCALE`, and reports their measurements.
 //!
 //! | `HOLDFAST_SCALE` | counts | upper bounds on time |
 //! |---|---|---|
@@ -6,8 +6,8 @@
 //! | `timed` | small | as promised |
 //! | `full` | as promised | as promised |
 //!
-//! A *timed run* is a run at `timed` or `full`. The promised bounds hold for an optimised program on an otherwise idle
-//! machine. Safety properties are checked at every scale.
+//! In a *timed run*, `HOLDFAST_SCALE` is `timed` or `full`, and tests enforce the time limits that Holdfast promises.
+//! Those limits assume an optimised build on an otherwise idle machine. Safety properties are checked in every run.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -16,16 +16,16 @@ use std::time::Duration;
 /// The common timeout for detecting hangs. The timeout is far longer than even a loaded machine needs.
 pub const HANG: Duration = Duration::from_secs(60);
 
-/// The variable that lets a command without `--timeout` wait up to [`HANG`] for the cluster.
+/// Environment variable and value that let a command without `--timeout` wait up to [`HANG`] for the cluster.
 pub const PATIENCE: (&str, &str) = ("HOLDFAST_TIMEOUT", "60s");
 
-/// Whether the full counts are asked for.
+/// Whether tests run their workloads at full size (`HOLDFAST_SCALE=full`).
 #[must_use]
 pub fn is_full() -> bool {
     wanted() == "full"
 }
 
-/// Whether the promised time bounds apply.
+/// Whether tests enforce the time limits that Holdfast promises (`HOLDFAST_SCALE` is `timed` or `full`).
 #[must_use]
 pub fn is_timed() -> bool {
     !wanted().is_empty()
@@ -37,24 +37,24 @@ fn wanted() -> String {
     scale
 }
 
-/// Returns `full` at full scale, and `ci` otherwise.
+/// Returns the argument `full` if `HOLDFAST_SCALE=full`, and the argument `ci` otherwise.
 pub fn scale<T>(full: T, ci: T) -> T {
     if is_full() { full } else { ci }
 }
 
-/// An upper bound on wall time: `promised` in a timed run, and [`HANG`] otherwise.
+/// Returns the wall-time limit for a test step: `promised` in a timed run, and at least [`HANG`] otherwise.
 #[must_use]
 pub fn bound(promised: Duration) -> Duration {
     if is_timed() { promised } else { HANG.max(promised) }
 }
 
-/// Returns `timed` in a timed run, and `ci` otherwise. Use this for a load or pace that affects a promised bound.
+/// Returns `timed` in a timed run, and `ci` otherwise. Use it for a load or rate on which a time limit depends.
 pub fn timed<T>(timed: T, ci: T) -> T {
     if is_timed() { timed } else { ci }
 }
 
-/// Chooses a ttl, grace period or timeout whose expiry a test waits for, but which must not expire by accident. Returns
-/// `promised` in a timed run. In other runs the result is long enough for a CPU-starved process to renew in time.
+/// Chooses a ttl, grace period or timeout for a test that waits for its expiry. Returns `promised` in a timed run.
+/// Other runs get at least 4 s, so that it does not expire by accident when a CPU-starved process renews late.
 #[must_use]
 pub fn lasting(promised: Duration) -> Duration {
     timed(promised, promised.max(Duration::from_secs(4)))
@@ -66,7 +66,7 @@ pub const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Prints a figure, and appends `name<tab>value` to the file named by `HOLDFAST_FIGURES`, if set.
+/// Prints a measurement, and appends `name<tab>value` to the file named by `HOLDFAST_FIGURES`, if set.
 ///
 /// # Panics
 /// If that file cannot be written.

@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 /// The test and the reason are printed, and appended to the file that `HOLDFAST_SKIPS` names.
 ///
 /// # Errors
-/// Under `CI=true`, where a skip is a failure.
+/// Fails if the environment has `CI=true`, because no test may be skipped in CI.
 pub fn skip(why: &str) -> anyhow::Result<()> {
     let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
     ensure!(!is_ci, "{why}; under CI=true no test may be skipped");

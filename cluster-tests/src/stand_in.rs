@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::child::Child;
 use crate::programs;
 
-/// Options of a stand-in.
+/// Options of a stand-in, the test process that plays a master.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StandInOptions {
     /// The stand-in's master name.
@@ -29,7 +29,7 @@ pub struct StandInOptions {
     pub sources: Vec<i64>,
     /// How often the stand-in retries the claims that have not been granted yet.
     pub claim_every: Duration,
-    /// If set, the stand-in keeps writing to this object under its first claim's fence, and reports each write.
+    /// If set, the stand-in keeps writing to this object, fenced by its first claim's token, and reports each write.
     pub write_object: Option<i64>,
 }
 
@@ -54,12 +54,12 @@ impl StandInOptions {
 pub enum Event {
     /// The stand-in has opened its lease.
     Opened {
-        /// The lease.
+        /// The id of the new lease.
         lease: u64,
         /// The stand-in's master id.
         master: i64,
     },
-    /// The lease has a grace period, and the node to which the lease is attached has answered.
+    /// The node to which the lease is attached has answered. Only leases with a grace period report this event.
     Attached,
     /// The stand-in saw a renewal succeed. Opening the lease counts as a renewal.
     Renewed {
@@ -70,9 +70,9 @@ pub enum Event {
     Granted {
         /// The change source.
         source: i64,
-        /// The token of the grant.
+        /// The fencing token that came with the grant.
         token: u64,
-        /// When the granted claim was sent.
+        /// When the stand-in sent the claim request that succeeded.
         sent_us: u64,
         /// When the answer arrived.
         at_us: u64,
@@ -98,7 +98,7 @@ pub enum Event {
         /// `ok`, the reason of a refusal, `LEASE_LOST`, or another error.
         result: String,
     },
-    /// A write with the old fence has finished. The write bypassed the lease holder, after the lease was lost.
+    /// After losing its lease, the stand-in sent a write with its old fence, bypassing the lease holder's own check.
     StaleWrite {
         /// `ok`, the reason of a refusal, or another error.
         result: String,
@@ -162,7 +162,7 @@ impl StandIn {
         self.next("all granted", crate::HANG, pick).await
     }
 
-    /// All events so far, without waiting.
+    /// Returns all events that the stand-in has reported so far, without waiting for more.
     pub fn seen(&mut self) -> &[Event] {
         while let Ok(line) = self.child.lines.try_recv() {
             self.seen.push(parse(&line));

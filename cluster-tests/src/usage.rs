@@ -46,7 +46,7 @@ impl Memory {
         Ok(Memory { now_kib: field("VmRSS:")?, most_kib: field("VmHWM:")? })
     }
 
-    /// Sets the peak to the present size, and returns both; see proc_pid_clear_refs(5).
+    /// Resets a process's peak resident size to its current size, and returns both; see proc_pid_clear_refs(5).
     pub fn reset_peak(pid: u32) -> anyhow::Result<Memory> {
         std::fs::write(format!("/proc/{pid}/clear_refs"), "5").context("reset the peak")?;
         Memory::of(pid)

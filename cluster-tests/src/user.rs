@@ -1,4 +1,4 @@
-//! A user of the command line, with directories and local clusters that belong to one test.
+//! Simulates a command-line user. Each test gets its own home directory and its own local clusters.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ pub struct User {
 }
 
 impl User {
-    /// Creates the directories.
+    /// Creates a user with a new temporary home directory.
     pub fn new() -> anyhow::Result<User> {
         let home = tempfile::Builder::new().prefix("holdfast-user-").tempdir()?;
         let bin = home.path().join("bin");
@@ -42,7 +42,7 @@ impl User {
         self.home.path().join("data/holdfast/local")
     }
 
-    /// A command with the directory and the variables of this user.
+    /// Builds a command that runs `program` in this user's working directory and environment.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let (mut command, home) = (isolated(program), self.home.path());
         command.current_dir(home.join("work")).env("PATH", &self.path).envs([PATIENCE]);
@@ -56,7 +56,7 @@ impl User {
         Ended::of(self.command(holdfast()?).args(line.split(' ')), HANG)
     }
 
-    /// The output of a command that must succeed.
+    /// Runs `holdfast` with the arguments in `line`, and returns its output. Fails if the command fails.
     pub fn ok(&self, line: &str) -> anyhow::Result<String> {
         self.run(line)?.ok().with_context(|| line.to_owned())
     }

@@ -20,7 +20,7 @@ use serde_json::Value;
 use crate::metrics::Exposition;
 use crate::million::load;
 
-/// The maximum age of a backup that was just taken.
+/// Upper bound on the age that may be reported for a backup that the test has just taken.
 const AGE_MAX: Duration = Duration::from_secs(240);
 
 fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
@@ -29,7 +29,7 @@ fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
     names.collect()
 }
 
-/// Destroys all disks, and restores `@/file` at the same addresses.
+/// Deletes all data directories, and restores the cluster at the same addresses from the backup at `@/file`.
 async fn restore(cluster: &Cluster) -> anyhow::Result<Value> {
     cluster.kill_all();
     (0..cluster.size()).try_for_each(|index| std::fs::remove_dir_all(cluster.data_dir(index)))?;
@@ -39,7 +39,7 @@ async fn restore(cluster: &Cluster) -> anyhow::Result<Value> {
     Ok(restored)
 }
 
-/// Makes the cluster issue a new number of each kind, and returns the numbers.
+/// Makes the cluster issue a new value from each of its counters, such as object and master ids, and returns them.
 async fn numbers(client: &Client) -> anyhow::Result<([u64; 4], Id)> {
     let ids = [
         client.state().get_object_id("late", "Test").await?,
@@ -89,7 +89,7 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         ensure!(cluster.run("state get poller last --namespace other")?.stdout == "17\n");
         ensure!(cluster.json("stm get alice")?["value"] == "100");
         ensure!(store_at(client.endpoints()).load(id).await?.root().body == body);
-        // The client of the first cluster switches to the restored cluster by itself.
+        // This client was connected before the restore, and switches to the restored cluster by itself.
         ensure!(client.locks().list().await?.is_empty());
         let now = numbers(&client).await?;
         let have_risen = now.0.iter().zip(before.0).all(|(now, before)| *now > before);
@@ -184,7 +184,7 @@ async fn a_flipped_bit_is_found_and_leaves_no_cluster() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     const MEMORY_KIB_MAX: u64 = 48 << 10;
-    // At every scale, the bodies alone exceed the memory limit.
+    // Even in the small CI run, the bodies of the stored objects alone exceed the memory limit.
     let (keys, bodies_mib) = (scale(1_000_000, 2_000), scale(1024, 64));
     let cluster = Cluster::start(1, Options::default()).await?;
     load(&cluster, keys, 0).await?;

@@ -44,7 +44,7 @@ async fn connections_that_break_off_or_say_nothing_do_no_harm() -> anyhow::Resul
             // Drop the connection part-way through the preface.
             TcpStream::connect(&*port)?.write_all(&PREFACE[..end])?;
         }
-        // Announce 16 KiB of headers, but send nothing.
+        // Announce 16 KiB of headers, but send only two bytes of them.
         let mut cut_off = TcpStream::connect(&*port)?;
         cut_off.write_all(PREFACE)?;
         cut_off.write_all(b"\x00\x40\x00\x01\x04\x00\x00\x00\x01\x82\x86")?;
@@ -85,7 +85,7 @@ async fn calls_that_make_no_sense_get_an_error() -> anyhow::Result<()> {
     before.still(&cluster).await
 }
 
-/// The peer port accepts only members of this cluster, even if a stranger knows the cluster's id.
+/// The peer port refuses callers that are not members of this cluster, even if they know the cluster's id.
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_on_the_peer_port_are_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -123,7 +123,7 @@ async fn strangers_on_the_peer_port_are_refused() -> anyhow::Result<()> {
     before.still(&cluster).await
 }
 
-/// The state that must not change.
+/// The cluster's term and revision, which bad frames must not change.
 struct Unchanged {
     term: u64,
     revision: u64,

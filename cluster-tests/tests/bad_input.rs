@@ -184,7 +184,7 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
     // Then resend the first write.
     let late = raw.set_in(Some(context(100, 100)), object, "key", b"late").await;
     refused(late, Code::FailedPrecondition, "STALE_SEQ", &[("seq", "100")])?;
-    // Try session ids that never existed: the revision of a write, and a future revision.
+    // Session ids are revisions. Try two that never were a session: that of a write, and a future one.
     for session_id in [before, before + 1_000_000] {
         let context = v1::WriteContext { session_id, ..context(1, 1) };
         let answer = raw.set_in(Some(context), object, "key", b"2").await;
@@ -216,7 +216,7 @@ async fn an_expired_session_is_refused() -> anyhow::Result<()> {
     }
     let leader = cluster.leader().await?;
     let used_ms = cluster.status(leader).await?.clock_ms;
-    // No live lease needs ticks, so the cluster clock next advances at the sessions' deadline.
+    // There is no live lease, so the leader proposes no tick to advance the cluster clock until the sessions expire.
     cluster
         .wait("the cluster's clock passes the sessions' deadlines", async || {
             let now_ms = cluster.status(leader).await.ok()?.clock_ms;

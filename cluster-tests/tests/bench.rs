@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::metrics::Exposition;
 
-/// Figures that are above zero once calls were made.
+/// Fields of the benchmark's JSON report that must be positive if it made any calls.
 const USED: [&str; 3] = ["ops", "node_cpu_us_per_op", "client_cpu_us_per_op"];
 
 fn number(value: &Value) -> anyhow::Result<f64> {
@@ -33,7 +33,7 @@ fn figures_of_a_cluster_of_its_own_add_up() -> anyhow::Result<()> {
         for run in runs {
             ensure!(run["errors"] == serde_json::json!({}) && run["unfinished"] == 0, "{run}");
             let ops = number(&run["ops"])?;
-            // On an overloaded machine, a window may have no finished call, and less than one clock tick of CPU time.
+            // On an overloaded machine, a measurement may end with no finished call and no measurable CPU time.
             if ops == 0.0 && !is_timed() {
                 continue;
             }
@@ -59,7 +59,7 @@ fn figures_of_a_cluster_of_its_own_add_up() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// In an open loop, calls keep coming due while a node stalls. Each call's latency counts from its due time.
+/// With `--rate` (open loop), calls are scheduled even while a node stalls. Latency counts from the scheduled time.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -141,7 +141,7 @@ async fn clients_share_the_given_number_of_connections() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Whether the user's benchmark has made more calls than its setup needs.
+/// Returns `Some` once the benchmark that `user` runs is past its setup, judging by the number of calls made.
 async fn is_calling(user: &User) -> Option<()> {
     let dir = std::fs::read_dir(user.local_data()).ok()?.next()?.ok()?.path();
     let cluster = std::fs::read(dir.join("state/cluster.json")).ok()?;
@@ -151,7 +151,7 @@ async fn is_calling(user: &User) -> Option<()> {
     has_written(&Client::connect(config).state(), 2).await
 }
 
-/// Whether the first client of a run has written this many keys.
+/// Returns `Some` once the benchmark's first client has written at least `keys` keys.
 async fn has_written(state: &State, keys: usize) -> Option<()> {
     let object = state.find_object_id("client-0", "bench").await.ok()??;
     (state.list(object).await.ok()?.len() >= keys).then_some(())

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 const WRITERS: usize = 64;
 /// Minimum number of writes per writer.
 const WRITES_MIN: u64 = 5;
-/// Size of the load's buffer. It exceeds every CPU cache, so the load also waits for memory, as a compiler does.
+/// Buffer size of the CPU-hogging work. It exceeds every CPU cache, so the work also waits for memory, like a compiler.
 const WORK_BYTES: usize = 64 << 20;
 
 // N5

@@ -107,14 +107,14 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     write_entries(&client, "with its vote", 10).await?;
     cluster.start_node(old.context("four nodes run")?)?;
 
-    // A restart makes the node join again, and the second join changes nothing.
+    // On restart, the new node asks to join again. That second join must not change the membership.
     cluster.restart(joined)?;
     cluster.settled().await?;
     ensure!(client.cluster().members().await?.members.len() == 4);
     cluster.finish().await
 }
 
-/// Number of entries that a node keeps although a snapshot covers them.
+/// Number of Raft log entries that a node keeps instead of purging them after a snapshot.
 fn log_keep() -> u64 {
     scale(100, 25)
 }

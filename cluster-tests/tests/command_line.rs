@@ -1,5 +1,5 @@
-//! Tests of the command line that a transcript cannot cover: the version, waits, reads without a quorum, and the
-//! records and leases of masters. // UX.md
+//! Command-line tests that need more than comparing output with a stored transcript: the version, timeouts, reads
+//! without a quorum, and the records and leases of Buildbot masters. // UX.md
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ async fn every_read_works_without_a_quorum_if_it_is_told_to() -> anyhow::Result<
     cluster.finish().await
 }
 
-/// Regression: `git` hung on the owner of a change source, and `status` only said Healthy.
+/// Regression: a `git` poll hung on the master that owned the change source, and `status` only said Healthy.
 #[tokio::test(flavor = "multi_thread")]
 async fn layouts_and_overdue_polls_are_shown() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;
@@ -144,8 +144,8 @@ async fn layouts_and_overdue_polls_are_shown() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Stores masters' records in both layouts. The records include bad values, and more change sources than one read
-/// returns.
+/// Stores the records that the Buildbot plug-in writes, for both database layouts (shared, and one per master). They
+/// include malformed values, and more change sources than a single read can return.
 async fn store_buildbot_records(client: &Client) -> anyhow::Result<()> {
     lease(client, "heir", LONG_TTL).await?;
     lease(client, "broken", LONG_TTL).await?;
@@ -166,7 +166,7 @@ async fn store_buildbot_records(client: &Client) -> anyhow::Result<()> {
         ("Master", "status", "broken", "{".to_owned()),
         ("Poll", "poll", "own", hung("alone").to_string()),
         ("Poll", "poll", "git", hung("heir").to_string()),
-        // The master has given up this change source because the poll hangs, and no heir has taken it.
+        // The master has released this change source because its poll hangs, and no other master has claimed it.
         ("Poll", "poll", "unlisted", hung("heir").to_string()),
         ("Poll", "poll", "docs-0", "[".to_owned()),
     ] {
@@ -182,7 +182,7 @@ fn row(text: &str, name: &str) -> String {
     rows.find(|words| words.first() == Some(&name)).unwrap_or_default().join(" ")
 }
 
-/// Regression: with three masters, four of five moves went to the wrong master.
+/// Regression: with three masters, moving a change source gave it to the wrong master four times out of five.
 // C1 C6
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_source_moves_to_the_master_that_is_named() -> anyhow::Result<()> {

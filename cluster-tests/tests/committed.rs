@@ -13,7 +13,7 @@ use holdfast_cluster_tests::{Cluster, HANG, Options};
 
 /// The nodes whose disks are rolled back.
 const FORGETFUL: [usize; 2] = [0, 1];
-/// The node that keeps everything.
+/// The one node whose disk is not rolled back, so it keeps all committed entries.
 const WITNESS: usize = 2;
 const OBJECTS: usize = 20;
 
@@ -70,7 +70,7 @@ async fn is_refused(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the term of the new leader.
+/// Kills all nodes, and restarts only those in `FORGETFUL`, with `args`. Returns the term of their new leader.
 async fn restart(cluster: &Cluster, args: &[&str]) -> anyhow::Result<u64> {
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
     cluster.kill_all();

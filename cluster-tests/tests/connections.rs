@@ -1,5 +1,5 @@
-//! Connections cannot stop a node. With the usual limit of 1,024 file descriptors, silent and excess connections are
-//! closed, and the node keeps leading and storing.
+//! A flood of connections cannot bring a node down. With the usual limit of 1,024 file descriptors, the node closes
+//! connections that send nothing or exceed its limit. It stays the leader and keeps storing writes.
 //!
 //! Regression: 1,024 idle connections used up all descriptors, and the accept loop spun on EMFILE. The next value above
 //! 128 KiB needed its own file, so the node exited with advice about disk space.
@@ -14,17 +14,17 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The usual soft limit of a process, used here as the hard limit too.
+/// The usual soft limit on a process's file descriptors. These tests make it the hard limit too.
 const DESCRIPTORS: u64 = 1024;
 /// Maximum number of client connections. A node reserves the other 256 descriptors for itself.
 const CLIENTS_MAX: usize = 768;
-/// Number of silent connections, which exceeds the descriptor limit.
+/// How many connections the test opens without sending anything. This exceeds the node's descriptor limit.
 const SILENT: usize = 1100;
-/// How long a new connection may stay silent, plus time for the node's check.
+/// How long a node tolerates a new connection that sends nothing, plus 2 s for the node to notice the timeout.
 const OPENING_MAX: Duration = Duration::from_secs(10 + 2);
 /// Maximum share of one core for a leader with silent connections. A spinning accept loop takes a whole core.
 const SHARE_MAX: f64 = 0.05;
-/// Maximum share of one core for an unoptimised leader. Other load can only lower the share.
+/// Like `SHARE_MAX`, but for a debug build. A busy machine only lowers the leader's share, so it cannot fail the check.
 const SHARE_UNOPTIMISED_MAX: f64 = 0.25;
 /// Size of a value that is large enough to be stored in its own file.
 const LARGE_BYTES: usize = 200 << 10;

@@ -40,7 +40,7 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     let said = wait_for("status names the missing voter", HANG, says_so).await?;
     ensure!(said.code == Some(4) && said.stderr.contains("start the originals"), "{said:?}");
 
-    // The originals restart beside the copies. Each copy stops in favour of its original.
+    // Restart the original nodes while the copies run. Each copy must exit once its original is back.
     for index in [2, 1] {
         cluster.start_node(index)?;
         ensure!(copies.nodes[index].wait_end(HANG)?.code() == Some(8));
@@ -121,7 +121,7 @@ async fn one_moved_voter_of_two_continues_with_the_leader_that_kept_running() ->
     cluster.finish().await
 }
 
-// Regression: both nodes were silently readmitted.
+// Regression: a node with a deleted HEARD file and a leader with a rolled-back disk both rejoined without an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -141,7 +141,7 @@ async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyh
     cluster.written_everywhere().await?;
     cluster.kill(leader);
     cluster.stop(follower).await?;
-    // Roll back like a machine snapshot. Leave the files that record their own location, so that no copy is detected.
+    // Imitate a VM rollback. Do not replace the files that record their own location, or the node would detect a copy.
     for entry in std::fs::read_dir(&snapshot)? {
         let name = entry?.file_name();
         if name == "CURRENT" || snapshot.join(&name).is_dir() {
@@ -197,7 +197,7 @@ async fn numbers(client: &Client, name: &str) -> anyhow::Result<[u64; 2]> {
     Ok([id, client.locks().hold(name, &LockOptions::default()).await?.grant().token])
 }
 
-/// Checks that the numbers are from a range that the old cluster never reaches.
+/// Checks that both the id and the fence jumped by more than 2^40, into a range that the old cluster never reaches.
 fn have_risen(now: [u64; 2], before: [u64; 2]) -> anyhow::Result<()> {
     ensure!(
         now.iter().zip(before).all(|(now, before)| *now > before + (1 << 40)),

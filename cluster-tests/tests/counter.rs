@@ -1,5 +1,5 @@
-//! Clients increment a counter while the leader is killed repeatedly, using compare-and-set or the cluster's add. The
-//! counter must end at exactly the number of acknowledged increments.
+//! Clients increment a counter, by compare-and-set or by the cluster's atomic add, while the leader is killed
+//! repeatedly. The counter must end at exactly the number of acknowledged increments.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,8 +64,8 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// When many callers update one value at once, only one caller succeeds per round. The leader lets the other callers
-/// write one after another.
+/// When many callers compare-and-set one value at once, all but one fail and must retry. The leader gives those callers
+/// turns, so that their retries do not conflict again.
 // S3
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {

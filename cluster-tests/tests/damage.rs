@@ -21,7 +21,7 @@ use crate::damaged_body::load_from;
 
 /// Time limit for a start and its checks, which normally take a fraction of it.
 const START_MAX: Duration = Duration::from_secs(20);
-/// How long the library searches for another copy of a damaged body. There is no other node.
+/// How long the client retries loading a damaged body. It cannot succeed, because no other node has a copy.
 const LOAD_MAX: Duration = Duration::from_secs(3);
 /// Number of nodes tested concurrently.
 const AT_ONCE: usize = 3;
@@ -29,7 +29,7 @@ const VALUES: usize = 400;
 /// Sizes in bytes of a small body, and of a body that is stored in its own file.
 const BODIES: [usize; 2] = [2_000, 200 << 10];
 
-/// What a node acknowledged.
+/// The writes that the node acknowledged before the damage, and therefore must not lose.
 struct Kept {
     object: i64,
     values: Vec<(String, Vec<u8>)>,
@@ -95,7 +95,7 @@ impl Node {
             let is_served = load_from(&self.client.endpoints()[0], *id).await?.is_ok();
             match self.store(if is_served { HANG } else { LOAD_MAX }).load(*id).await {
                 Ok(tree) => ensure!(tree.root().body == *body, "another body"),
-                // A damaged body is reported as damaged, and everything else stays usable.
+                // A load may fail, but only with an error that says the body is damaged.
                 Err(error) => ensure!(error.to_string().contains("damaged"), "{error}"),
             }
         }
@@ -147,7 +147,7 @@ pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String>
     Ok(format!("{how} at byte {at} of {used}"))
 }
 
-/// Whether the last error in a log names a remedy, and either the file or the file's database.
+/// Whether the last error in `log` suggests a remedy, and names `file` or the database directory that contains it.
 pub(crate) fn names(log: &str, file: &Path) -> bool {
     let (_, error) = log.rsplit_once("error[").unwrap_or_default();
     let mut names = file.iter().rev().map(|name| name.to_string_lossy());
@@ -156,7 +156,7 @@ pub(crate) fn names(log: &str, file: &Path) -> bool {
     error.contains(&*name) && error.contains("join a new")
 }
 
-/// Starts a node on a damaged copy; returns whether the node refused to start.
+/// Copies the data directory `image`, damages one file, and starts a node on it. Returns whether it refused to start.
 async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
     let temp = tempfile::tempdir()?;
     let data = temp.path().join("data");

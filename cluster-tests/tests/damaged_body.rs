@@ -1,5 +1,5 @@
-//! A stored body is corrupted on one node's disk. That node refuses only reads of that body, never sends it in a
-//! snapshot, and fetches it again. Other nodes still serve it.
+//! The body of a stored object is corrupted on one node's disk. That node refuses reads of that body alone, never sends
+//! the bad copy in a snapshot, and fetches a good one. The other nodes still serve the body.
 //!
 //! Regressions: each read of such a body stopped its node, even after a restart, and named neither the object nor the
 //! file. One such body made every backup fail, although other nodes had it.
@@ -14,7 +14,7 @@ use holdfast_proto::v1::objects_client::ObjectsClient;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-/// Large enough to be stored in its own file.
+/// Size of a test body. It is large enough that a node stores the body in its own file.
 const BODY_BYTES: usize = 300 << 10;
 
 pub(crate) fn store(cluster: &Cluster, first: usize) -> ClusterStore {
@@ -31,7 +31,7 @@ pub(crate) fn body(seed: u8) -> Vec<u8> {
 /// Finds the file in a data directory that contains a body, ignoring any framing that the library added.
 fn file_of(dir: &Path, bytes: &[u8]) -> Option<PathBuf> {
     crate::damage::files(dir).ok()?.into_iter().find(|path| {
-        // A file that is still being written has another name.
+        // Skip files with an extension: those are still being written.
         let is_body = path.parent().is_some_and(|dir| dir.ends_with("large"));
         is_body && path.extension().is_none() && offset(path, bytes).is_some()
     })
@@ -92,7 +92,7 @@ async fn load(endpoint: &str, id: Id, local: bool) -> anyhow::Result<Result<(), 
     }
 }
 
-/// The node's alarm, if raised. The outer `None` means that the node does not answer.
+/// Returns the node's `copy-damaged` alarm. `Some(None)` means no alarm, and `None` that the node does not answer.
 async fn alarm(cluster: &Cluster, index: usize) -> Option<Option<String>> {
     let alarms = cluster.status(index).await.ok()?.alarms;
     Some(alarms.into_iter().find(|alarm| alarm.starts_with("copy-damaged: ")))

@@ -1,5 +1,5 @@
-//! One of three stopped nodes is damaged while another lags. No acknowledged write may be lost, either while those two
-//! nodes run alone or after the third node returns. // N1, N3
+//! Three nodes are stopped. One gets a damaged file, and another lacks the latest writes. No acknowledged write may be
+//! lost, either while those two nodes run alone or after the third node returns. // N1, N3
 //!
 //! Regression: the damaged node and the lagging node elected a leader between them, and the good copy was truncated to
 //! 141 of 200 values.
@@ -22,7 +22,7 @@ const VALUES: usize = 200;
 /// allows five times as long, because its elections are slow.
 const ALONE_MAX: Duration = Duration::from_secs(1);
 
-/// Three nodes on one disk, in the state in which they stopped.
+/// Test fixture: three stopped nodes on one disk. Each case starts from a saved image of that disk.
 struct Bed {
     // Declared before the disk, because the cluster's processes must exit before the unmount.
     cluster: Cluster,
@@ -146,8 +146,8 @@ impl Bed {
         Ok(refused.into_inner())
     }
 
-    /// Whether there is a leader. Also records whether the damaged node refused to start. Fails if a node exits in any
-    /// other way.
+    /// Returns `Some(Ok(()))` once there is a leader. Sets `refused` if the damaged node refused to start. Returns an
+    /// error if a node exits for any other reason.
     async fn is_led(&self, file: &Path, refused: &AtomicBool) -> Option<anyhow::Result<()>> {
         if let Err(ended) = self.cluster.check() {
             let said = format!("{ended:#}");
@@ -159,7 +159,7 @@ impl Bed {
         self.cluster.leader_now().await.map(|_| Ok(()))
     }
 
-    /// Checks that all acknowledged data is present, and that revisions continue after it.
+    /// Checks that all acknowledged data is present, and that a new write gets a higher revision than that data.
     async fn compare(&self) -> anyhow::Result<()> {
         let state = self.cluster.client().state();
         let found = state.list(self.object).await?.into_iter().map(|item| (item.name, item.bytes));

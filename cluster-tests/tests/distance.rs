@@ -1,4 +1,4 @@
-//! Tests with nodes that are far apart. The simulation covers the exact cases, with the default timers. // N10
+//! Tests with high latency between nodes. Cases that need exact timing run in the simulator, on default timers. // N10
 //!
 //! At commit 1cde42b, a round trip longer than the heartbeat interval of 50 ms stopped all writes.
 
@@ -26,13 +26,13 @@ enum Far {
     Follower,
 }
 
-/// Options with hidden endpoints, so that each client stays with its node.
+/// Options that hide the other nodes' endpoints from clients, so that each client keeps using the node it was given.
 fn options() -> Options {
     let env = vec![("HOLDFAST_HEARTBEAT_MS".to_owned(), "50".to_owned())];
     Options { network: true, hide_endpoints: true, env, ..Options::electing() }
 }
 
-/// Delays the far nodes to get this round trip. Each message is delayed at both its sender and its receiver.
+/// Adds latency so that a far node's round trip is `round_trip_ms`. Both the sender's and the receiver's delay apply.
 async fn place(cluster: &Cluster, far: Far, round_trip_ms: u64) -> anyhow::Result<()> {
     let (nodes, by) = match far {
         Far::All => (vec![0, 1, 2], round_trip_ms.div_ceil(4)),
@@ -167,8 +167,8 @@ async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// Regression: a starting node waited only 300 ms to learn what its peers had heard from it. Connecting to a distant
-// peer takes longer than that.
+// Regression: a starting node asks its peers what they last heard from it, to detect an outdated directory. It waited
+// only 300 ms for the answers, but connecting to a distant peer takes longer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> anyhow::Result<()> {
     // TLS adds a round trip to each connection.

@@ -1,4 +1,4 @@
-//! All nodes eventually list the same events, each once, and restarts do not change them. // H3
+//! All nodes eventually list the same cluster events, such as joins, without duplicates and across restarts. // H3
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{Cluster, Options, http};
@@ -42,7 +42,7 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
         sources.unset_master(source).await?;
         sources.set_master(source, masters.find_id(name).await?).await?;
     }
-    // So far, only the leader may have seen the join.
+    // Wait for the join event to reach all nodes. At first only the leader, which is killed next, may have it.
     agreed(&cluster, "a node has joined", |it| matches!(it, What::Joined(_))).await?;
     let leader = cluster.leader().await?;
     let (id, term) = (leader as u64 + 1, cluster.status(leader).await?.header.term);

@@ -18,7 +18,7 @@ const TTL: Duration = millis(1000);
 /// Maximum time from when a killed creator's right to create expires until the next creator's callback starts.
 const TAKEN_OVER_MAX: Duration = millis(350);
 
-/// What the callbacks of one value did.
+/// Records when the create callbacks for one value began, and which of them finished.
 #[derive(Debug, Default)]
 struct Effects {
     began: Vec<(Instant, u64)>,
@@ -28,7 +28,7 @@ struct Effects {
 // S5 G4
 #[tokio::test(flavor = "multi_thread")]
 async fn callback_takes_effect_once_though_its_first_creator_dies() -> anyhow::Result<()> {
-    // The number of callers includes the one in a separate process.
+    // `callers` includes one caller that runs in a separate process.
     let (rounds, callers, ttl) = (scale(20, timed(3, 1)), timed(64, 16), lasting(TTL));
     let cluster = Cluster::start_three().await?;
     let object = cluster.client().state().get_object_id("exclusive", "Test").await?;
@@ -148,14 +148,14 @@ async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<(
     cluster.finish().await
 }
 
-// S5 S4: when a creator fails, the right to create passes on at once. A plain write wins over a creator. A caller that
-// waits too long gets an error.
+// S5 S4: when a creator's callback fails, the next caller gets the right to create at once. If a plain write sets the
+// value first, the creator's value is discarded. A caller that waits too long gets an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let [client, other] = [cluster.client_on(0), cluster.client_on(1)];
     let object = client.state().get_object_id("exclusive", "Test").await?;
-    // Use the longest ttl, so that a caller times out long before an unreleased right would expire.
+    // Use the longest ttl. If the right to create is not released, the next caller then times out before it expires.
     let long = ExclusiveOptions { ttl: Duration::from_secs(60), wait: Duration::from_secs(30) };
     let began = Instant::now();
     let failed = client

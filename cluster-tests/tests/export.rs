@@ -96,7 +96,7 @@ fn value(nth: usize, values: usize) -> Vec<u8> {
     }
 }
 
-/// S7 S1: later rows get ids above all imported ones.
+/// S7 S1: checks that rows created after the import get higher ids than all imported rows.
 async fn ids_go_on_above(from: &Client, to: &Client) -> anyhow::Result<()> {
     let mut highest = [0; 3];
     let mut export = from.state().export().await?;

@@ -1,4 +1,4 @@
-//! How long writes stop when the leader is killed, stopped gracefully, or stopped with all other nodes.
+//! Measures how long writes are unavailable after the leader is killed or shut down, or the whole cluster restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()>
     ensure!(keys == 2 * kills, "{keys} of {} acknowledged writes are there", 2 * kills);
     let took = Percentiles::of(took);
     report("leader kill -9: kill to first acknowledged write", &took);
-    // The bound is below the shortest election timeout, because the followers notice that the leader has exited.
+    // The followers notice that the leader's process has exited, so fail-over must beat the shortest election timeout.
     ensure!(took.median() < bound(millis(100)), "{took}");
     ensure!(took.worst() < bound(Duration::from_secs(1)), "{took}");
     cluster.finish().await
@@ -72,7 +72,8 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
         let read = read.context("an acknowledged write is gone")?.bytes;
         ensure!(read == round.to_string().into_bytes(), "a stale read from the old leader");
         cluster.settled().await?;
-        // Let nodes measure new round trips. A freeze looks like a long one, and two in the last three delay elections.
+        // Let the nodes measure fresh round-trip times. A freeze looks like a slow round trip, and nodes delay
+        // elections if two of their last three samples were slow.
         tokio::time::sleep(millis(timed(3000, 0))).await;
     }
     let [took, lags, new] = [took, lags, new].map(Percentiles::of);

@@ -1,5 +1,5 @@
-//! The power is cut while processes save into a directory. Afterwards every acknowledged tree exists, and no tree
-//! exists in part. // P1 P3
+//! The power is cut while processes save trees of objects into a file-based store. Afterwards every acknowledged tree
+//! must exist, and no tree may be incomplete. // P1 P3
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,9 +14,9 @@ use holdfast_cluster_tests::{report, scale};
 /// Size of the disk. The image is sparse, so only written data takes space.
 const DISK_BYTES: u64 = 1 << 30;
 const SAVERS: usize = 3;
-/// Number of trees per saver. A saver cannot save this many before the power cut.
+/// Number of trees that each saver is told to save. It is high enough that no saver finishes before the power cut.
 const ROUNDS: usize = 1000;
-/// Number of acknowledgements before a power cut. The file system has space for about a thousand files.
+/// Number of acknowledged saves before the power is cut. The saved trees must fit in about a thousand files.
 const ACKS: usize = 45;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -43,7 +43,7 @@ fn ends_with(ended: &Ended, code: &str, says: &str) -> anyhow::Result<()> {
     let mut lines = page.lines().filter_map(|line| line.strip_prefix("RestartPreventExitStatus="));
     let mut finals = lines.next().context("the unit restarts after every refusal")?.split(' ');
     let is_final = finals.any(|exit| exit.parse().ok() == ended.code);
-    // `already-a-member` is exempt: it comes from `--form`, which is not meant for systemd units.
+    // The exit code must keep systemd from restarting the node. `already-a-member` is exempt: units omit `--form`.
     ensure!(is_final || code == "already-a-member", "the unit restarts after {ended:?}");
     Ok(())
 }
@@ -66,7 +66,7 @@ fn without_its_disk(cluster: &Cluster, index: usize, unit: &str) -> anyhow::Resu
     wipe(cluster, index)?;
     cluster.succeed(&["form", "--data-dir", &dir.to_string_lossy()])?;
     let flags = [&join[..], cluster.credential().map(|_| "--secure").as_slice()].concat();
-    // The second start must be refused too, because a systemd unit is started more than once.
+    // Try twice: a unit may be started again, and the second start must be refused like the first.
     for _ in 0..2 {
         refused(cluster, index, &flags, "foreign-cluster", MOUNTED)?;
     }

@@ -36,7 +36,7 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
         node.kill();
     }
 
-    // A directory that contains files left by one node cannot be used for another node.
+    // Without IDENTITY, the directory still holds the old node's data, so it must not be reused for a new node.
     fs::remove_file(dir.join("IDENTITY"))?;
     serve()?.refused(8, "bad-identity", "restore IDENTITY")?;
     form()?.refused(8, "bad-identity", "restore IDENTITY")?;

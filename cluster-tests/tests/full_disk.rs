@@ -16,7 +16,7 @@ const FLOOR: u64 = 64 << 20;
 const BALLAST: u64 = 64 << 20;
 const VALUE_BYTES: usize = 1_000_000;
 
-/// Large values of one object.
+/// Helper that writes and deletes large values under one object.
 struct Values {
     client: Client,
     object: i64,
@@ -90,7 +90,7 @@ async fn wait_for_ballast(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.wait("the ballast is allocated", is_whole).await
 }
 
-/// Regression: after `DISK_FULL`, 20 overwrites used up the reserve, and all nodes stopped.
+/// Regression: after `DISK_FULL`, 20 overwrites used up the disk space kept in reserve, and all nodes stopped.
 #[tokio::test(flavor = "multi_thread")]
 async fn overwrites_leave_room_for_masters_and_deletes() -> anyhow::Result<()> {
     let Some((disks, cluster)) = start(scale(3, 1)).await? else { return Ok(()) };

@@ -17,10 +17,10 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use tonic_types::StatusExt as _;
 
-/// Maximum time from the expiry of a lease to the heir's grant.
+/// Maximum time from the expiry of a lease until a waiting master is granted its change source.
 const TAKE_OVER_MAX: Duration = millis(350);
 
-/// A ttl far longer than any test waits. A lease that ends during a test must therefore have been shortened.
+/// Returns a ttl far longer than any test waits, so that a lease can only expire through its shorter grace period.
 fn ttl() -> Duration {
     timed(Duration::from_secs(60), LONG_TTL)
 }
@@ -81,7 +81,7 @@ async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Res
         cluster.settled().await?;
         ensure!(kept.holder.is_live(), "lost while n{node} was killed and started");
     }
-    // A deliberate sleep: a shortened lease would expire in this time.
+    // Sleep past the grace period. If the restarts had cut the lease down to that period, it would expire now.
     tokio::time::sleep(grace + millis(500)).await;
     kept.end().await?;
     report("all nodes stopped, then killed, one by one, under a lease with a grace", "kept");
@@ -104,7 +104,7 @@ async fn holder_keeps_its_lease_when_its_connection_moves() -> anyhow::Result<()
             } else {
                 proxy.stall()
             }
-            // A deliberate sleep: a lease still tied to this connection would expire in this time.
+            // Sleep past the grace period. If the lease still depended on the cut connection, it would expire now.
             tokio::time::sleep(grace + millis(500)).await;
             ensure!(kept.holder.is_live(), "round {round}: lost with its connection to n{nth}");
             if (nth + round) % 2 == 0 { proxy.heal().await? } else { proxy.pass() }
@@ -151,7 +151,7 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         let ((loss, lost_at), (granted, granted_at)) = both.context("lost and granted")?;
         ensure!(loss == Loss::Expired, "{loss:?}");
         ensure!(owner.lost_at() < granted_at, "round {round}: it was live at its heir's grant");
-        // Only a timed run checks when the holder woke up, because timers fire late on a loaded machine.
+        // The holder must learn of its loss before the next grant. Check only in timed runs: load delays timers.
         ensure!(
             lost_at < granted_at || !is_timed(),
             "round {round}: {:?} late",
@@ -196,10 +196,10 @@ async fn a_node_has_4096_attached_leases_and_no_more() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The two ends of a stream.
+/// The request sender and the response stream of one `AttachLease` call.
 type Attached = (mpsc::Sender<v1::AttachLeaseRequest>, Streaming<v1::AttachLeaseResponse>);
 
-/// Opens an attachment stream for some lease, and waits for its first answer.
+/// Opens an `AttachLease` stream with an arbitrary lease id, and waits for the node's first response.
 async fn attach(channel: &Channel, namespace: &str, silence_ms: u32) -> Result<Attached, Status> {
     let namespace = namespace.to_owned();
     let first = v1::AttachLeaseRequest { namespace, lease_id: 7, renewal: 3, silence_ms };
@@ -215,13 +215,13 @@ async fn attach(channel: &Channel, namespace: &str, silence_ms: u32) -> Result<A
     Ok((sender, answers))
 }
 
-/// A holder that must keep its lease, and the means to check that it did.
+/// A lease holder that must keep its claim on `source` through all faults. `Kept::end` checks that it did.
 struct Kept {
     holder: LeaseHolder,
     /// A client that is not affected by any fault.
     client: Client,
     source: i64,
-    /// The token rises with every grant, so a changed token reveals an interruption.
+    /// The claim's fencing token. Each grant has a higher token, so a change reveals that the claim was lost.
     token: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Groups of change sources: the owner of one member owns all, even while owners and leaders are killed.
+//! All change sources in a group have the same owner at all times, even while owners and leaders are killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use holdfast_cluster_tests::{
 const GROUPS: usize = 3;
 const MEMBERS: usize = 4;
 
-/// An owner, as master and token.
+/// The owner of a change source, as master id and fencing token. `None` means unowned.
 type Owner = Option<(i64, u64)>;
 
-/// Tracks every group through the changes of a watch.
+/// Tracks the owner of each group of change sources, from the changes that a watch reports.
 // C7 C4 C5 W1
 struct Seen {
     members: BTreeMap<String, BTreeSet<i64>>,
@@ -102,7 +102,7 @@ async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> 
     }
     owner.kill();
     let kills = chaos.stop().await?;
-    // A change that ends the watch.
+    // Claim the change source `last`. The task that reads the watch stops when it sees this change.
     let end = holder(&client, "end", LONG_TTL).await?;
     let claimed = end.claim(last).await?;
     ensure!(matches!(claimed, Claimed::Granted { .. }), "{claimed:?}");
@@ -144,7 +144,7 @@ async fn groups(client: &Client) -> anyhow::Result<BTreeMap<String, BTreeSet<i64
 fn stand_in(cluster: &Cluster, round: usize, sources: &[i64]) -> anyhow::Result<StandIn> {
     let name = format!("owner-{round}");
     StandIn::start(&StandInOptions {
-        // On a loaded machine an election can outlast any short ttl, so an untimed run ends each lease explicitly.
+        // Under load an election can outlast a short ttl. Untimed runs use a long ttl and end each lease explicitly.
         ttl: timed(Duration::from_secs(3), 10 * HANG),
         claim_every: millis(timed(50, 500)),
         sources: sources.to_vec(),

@@ -20,7 +20,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
-/// The whole node, and every service on the clients' port.
+/// The names to ask the health service about: "" for the node as a whole, and each service on the client port.
 const SERVICES: [&str; 12] = [
     "",
     "holdfast.v1.State",
@@ -35,7 +35,7 @@ const SERVICES: [&str; 12] = [
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
 ];
-/// The longest election timeout (after which `/readyz` answers 503), plus two heartbeats.
+/// How soon a leaderless node must report not serving: the longest election timeout (as for `/readyz`) + 2 heartbeats.
 const NOT_SERVING_WITHIN: Duration = millis(300 + 2 * 50);
 
 fn of(service: &str) -> HealthCheckRequest {
@@ -143,7 +143,7 @@ async fn both_versions_of_reflection_list_and_describe_every_service() -> anyhow
     cluster.finish().await
 }
 
-/// The messages of both versions of the reflection service have the same fields.
+/// Calls `version` of the reflection service. One message type serves for both versions, as their fields are the same.
 async fn reflect(
     channel: &Channel,
     version: &str,

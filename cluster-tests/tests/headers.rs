@@ -1,4 +1,4 @@
-//! Every response and every error names the cluster, node, revision, term and leader. // G6
+//! Every response and every error has a header with the cluster id, node id, revision, term and leader. // G6
 
 use anyhow::ensure;
 use holdfast_cluster_tests::Cluster;

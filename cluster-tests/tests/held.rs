@@ -1,5 +1,5 @@
-//! A node holds calls while there is no leader. The number of calls per connection and their total size are limited.
-//! Held calls are executed once there is a leader again. // G3, G9
+//! While there is no leader, a node queues (*holds*) calls, and executes them once there is a leader again. It limits
+//! the number of calls per connection, and the total size of the held calls. // G3, G9
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::raw::Raw;
 
 /// Maximum total size of the calls that a node holds, in bytes.
 const HELD_BYTES_MAX: u64 = 64 << 20;
-/// Exactly this many calls with large values fit into the limit.
+/// Number of writes of `LARGE_VALUE_BYTES` that just fit into `HELD_BYTES_MAX`.
 const LARGE_CALLS: u64 = 64;
 const LARGE_VALUE_BYTES: usize = (1 << 20) - 512;
 /// Maximum calls in flight on one connection.
@@ -30,7 +30,7 @@ const CALLS_PER_CONNECTION_MAX: u64 = 256;
 /// How long to wait before a status call counts as unanswered. Such a call normally takes far less.
 const NO_ANSWER_WITHIN: Duration = millis(500);
 
-/// A node that has no leader, a connection to that node, and a session.
+/// Test fixture: a node without a leader, together with a connection to that node and an open session.
 struct Left {
     cluster: Cluster,
     node: usize,
@@ -144,7 +144,7 @@ async fn at_the_limit_of_calls_of_one_stream_and_one_beyond() -> anyhow::Result<
     });
     requests.unbounded_send(v1::ExchangeRequest { calls: calls.collect() })?;
     left.all_held(CALLS_PER_CONNECTION_MAX).await?;
-    // This call needs no leader, but must wait until a held call is answered.
+    // A status call needs no leader. But it exceeds the limit of calls in flight, so it waits for a held call to end.
     let beyond = piped(0, "Cluster/Status", &v1::StatusRequest {});
     requests.unbounded_send(v1::ExchangeRequest { calls: vec![beyond] })?;
     let early = tokio::time::timeout(NO_ANSWER_WITHIN, answers.message()).await;
@@ -216,7 +216,7 @@ async fn at_the_limit_of_calls_of_one_connection_and_one_beyond() -> anyhow::Res
     let last = tokio::select! {
         held = left.all_held(CALLS_PER_CONNECTION_MAX - 1) => {
             held?;
-            // One more call is still answered at once.
+            // The connection is still below its limit of calls in flight, so a status call is answered at once.
             same.status(v1::StatusRequest {}).await?;
             left.write(1)
         }

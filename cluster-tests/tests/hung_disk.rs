@@ -24,16 +24,16 @@ const DISK: u64 = 1 << 30;
 const MOVED_WITHIN: Duration = millis(2_000);
 /// Time limit for the alarm to clear: ten seconds without a hung write, plus one poll.
 const ALARM_OVER_WITHIN: Duration = millis(11_500);
-/// The time for which a node with a hung disk holds a read, plus the time for another node to answer.
+/// Time limit for a read: the time that it waits at a node with a hung disk, plus time for another node to answer.
 const READ_MAX: Duration = millis(300);
-/// Longer than a leader takes to hand over.
+/// How long a test waits to confirm that leadership does not move. A hand-over would take less time.
 const STAYS_FOR: Duration = millis(3_000);
 /// How many inodes are kept free by default: 256 MiB divided by 128 KiB, plus 64.
 const FLOOR_INODES: u64 = 2048 + 64;
 const INODES: u32 = 8_192;
 
-/// Starts three nodes, with n1 as leader. The first nodes use the given disks. Clients stay with the nodes that they
-/// are given.
+/// Starts three nodes, with n1 as leader. Node `i` stores its data on `disks[i]`, or else in a temporary directory.
+/// Clients do not discover other nodes, and use only the endpoints that they are given.
 async fn start(disks: &[LoopFs]) -> anyhow::Result<(Cluster, TempDir)> {
     let others = tempfile::tempdir()?;
     let data_dir = |node: usize| match disks.get(node) {
@@ -126,7 +126,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
     ] {
         writers.push(Writer::start(&client, name, stopped.clone()).await?);
     }
-    // This client starts with n1, and knows the other nodes.
+    // This client contacts n1 first, but also has the other nodes' endpoints to fall back on.
     let reader = cluster.client_on(0).state();
     let read = reader.get_object_id("read", "Test").await?;
     reader.set(read, "key", "1").await?;
@@ -248,7 +248,7 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
     state.set(object, "more", large.clone()).await.context("the other two have inodes")?;
 
     let second = use_inodes_up(&disks[1], FLOOR_INODES - PASSING_FILES)?;
-    // Rewriting an existing value is not growth, so use new names.
+    // Only writes that grow the state are refused. Overwriting a value does not grow it, so use new keys.
     let mut news = 0;
     let refused = wait_for("growth is refused", bound(MOVED_WITHIN), || {
         news += 1;

@@ -20,11 +20,11 @@ async fn a_wiped_directory_under_an_old_id_is_refused() -> anyhow::Result<()> {
     cluster.kill(follower);
     std::fs::remove_dir_all(cluster.data_dir(follower))?;
 
-    // Restart the node as a supervisor would. The node itself sees that it has no cluster.
+    // Restart the wiped node without extra flags, as systemd would. It finds no cluster in its directory and exits.
     let ended = cluster.serve_until_end(follower, &[])?;
     refused(&ended, "no-cluster-here", 2, &["--join", "remove it from the cluster"])?;
 
-    // Start the node as if for the first time. The leader sees that the node has a different directory.
+    // Start the node with `--join`. The leader refuses it, because this node id had another data directory before.
     let join = || cluster.serve_until_end(follower, &["--join", &cluster.endpoints().join(",")]);
     let remove = format!("holdfast members remove n{}", follower + 1);
     refused(&join()?, "wiped-directory", 8, &[&remove, "--node-id"])?;
@@ -87,7 +87,7 @@ async fn a_second_process_on_one_directory_is_refused() -> anyhow::Result<()> {
         let pid = cluster.pid(index).context("it runs")?.to_string();
         let ended = cluster.serve_until_end(index, &[])?;
         refused(&ended, "data-dir-in-use", 9, &[&pid, "--data-dir"])?;
-        // The start is refused even with other ports, or as a new cluster.
+        // A second process on the same directory is refused, even with other ports and `--form`.
         let ended =
             run_holdfast(&serve_args(&cluster.data_dir(index), &ports, &["--form"]), &[], HANG)?;
         refused(&ended, "data-dir-in-use", 9, &[&pid])?;
@@ -164,7 +164,7 @@ async fn a_moved_directory_goes_on_when_told_so() -> anyhow::Result<()> {
     cluster.start_node_with(follower, &["--moved".to_owned()])?;
     cluster.settled().await?;
     cluster.logged(follower, "this node votes again").await?;
-    // `--moved` is needed for only one start.
+    // Only the first start after a move needs `--moved`, so a restart without it must work.
     cluster.restart(follower)?;
     cluster.settled().await?;
     cluster.finish().await
@@ -198,7 +198,7 @@ async fn a_node_without_others_goes_on_in_a_moved_directory() -> anyhow::Result<
     cluster.start_node_with(0, &["--moved".to_owned()])?;
     cluster.written_everywhere().await?;
     cluster.logged(0, "this node votes again").await?;
-    // `--moved` is needed for only one start.
+    // Only the first start after a move needs `--moved`, so a restart without it must work.
     cluster.restart(0)?;
     cluster.written_everywhere().await?;
     cluster.finish().await
@@ -212,7 +212,7 @@ async fn a_node_that_came_back_on_other_ports_is_found_there() -> anyhow::Result
     cluster.kill(follower);
     let dir = cluster.data_dir(follower);
     let moved_to = cluster.dir().join("renamed");
-    // A rename keeps the inode, so no flag is needed.
+    // A rename keeps the inode, so the node does not take the directory for a copy and needs no `--moved`.
     std::fs::rename(&dir, &moved_to)?;
     let args = serve_args(&moved_to, &ports, &[]);
     found_where_it_is_now(&cluster, args).await?;
@@ -280,14 +280,14 @@ async fn found_where_it_is_now(cluster: &Cluster, mut args: Vec<String>) -> anyh
     Ok(())
 }
 
-/// The value of a flag.
+/// Returns the argument that follows `flag` in `args`.
 fn argument<'a>(args: &'a mut [String], flag: &str) -> &'a mut String {
     let at = args.iter().position(|arg| arg == flag).expect("the flag is given");
     &mut args[at + 1]
 }
 
-/// Checks that the command failed with this error code and exit code. The message must have three parts and mention
-/// `names`.
+/// Checks that the command failed with this error code and exit code. The message must have `error`, `cause` and `help`
+/// lines, and mention each text in `names`.
 fn refused(ended: &Ended, code: &str, exit: i32, names: &[&str]) -> anyhow::Result<()> {
     ended.refused(exit, code, "\n  cause: ")?;
     ensure!(ended.stdout.is_empty(), "it said on stdout: {}", ended.stdout);

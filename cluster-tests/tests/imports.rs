@@ -1,4 +1,4 @@
-//! No top-level module of a crate imports a higher one, and no import cycle has more than three files.
+//! Checks layering: no top-level module imports one from a higher layer, and no import cycle has more than three files.
 //!
 //! A top-level module is called a room here. The crate's root lists the rooms in a numbered list, the highest first:
 //! ``//! 2. `grpc`, `web`: what they are for``. A room may import only the rooms of later lines.
@@ -13,14 +13,14 @@ const EXCEPTIONS: &[(&str, &str, &str, &str)] = &[
     ("node", "crate::raft::network", "crate::sim", "the feature `sim` replaces sockets"),
 ];
 
-/// A path of modules and items. The path of a module begins with `crate`.
+/// A Rust path, split into its segments. The path of a module begins with `crate`.
 type Name = Vec<String>;
 
-/// The paths that appear in one file, outside its tests.
+/// The Rust paths (`a::b::c`) that one source file mentions outside its tests.
 #[derive(Default)]
 struct Source {
     paths: Vec<Name>,
-    /// The file's re-exports. A re-export from the same room is treated as an import only in the files that use it.
+    /// The file's re-exports. Within one top-level module, a re-export counts as an import by its users, not this file.
     exports: Vec<Name>,
     /// What the file's `use` lines bring into scope.
     aliases: BTreeMap<String, Name>,
@@ -156,7 +156,7 @@ impl Crate {
         self.files.iter().map(of_file).collect()
     }
 
-    /// Returns the level of a module's room, or `None` if the room is not listed. The root is above all rooms.
+    /// Returns the layer and name of `module`'s top-level module, or `None` if unlisted. The crate root is layer 0.
     fn level(&self, module: &str) -> Option<(usize, &str)> {
         let Some(room) = module.split("::").nth(1) else { return Some((0, "")) };
         self.levels.get_key_value(room).map(|(room, level)| (*level, room.as_str()))

@@ -3,11 +3,11 @@
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Flow, HANG, Options, Proxy, millis, wait_for};
 
-/// The value is so large that a proxy holding this many bytes must be holding the whole request.
+/// A value much larger than all other traffic. Once a proxy has buffered this many bytes, it has caught the write.
 const VALUE: [u8; 8192] = [7; 8192];
 
-/// A write of an unchanged value is answered without a log entry, so no outcome is stored. The client sends a second
-/// attempt because the first answer is slow, and the test delays that attempt.
+/// A write that leaves the value unchanged bypasses the Raft log, so no result is stored for deduplication. The client
+/// resends the write because the first answer is slow, and the test delays that second attempt.
 // G4 S3
 #[tokio::test(flavor = "multi_thread")]
 async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Result<()> {

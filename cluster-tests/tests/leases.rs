@@ -1,5 +1,5 @@
-//! A master that dies, freezes or is cut off loses its change sources in time. The heir gets the sources soon, and the
-//! old master learns of the loss before the heir gets them.
+//! A master that dies, freezes or is partitioned loses its change sources when its lease expires. Another master (the
+//! *heir*) gets them soon afterwards, and the old master learns of its loss before that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -77,7 +77,7 @@ async fn frozen_owner_wakes_up_to_a_loss() -> anyhow::Result<()> {
         ensure!(old.1 < grant.token, "the fence went from {} to {}", old.1, grant.token);
         let fence = Fence { change_source: grant.source, token: grant.token };
         heir.set_fenced(object, "work", "the heir's", fence).await?;
-        // A deliberate sleep: the duration of the freeze.
+        // Sleep until the master has been frozen for the full time.
         let frozen = Duration::from_secs(scale(10, 5));
         tokio::time::sleep(frozen.saturating_sub(Duration::from_micros(boot_us() - paused_us)))
             .await;
@@ -218,7 +218,7 @@ async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
             proxy.pass();
         }
         wait_for("nothing is held", HANG, || async { (held() == 0).then_some(()) }).await?;
-        // The released requests are applied before this later write.
+        // Make one more write as a barrier: the delayed renewals that the proxy let through are applied before it.
         cluster.written_everywhere().await?;
         ensure!(!owner.is_live(), "a late {name} revived the holder");
         let claimed = owner.claim(source).await;
@@ -269,7 +269,7 @@ async fn claim_all(holder: &LeaseHolder, sources: &[i64]) -> anyhow::Result<Vec<
     let every = millis(timed(50, 200));
     let mut wanted = sources.to_vec();
     let mut grants = Vec::new();
-    // Pick a random phase of the owner's renewals, which come a third of its ttl apart.
+    // Start after a random delay, so that the claims are not in step with the owner's renewals (every third of a ttl).
     let phase = every.mul_f64(rand::random_range(0.0..1.0));
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + phase, every);
     let claim = async |source: i64| {
@@ -293,7 +293,7 @@ async fn claim_all(holder: &LeaseHolder, sources: &[i64]) -> anyhow::Result<Vec<
     Ok(grants)
 }
 
-/// Every grant of a source has a higher token than the one before.
+/// Checks that each grant of a source has a higher fencing token than the last, which `fences` records.
 fn rise(
     fences: &mut BTreeMap<i64, u64>,
     grants: impl IntoIterator<Item = (i64, u64)>,

@@ -1,5 +1,5 @@
-//! A node is killed while it lists stored objects. The listing restarts, resumes at its revision, or reports how far it
-//! got. A listing never mixes two revisions.
+//! A node is killed while it streams a listing of stored objects. The client restarts the listing, resumes it at the
+//! same revision, or fails and reports how far it got. A listing never mixes two revisions.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ async fn filled() -> anyhow::Result<(Cluster, ClusterStore, usize, Vec<Id>)> {
         object.metadata = (0..METADATA_ENTRIES).map(entry).collect();
         object
     };
-    // Use small saves. A large save becomes an upload, which keeps raising the revision while its objects settle.
+    // Use small saves. A large save becomes an upload, whose background work keeps raising the revision afterwards.
     for _ in 0..COUNT / SAVED_AT_ONCE {
         let mut root = object("Root");
         root.children = (1..SAVED_AT_ONCE).map(|_| Arc::new(object("Leaf"))).collect();
@@ -70,7 +70,7 @@ fn of(first: Listed, rest: Vec<Listed>) -> impl Iterator<Item = Id> {
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_outlives_its_node_before_the_first_record() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;
-    // The node has the request and does not answer.
+    // Freeze the node, so that the listing request reaches it but gets no answer.
     cluster.pause(asked)?;
     let mut records = store.records(Filter::default());
     let mut first = records.next();
@@ -94,7 +94,7 @@ async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::R
     cluster.finish().await
 }
 
-// P2 P6: the listing cannot restart once it has returned records, and cannot resume once its revision is gone.
+// P2 P6: this listing must fail. A restart would repeat records, and the revision to resume at is no longer available.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_says_how_far_it_came_if_the_store_has_changed() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;

@@ -101,7 +101,7 @@ async fn a_network_that_is_gone_comes_back_and_one_that_is_not_there_says_so() -
     };
     let pid = network(&file)?.context("a network")?;
     let pid = rustix::process::Pid::from_raw(i32::try_from(pid)?).context("a pid")?;
-    // A child of this test started the process, and its pid cannot be reused while it runs.
+    // It is safe to kill by pid: this test's own command started the process, and it is still running.
     rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
     wait_for("the network is gone", HANG, || async {
         (local.run("local heal").ok()?.code == Some(1)).then_some(())

@@ -1,4 +1,4 @@
-//! Tests `holdfast lock` with terminal keystrokes, and beside other holders. See also `transcripts/node/lock.txt`.
+//! Tests `holdfast lock` with terminal keystrokes, and with other lock holders. See also `transcripts/node/lock.txt`.
 
 use std::process::Stdio;
 
@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// Where a script runs.
+/// Whether a test script runs with or without a terminal.
 #[derive(Debug, Clone, Copy)]
 enum Place {
     /// In a session without a terminal.
@@ -16,7 +16,7 @@ enum Place {
     Terminal,
 }
 
-/// A running bash script, which finds the program in `$H`.
+/// A running bash script. Its variable `$H` has the path of the `holdfast` binary.
 struct Shell {
     child: Child,
     said: String,
@@ -105,7 +105,7 @@ async fn readers_share_a_lock_and_all_say_who_they_are() -> anyhow::Result<()> {
     let writer = Shell::start(&cluster, Place::Cron, r#"echo $$; exec "$H" lock -q db -- true"#)?;
     let locks = cluster.client().locks();
     cluster.wait("it waits", || async { locks.get("db").await.ok()??.waiting.pop() }).await?;
-    // A new reader does not overtake the writer.
+    // A new request for a shared lock must not overtake the exclusive request that is already waiting.
     cluster.run("lock -sn -E 75 db -- true")?.fails(75, &["held by others"])?;
 
     let (shown, listed) = (cluster.ok("lock show db")?, cluster.ok("lock list")?);

@@ -32,7 +32,7 @@ async fn waiters_and_watches_cost_others_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The CPU time of the node and the clients for one grant, while `waiters` tasks wait.
+/// Measures the CPU time that the node and the clients use per lock grant, with `waiters` tasks in the lock's queue.
 async fn cpu_of_grant(cluster: &Cluster, waiters: usize) -> anyhow::Result<Duration> {
     let (client, name, grants) = (cluster.client(), format!("queue-{waiters}"), timed(2000, 30));
     let options = LockOptions { ttl: bound(LockOptions::default().ttl), ..LockOptions::default() };
@@ -70,7 +70,7 @@ async fn cpu_of_grant(cluster: &Cluster, waiters: usize) -> anyhow::Result<Durat
     Ok(node + clients)
 }
 
-/// The put rate with this many watches on other values, as a fraction of the rate without them.
+/// Measures write throughput with `watches` watches on unrelated values, as a fraction of the throughput without them.
 async fn share_of_put_rate(cluster: &Cluster, watches: usize) -> anyhow::Result<f64> {
     let (client, watcher) = (cluster.client(), cluster.client());
     let state = client.state();
@@ -144,7 +144,7 @@ async fn lock_and_unlock_are_three_writes(client: &Client) -> anyhow::Result<()>
         tokens.push(held.grant().token);
         held.release().await?;
     }
-    // Tokens are revisions, so their gaps count writes. Take the smallest, as expiring sessions use revisions too.
+    // Tokens are revisions, so the gap between two counts the writes. Use the smallest: session expiry can widen a gap.
     let writes = tokens.windows(2).map(|pair| pair[1] - pair[0]).min();
     ensure!(writes == Some(3), "{tokens:?}");
     Ok(())

@@ -1,4 +1,4 @@
-//! `holdfast lock --once-per`: one run per period, across all callers.
+//! `holdfast lock --once-per` runs its command only once per time period, however many hosts call it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -35,7 +35,7 @@ async fn call(endpoint: &str, skew: i64, options: &[&str]) -> anyhow::Result<Out
     Ok(timeout(2 * HANG, command.stdin(Stdio::null()).kill_on_drop(true).output()).await??)
 }
 
-/// The period of a call that ran its command, or `None` if the call reported a skip.
+/// Returns the period that the command printed, or `None` if `holdfast lock` skipped the command as already run.
 fn ran(output: &Output) -> anyhow::Result<Option<String>> {
     let period = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     let is_skipped = String::from_utf8_lossy(&output.stderr).contains("was already started");
@@ -95,7 +95,7 @@ async fn record_is_bounded_and_only_an_equal_period_is_skipped() -> anyhow::Resu
     let (client, endpoint) = (cluster.client(), cluster.endpoint(0));
     let state = client.state();
     let object = state.get_object_id("job", "once-per").await?;
-    // Record a run with another period length. Then fill the history from a clock centuries ahead that runs backwards.
+    // Store one run record with another period length. Then add 16 records dated far in the future, latest first.
     let mut keys = vec!["1970-01-01T00:00:00Z/1h".to_owned()];
     keys.extend((0..16).map(|nth| format!("{}-01-01T00:00:00Z/{LONG}", 9000 - nth)));
     for key in &keys {
@@ -108,13 +108,13 @@ async fn record_is_bounded_and_only_an_equal_period_is_skipped() -> anyhow::Resu
     let kept: Vec<String> = state.list(object).await?.into_iter().map(|item| item.name).collect();
     ensure!(kept == keys, "{kept:?}");
 
-    // A failed run counts as the period's run. A skipped caller does not wait for the lock.
+    // A failed run still counts, so the next caller in this period skips its command without waiting for the lock.
     let held = client.locks().lock("job").hold().await?;
     let skipped = call(&endpoint, 0, &["job", "--once-per", "876000h", "-o", "json"]).await?;
     let said: Value = serde_json::from_slice(&skipped.stdout)?;
     ensure!(skipped.status.success() && said["reason"] == "already-run", "{skipped:?}");
     ensure!(said["period"] == LONG_KEY && said["run"]["pid"].as_u64() > Some(0), "{said}");
-    // Deleting the key allows another run. A caller that finds the lock busy records nothing.
+    // Deleting the period's key allows another run. A caller that gives up on a busy lock must not record a run.
     cluster.succeed(&["state", "del", "once-per/job", LONG_KEY])?;
     let busy = call(&endpoint, 0, &["job", "--once-per", LONG, "-qn", "-E", "75"]).await?;
     ensure!(busy.status.code() == Some(75) && busy.stderr.is_empty(), "{busy:?}");

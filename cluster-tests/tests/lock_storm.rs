@@ -1,5 +1,5 @@
-//! Light, heavy and exclusive holders share one lock while leaders die and holders vanish. The held units never exceed
-//! the capacity, and no waiter starves.
+//! Holders with different weights, some exclusive, share one lock while leaders die and holders vanish. The sum of the
+//! holders' weights never exceeds the lock's capacity, and no waiter starves.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,11 +14,11 @@ use tokio::task::JoinSet;
 
 const CAPACITY: u64 = 10;
 const TTL: Duration = Duration::from_secs(2);
-/// The workers' weights, assigned in rotation. `None` specifies no capacity, like a client of an earlier release.
+/// Lock weights, assigned to the workers round-robin. `None` omits capacity and weight, like an older client.
 const WEIGHTS: [Option<u64>; 8] =
     [Some(1), Some(2), None, Some(1), Some(7), Some(3), Some(CAPACITY), Some(4)];
 
-/// The interval in which a worker relied on a grant.
+/// A time interval in which a worker believed that it held the lock.
 #[derive(Debug, Clone, Copy)]
 struct Tenure {
     worker: usize,
@@ -29,7 +29,6 @@ struct Tenure {
     to: BootTime,
 }
 
-/// What the workers share with the test.
 #[derive(Default)]
 struct Storm {
     tenures: Mutex<Vec<Tenure>>,
@@ -48,7 +47,7 @@ async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Resul
         tasks.spawn(work(lock, worker, storm.clone()));
     }
     let chaos = Chaos::start(cluster.clone(), millis(scale(4000, 1500)), millis(500));
-    // All workers keep asking until each has had enough turns, including one after the last kill.
+    // The workers keep taking the lock until each has held it often enough, and once after the last leader kill.
     let is_enough = async || {
         let (tenures, kills) = (storm.tenures(), chaos.kills());
         let since = kills.get(kills_min - 1)?.at.elapsed();
@@ -92,7 +91,7 @@ async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Resul
     cluster.finish().await
 }
 
-/// Takes the lock repeatedly. Occasionally the worker abandons the lock, but relies on it until the lease expires.
+/// Takes the lock repeatedly. Sometimes the worker never releases it, and counts as a holder until the lease expires.
 async fn work(lock: NamedLock, worker: usize, storm: Arc<Storm>) -> Result<(), Error> {
     let (lock, weight) = match WEIGHTS[worker % WEIGHTS.len()] {
         Some(weight) => (lock.capacity(CAPACITY).weight(weight), weight),
@@ -132,7 +131,7 @@ impl Storm {
     }
 }
 
-/// The peak number of units, and of holders, at any one time.
+/// Returns the highest total weight held at one time, and the highest number of simultaneous holders.
 fn most_at_once(tenures: &[Tenure]) -> (u64, usize) {
     let at = |moment: BootTime| {
         let inside = tenures.iter().filter(|tenure| tenure.from <= moment && moment < tenure.to);

@@ -1,4 +1,4 @@
-//! Locks: never more holders than slots, and no command outlives its lock.
+//! A lock never has more holders than slots, and a command under `holdfast lock` never runs on after the lock is lost.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ while [ "$n" -lt "$1" ]; do
   n=$((n + 1))
 done"#;
 
-/// A running `holdfast lock`. Dropping this value kills the process, and the guard then ends the command.
+/// A running `holdfast lock`. Dropping this value kills it, and its guard subprocess then ends the locked command.
 struct Holder(Child);
 
 impl Holder {
@@ -65,7 +65,7 @@ impl Drop for Holder {
     }
 }
 
-/// When the command under a fence ran.
+/// The slot that one locked command held, and the time span in which the command ran.
 #[derive(Debug, Clone)]
 struct Ran {
     slot: String,
@@ -73,7 +73,7 @@ struct Ran {
     to: f64,
 }
 
-/// The times that the commands recorded, by fence.
+/// Parses the timestamps that the locked commands wrote to `path`. Returns each command's time span, keyed by fence.
 fn notes(path: &Path) -> anyhow::Result<BTreeMap<u64, Ran>> {
     let mut all = BTreeMap::<u64, Ran>::new();
     let text = match std::fs::read_to_string(path) {
@@ -182,7 +182,7 @@ async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()>
     cluster.finish().await
 }
 
-// L1 regression: the abandoned lease kept its place, and then the lock, for its whole ttl.
+// L1 regression: a cancelled waiter stayed in the queue, got the lock, and held it until its lease expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -200,7 +200,7 @@ async fn dropped_wait_leaves_the_queue() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// L1 regression: the command closed the lease, and so freed the lease's other locks.
+// L1 regression: releasing one lock from the command line closed the holder's lease, which freed its other locks too.
 #[tokio::test(flavor = "multi_thread")]
 async fn release_of_one_lock_leaves_the_others_of_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -258,7 +258,7 @@ async fn lock_with_a_grace_is_free_long_before_its_ttl() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// What happens to a holder.
+/// The fault that a test inflicts on the `holdfast lock` process that holds the lock.
 #[derive(Debug, Clone, Copy)]
 enum Fate {
     Killed,
@@ -297,15 +297,15 @@ async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Resu
         &format!("holder of a lock killed, frozen or cut off, {ttl} s ttl: to the next command"),
         &took,
     );
-    // Allow a quarter of a second, as for change sources, plus the time to start a process.
+    // Beyond the ttl, allow 250 ms for the take-over, as for change sources, plus the time to start a process.
     ensure!(took.worst() <= lasting(TTL) + bound(millis(500)), "{took}");
     cluster.finish().await
 }
 
-/// Applies a round's fate to a holder, and returns the time until the next command started.
+/// Inflicts this round's `Fate` on a lock holder. Returns the time until the next holder's command started.
 async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Duration> {
     let fate = FATES[round % FATES.len()];
-    // In every other pass, commands ignore SIGTERM.
+    // In every other pass through `FATES`, the locked commands ignore SIGTERM.
     let trap = if (round / FATES.len()).is_multiple_of(2) { "trap '' TERM\n" } else { "" };
     let prelude = &format!("{trap}echo $PPID >\"$0.guard\"\n");
     let (name, notes_at) = (format!("job-{round}"), cluster.dir().join(format!("{round}")));
@@ -323,7 +323,7 @@ async fn succeed_holder(cluster: &Cluster, round: usize) -> anyhow::Result<Durat
     })
     .await?;
     if let Fate::KilledWithGrace = fate {
-        // Allow time to attach the lease. If the holder dies before attaching, the lease keeps its whole ttl.
+        // Give the holder time to attach its lease to a node. Until then, the full ttl applies, not the grace period.
         tokio::time::sleep(lasting(TTL)).await;
     }
     // Pick a random time between two renewals.
@@ -371,7 +371,7 @@ async fn never_more_commands_than_slots_whatever_dies() -> anyhow::Result<()> {
         let proxies = cluster.proxies().await?;
         let until = Instant::now() + Duration::from_secs(scale(300, 4));
         let workers = (0..scale(200, 8)).map(|worker| {
-            // Every third worker can be cut off.
+            // Every third worker connects through the proxies, so that the test can cut its connections.
             let endpoints = match worker % 3 {
                 0 => proxies.iter().map(Proxy::address).collect(),
                 _ => cluster.endpoints(),

@@ -15,7 +15,7 @@ use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// A node waits two seconds for its last log lines to be written.
+/// Time limit for a node to exit. It includes the two seconds that the node waits to write its last log lines.
 const ENDS_WITHIN: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,7 +71,7 @@ async fn a_closed_stdout_is_logged() -> anyhow::Result<()> {
     says("stopped").context("it did not stop in good order")
 }
 
-/// One error occurs before logging starts. The other error, a directory without a cluster, occurs afterwards.
+/// Tests an error from before logging is set up (a bad flag), and one from after it (a directory without a cluster).
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_has_its_exit_code_whatever_becomes_of_its_message() -> anyhow::Result<()> {
     let (_reader, full) = full()?;

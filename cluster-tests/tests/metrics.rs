@@ -17,9 +17,9 @@ const WRITES_MIN: f64 = 16.0;
 /// One scrape of one node.
 pub(crate) struct Exposition {
     kind: String,
-    /// The type of each metric family, keyed by the name prefix of the family's samples.
+    /// The Prometheus type of each metric, such as `counter`, keyed by the name prefix that its samples share.
     types: BTreeMap<String, String>,
-    /// The samples, by name and labels as written.
+    /// The value of each sample, keyed by its name and labels exactly as `/metrics` prints them.
     samples: BTreeMap<String, f64>,
     text: String,
 }
@@ -61,7 +61,7 @@ impl Exposition {
     }
 }
 
-/// Names and types as `docs/metrics.md` lists them.
+/// Reads the name and type of each metric from `docs/metrics.md`.
 fn documented() -> anyhow::Result<BTreeMap<String, String>> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
     let text = std::fs::read_to_string(path)?;
@@ -257,7 +257,7 @@ async fn locks_and_a_new_leader_are_shown(cluster: &Cluster, leader: usize) -> a
     shown.context(text)
 }
 
-// Uses one node, so that every write waits for its own sync.
+// Uses a single node. No followers can commit for it, so every write must wait for this node's log sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_write_in_turn_counts_as_a_sync() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;

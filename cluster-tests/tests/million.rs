@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const VALUE_BYTES: usize = 200;
 const CLIENTS: usize = 8;
 const WRITERS: usize = 256;
-/// How often the probe writes, whether or not its last write has been answered.
+/// Interval between the writes that measure latency. Each starts on time, even if the previous one is unanswered.
 const PROBE_EVERY: Duration = Duration::from_millis(5);
 /// Maximum time that a write may wait while a snapshot is streamed.
 const STALL_MAX: Duration = Duration::from_millis(50);
@@ -101,7 +101,7 @@ async fn caught_up(
     cluster.same_state().await
 }
 
-/// Writes all keys with many concurrent writers. The values differ for each `time`.
+/// Writes `keys` keys with many concurrent writers. `time` numbers the pass, so that each pass writes new values.
 pub(crate) async fn load(cluster: &Cluster, keys: usize, time: u32) -> anyhow::Result<()> {
     let clients: Vec<Client> = (0..CLIENTS).map(|_| cluster.client()).collect();
     let object = clients[0].state().get_object_id("million", "Load").await?;
@@ -164,7 +164,7 @@ impl Probe {
                 if stopped.load(Ordering::Relaxed) {
                     break;
                 }
-                // Measure from the due time, so that delays caused by a stall count too.
+                // Measure from the scheduled start, so that latency includes any stall before the write is sent.
                 let due = begin + every * number;
                 tokio::time::sleep_until(due).await;
                 let state = state.clone();

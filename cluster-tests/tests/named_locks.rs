@@ -1,4 +1,4 @@
-//! Locks in a Rust program: held repeatedly, shared and weighted, and freed on drop.
+//! Tests the Rust client's `NamedLock`: repeated locking, shared and weighted holders, and release on drop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -142,7 +142,7 @@ async fn requests_are_checked(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Regression: a dropped lock stayed taken for its ttl.
+/// Regression: after a `HeldLock` was dropped, the cluster kept the lock taken until the lease expired.
 async fn dropped_lock_is_free_after_close(cluster: &Cluster) -> anyhow::Result<()> {
     let (program, other) = (cluster.client(), cluster.client());
     let hold = async |name| lasting_lock(&program, name).hold().await;
@@ -181,7 +181,7 @@ async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Regression: calls with a zero wait never asked the cluster.
+/// Regression: a call with a wait time of zero gave up without asking the cluster even once.
 async fn zero_times_try_once(client: &Client) -> anyhow::Result<()> {
     let state = client.state();
     let object = state.get_object_id("zero", "Test").await?;

@@ -1,5 +1,5 @@
-//! The object store on a cluster: the common store contract, round trips per tree, limits on size and count, and how an
-//! outage looks to a program.
+//! Tests the object store on a cluster: the behaviour that all stores must share, the round trips per tree of objects,
+//! the limits on size and count, and what a program sees during an outage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -148,7 +148,7 @@ async fn many_ids_list_at_one_revision_while_writes_go_on() -> anyhow::Result<()
     store.save(&root).await?;
 
     let is_over = AtomicBool::new(false);
-    // Pairs are created and removed together, so at any revision both exist or neither does.
+    // The writer creates and removes objects in pairs, so at any revision both objects exist or neither does.
     let write = async {
         let mut written = 0_usize;
         while !is_over.load(Ordering::Relaxed) {
@@ -272,7 +272,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
     cluster.finish().await
 }
 
-// P3: an upload resumes on another node, after the acknowledged pieces.
+// P3: if its node dies, an upload resumes on another node, starting after the last acknowledged piece.
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_outlives_its_node() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;
@@ -290,7 +290,7 @@ async fn upload_outlives_its_node() -> anyhow::Result<()> {
     if let Some(ended) = third.await {
         bail!("the save ended before a third was answered: {ended:?}");
     }
-    // The client sends to the leader.
+    // Kill the leader, because that is the node to which the client is uploading.
     let killed = cluster.leader().await?;
     cluster.kill(killed);
     let id = save.await?;
@@ -305,7 +305,7 @@ async fn upload_outlives_its_node() -> anyhow::Result<()> {
 async fn ids_come_once_through_restarts_and_snapshots() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::default().with_short_log((50, 10))).await?;
     let mut last: Option<Id> = None;
-    // Each store leases its own block of ids, which lies above all earlier blocks.
+    // Each new store handle reserves its own block of object ids, which lies above all earlier blocks.
     let mut check = async |when: &str| -> anyhow::Result<()> {
         let store = store(&cluster, when);
         for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! Two clusters issue the same numbers, so a client of one cluster must have no effect in the other. // G4, G5
+//! Different clusters use the same ids for different things, so one's client must not affect the other. // G4, G5
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,10 +17,10 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt as _;
 
-/// Maximum time until a call that names another cluster is refused.
+/// Time limit for a node to refuse a call that carries the id of another cluster.
 const REFUSED_WITHIN: Duration = Duration::from_millis(300);
 
-/// One call of each service and of each kind: unary or streaming, in either direction.
+/// Sample gRPC methods. They cover every service, and unary, client-streaming and server-streaming calls.
 const CALLS: [&str; 14] = [
     "holdfast.v1.State/SetState",
     "holdfast.v1.State/Export",
@@ -61,7 +61,7 @@ async fn calls_that_name_another_cluster_are_refused() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// The status with which an empty call is refused; `None` if it is answered.
+/// Sends an empty request to `path`, with the cluster id `named`. Returns the error status, or `None` on success.
 async fn refusal(
     channel: &Channel,
     path: &str,
@@ -108,7 +108,7 @@ async fn program_goes_on_in_the_cluster_that_replaced_its_own() -> anyhow::Resul
     let client = cluster.client();
     let program = Program::begin(&client).await?;
     replace(&cluster).await?;
-    // Another client writes first, and so gets the ids that the program had.
+    // Another client writes to the new cluster first, so it gets the ids that `program` had in the old cluster.
     let others = cluster.client().state();
     let stranger = others.get_object_id("stranger", "test").await?;
     ensure!(stranger == program.object, "the test is to find the same number");
@@ -119,7 +119,7 @@ async fn program_goes_on_in_the_cluster_that_replaced_its_own() -> anyhow::Resul
     cluster.finish().await
 }
 
-/// A program that uses every feature.
+/// A simulated application that uses every client feature, and keeps its ids and handles when the cluster is replaced.
 struct Program {
     object: i64,
     watch: Watch,
@@ -161,7 +161,7 @@ impl Program {
         let ours = state.get_object_id("ours", "test").await?;
         ensure!(ours != self.object && state.set(ours, "key", "ours").await?.written);
 
-        // Changes received earlier are still delivered.
+        // The watch first delivers the changes that it received from the old cluster. Skip them to reach its error.
         let ended = loop {
             if let Err(error) = self.watch.next().await {
                 break error;
@@ -220,7 +220,7 @@ async fn writes_of_the_new_clusters_clients_all_land() -> anyhow::Result<()> {
     for nth in 0..8 {
         let (state, is_over) = (cluster.client().state(), is_over.clone());
         let object = state.get_object_id("shared", "test").await?;
-        // Simulate programs of the old cluster that never look anything up again.
+        // Simulate programs that keep using an object id from the old cluster, and never look it up again.
         old.spawn(async move {
             let stray = async || state.set(object, &format!("old-{nth}"), "stray").await;
             while !is_over.load(Ordering::Relaxed) {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::writers::Writers;
 
 async fn start(options: Options) -> anyhow::Result<Cluster> {
-    // Clients that are given one node stay with it.
+    // Hide the other endpoints, so that a client that is given one node never switches to another.
     Cluster::start(3, Options { network: true, hide_endpoints: true, ..options }).await
 }
 
@@ -24,7 +24,7 @@ async fn cut_leader(
         let leader = cluster.leader_now().await?;
         cut(cluster, &[leader]);
         let at = Instant::now();
-        // An election may have happened between the check and the cut.
+        // Check that the node still leads: an election may have happened between finding the leader and the cut.
         (cluster.status(leader).await.ok()?.role == Role::Leader).then_some((leader, at))
     };
     cluster.wait("a leader is cut off", is_cut).await
@@ -71,7 +71,7 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
     cluster.finish().await
 }
 
-/// A leader whose messages are lost is replaced, although it hears the others.
+/// A leader whose outgoing messages are lost is replaced, although it still receives messages from the other nodes.
 // N5
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {

@@ -27,13 +27,14 @@ const DISK_BYTES: u64 = 6 << 30;
 const OBJECTS_CHECKED: usize = 200;
 /// Number of clients that the writers share. Each client has its own session and connections.
 const CLIENTS: u64 = 6;
-/// Values above this size rotate through a few keys per writer. Each smaller value gets a new key.
+/// To save space, values above this size overwrite a few keys per writer. Each smaller value gets a new key.
 const KEPT_BYTES_MAX: usize = 4096;
 const LARGE_KEYS: u64 = 3;
-/// Time limit for a full-scale snapshot, which exceeds 1 GB and has lower priority than writers that saturate all CPUs.
+/// Time limit for sending a snapshot at full scale. The snapshot exceeds 1 GB, and it has lower priority than the
+/// writers, which saturate all CPUs.
 const LARGE_SNAPSHOT_MAX: Duration = Duration::from_secs(600);
 
-/// What the writers know about a key: the numbers of its last acknowledged write and of any later unanswered one.
+/// The writes whose value a key may have, by write number: the last acknowledged one, and any later unanswered one.
 #[derive(Debug, Default, Clone, Copy)]
 struct Known {
     acked: Option<u64>,
@@ -42,10 +43,10 @@ struct Known {
 
 type Ledger = BTreeMap<String, Known>;
 
-/// Acknowledged objects in save order, with the numbers from which their bodies are derived.
+/// The objects whose save was acknowledged, in order: each id with the number from which `body_of` derives the body.
 type Objects = Vec<(Id, u64)>;
 
-/// A function that creates a disk of the given size.
+/// A function that creates a loop-mounted file system, given a parent directory and a size in bytes.
 type MakeDisk = fn(&Path, u64) -> anyhow::Result<LoopFs>;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,7 +133,7 @@ struct Bed {
     object: i64,
     ledger: Ledger,
     objects: Objects,
-    /// The next write number. Numbers are unique, so a value identifies its write.
+    /// Counter that gives each write a unique number. The written value contains it, and so identifies its write.
     next: Arc<AtomicU64>,
 }
 
@@ -158,7 +159,7 @@ impl Bed {
         Ok(Bed { cluster, disks, object, ledger, objects, next })
     }
 
-    /// Runs one round: load, cut, restart and comparison.
+    /// Runs one round: writes under load, cuts the power, restarts the nodes, and checks for lost writes.
     async fn round(mut self, cut: usize, totals: &mut Totals) -> anyhow::Result<Bed> {
         let load = Load::start(&self.cluster, self.object, &self.next);
         let prepared = self.until_the_cut(cut, &load, totals).await;
@@ -227,7 +228,7 @@ impl Bed {
         Ok(())
     }
 
-    /// Compares every key with what the writers know, and resolves their unanswered writes.
+    /// Checks that each key has its last acknowledged value or that of a later unanswered write, and records which.
     async fn compare(&mut self) -> anyhow::Result<usize> {
         let state = self.cluster.client().state();
         let items = state.list(self.object).await.context("read everything back")?;
@@ -271,7 +272,6 @@ impl Bed {
     }
 }
 
-/// Writers that write until they are stopped.
 struct Load {
     acks: Arc<AtomicU64>,
     bytes: Arc<AtomicU64>,
@@ -292,7 +292,7 @@ impl Load {
             stop: watch::channel(false).0,
             writers: tokio::task::JoinSet::new(),
         };
-        // These clients save objects, some small and some by upload.
+        // These clients also save objects: small ones in one request, and large ones as multi-part uploads.
         for client in clients.iter().take(scale(2, 1)) {
             let store = ClusterStore::of_client(client);
             let (next, objects) = (Arc::clone(next), Arc::clone(&load.objects));
@@ -318,7 +318,7 @@ impl Load {
         self.acks.load(Ordering::SeqCst)
     }
 
-    /// Ends the writers, and adds what they know to the ledger.
+    /// Stops the writers, and adds their acknowledged and unanswered writes to `ledger`.
     async fn stop(mut self, ledger: &mut Ledger, objects: &mut Objects) -> (u64, u64) {
         self.stop.send_replace(true);
         while let Some(ended) = self.writers.join_next().await {
@@ -403,8 +403,8 @@ async fn keep(
     }
 }
 
-/// Returns an object's body, usually one value. One body in eight has several values, and is too large for a single
-/// save.
+/// Derives an object's body from `number`. Usually it is `value_of(number)`. One body in eight repeats that value until
+/// it is too large to be saved in a single request.
 fn body_of(number: u64) -> Vec<u8> {
     let value = value_of(number);
     match number % 8 {

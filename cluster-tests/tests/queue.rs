@@ -35,7 +35,7 @@ async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Resul
         ensure!(awaited == Awaited::Waiting { ahead: queue.len().try_into()? }, "{awaited:?}");
         queue.push(waiter);
     }
-    // Asking again changes nothing.
+    // A waiter that asks again keeps its position in the queue.
     let again = sources.await_claim(queue[1].id, source).await?;
     ensure!(again == Awaited::Waiting { ahead: 1 }, "{again:?}");
     // Every tenth waiter dies, and another tenth leave the queue.
@@ -60,7 +60,7 @@ async fn waiters_are_served_in_order_and_the_dead_are_skipped() -> anyhow::Resul
         ensure!(master == waiter.master, "master {master} instead of {}", waiter.master);
         ensure!(next > token, "the fence went from {token} to {next}");
         token = next;
-        // No claim jumps the queue, even briefly.
+        // A plain claim must not get the source ahead of the queued waiters, even briefly.
         let claimed = sources.claim(owner.id, source).await?;
         ensure!(matches!(claimed, Claimed::AlreadyClaimed(_)), "{claimed:?}");
     }
@@ -108,21 +108,21 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A change of leader loses the cluster time since the last log entry. Regression: ticks came a second apart. If the
-/// leader changed more often than that, the cluster clock stood still and a dead owner kept its claims forever.
+/// A new leader resumes the cluster clock from the last log entry, so the time since that entry is lost. Regression:
+/// with one tick a second and more frequent leader changes, the clock stood still and a dead owner kept its claims.
 // M4 M7
 #[tokio::test(flavor = "multi_thread")]
 async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()> {
     const TTL: Duration = Duration::from_secs(3);
     const MOVES_EVERY: Duration = millis(900);
-    /// The bound of rule M7, plus that rule's allowance for leader changes. Time spent in elections is excluded.
+    /// How late the take-over may be under rule M7, with its allowance for leader changes. Election time is excluded.
     const LATE_MAX: Duration = millis(250 + 100 + 1000);
     let cluster = Cluster::start_three().await?;
     let client = cluster.client();
     let source = client.change_sources().find_id("wanted").await?;
     let heir = holder(&client, "heir", LONG_TTL).await?;
     let first = Instant::now();
-    // A round proves nothing if a busy machine moved leadership less than twice within the ttl.
+    // Repeat until leadership moves at least twice within the ttl. Fewer moves, as on a busy machine, prove nothing.
     let (took, elections) = loop {
         let began = claim_and_die(&client, source, TTL).await?;
         let mut elections = Vec::new();
@@ -232,7 +232,7 @@ async fn watch(client: &Client, source: i64) -> anyhow::Result<Watch> {
     Ok(client.watch(WatchOptions { filters, ..WatchOptions::default() }).await?)
 }
 
-/// The next grant: the master's id and the token.
+/// Waits until the watch reports a grant, and returns the new owner's master id and fencing token.
 async fn granted(watch: &mut Watch) -> anyhow::Result<(i64, u64)> {
     loop {
         let change = tokio::time::timeout(HANG, watch.next()).await??;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// Maximum share of one core, for all live nodes together.
 const SHARE_MAX: f64 = 0.05;
-/// A share of one core that is far above an idle unoptimised cluster's, and far below a busy-looping node's.
+/// CPU limit for untimed runs, as a share of one core. An idle debug build uses far less, and a busy loop far more.
 const SPINNING: f64 = 0.25;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,8 +47,8 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Regression: sled's flusher synced twice a second. A [`Cluster`] is not used here, because its open session needs
-/// occasional ticks.
+/// Regression: sled's flusher synced twice a second. This test avoids [`Cluster`], whose open session makes the leader
+/// write occasional clock ticks to the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_clients_does_not_sync() -> anyhow::Result<()> {
     if !Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success()) {

@@ -1,5 +1,5 @@
-//! Tests a full quota and a full disk. Growth is refused with the reason and the numbers. Everything that keeps masters
-//! alive continues. Space is reclaimed without an operator. // G9
+//! Tests a full quota and a full disk. Writes that grow the state (*growth*) are refused with the reason and the sizes.
+//! Masters keep their leases and claims. Space is reclaimed without an operator. // G9
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,12 +20,12 @@ use crate::status::verdict;
 
 /// A quota equal to four values of the maximum size.
 const QUOTA: u64 = 4 << 20;
-/// A twentieth of the quota.
+/// Size of a test value, about a twentieth of the quota.
 const VALUE_BYTES: usize = 200 << 10;
 /// The ttl is short in a timed run, so that a master with delayed keep-alives would lose its lease in the test.
 const TTL: Duration = Duration::from_secs(2);
-/// Disk space kept free for three nodes, 128 MiB each. When growth is refused, each node may still have up to 32 MiB of
-/// rows waiting for a checkpoint.
+/// Free space below which growth is refused: 128 MiB for each of three nodes. At that point, each node may still have
+/// to write up to 32 MiB of rows in its next checkpoint.
 const FLOOR: u64 = 3 * (128 << 20);
 const DISK: u64 = 2 << 30;
 /// How long the node may take to notice free space: two disk checks.
@@ -48,7 +48,7 @@ impl AtWork {
         client.state().set(object, "last", "00000000").await?;
         let source = client.change_sources().find_id("owned").await?;
         let spare = client.change_sources().find_id("spare").await?;
-        // Register a master now, because registering a new name is growth, which will be refused later.
+        // Register this master now. A new name grows the state, so it will be refused once the quota or disk is full.
         client.masters().find_id("known").await?;
         let holder = holder(&client, "at-work", bound(TTL)).await?;
         let Claimed::Granted { token } = holder.claim(source).await? else { bail!("it is free") };
@@ -62,7 +62,7 @@ impl AtWork {
         self.keeps_its_claims().await
     }
 
-    /// Checks everything that must keep working when nothing may be stored.
+    /// Checks the lease and claim operations, which must keep working even when the cluster refuses to store any value.
     pub(crate) async fn keeps_its_claims(&self) -> anyhow::Result<()> {
         let sources = self.client.change_sources();
         self.holder.check().context("the lease")?;
@@ -81,7 +81,7 @@ impl AtWork {
     }
 }
 
-/// The values of one object, added until one is refused.
+/// Helper that fills the quota or the disk, by adding values to one object until a write is refused.
 struct Pile {
     client: Client,
     object: i64,
@@ -121,7 +121,7 @@ impl Pile {
     }
 }
 
-/// Lets the master work while growth is refused. A timed run keeps going for `lasts`. Returns the number of rounds.
+/// Checks that the master works while growth is refused. Timed runs repeat this for `lasts`. Returns the round count.
 async fn stays_full(
     at_work: &AtWork,
     pile: &mut Pile,
@@ -138,7 +138,7 @@ async fn stays_full(
     Ok(round)
 }
 
-/// A field of a refusal, as a number.
+/// Parses the field `name` of an `Error::Refused` as a number.
 fn number(error: &Error, name: &str) -> anyhow::Result<u64> {
     let Error::Refused { fields, .. } = error else { bail!("not refused: {error}") };
     Ok(fields.get(name).with_context(|| format!("no {name} in {fields:?}"))?.parse()?)
@@ -214,7 +214,7 @@ async fn at_a_full_quota_masters_live_and_growth_waits_for_room() -> anyhow::Res
 async fn at_the_quota_and_one_byte_beyond() -> anyhow::Result<()> {
     let args = ["--quota-bytes", &QUOTA.to_string()].map(str::to_owned).to_vec();
     let cluster = Cluster::start(3, Options { args, ..Options::default() }).await?;
-    // A follower forwards the leader's refusal, including its numbers.
+    // A follower must pass on the leader's refusal, including the byte counts in its fields.
     let mut both = Raw::on_leader_and_follower(&cluster).await?;
     for raw in &mut both {
         let object = raw.object("edge", "Test").await?;
@@ -233,7 +233,7 @@ async fn at_the_quota_and_one_byte_beyond() -> anyhow::Result<()> {
         let told = |name: &str| info.metadata[name].parse::<u64>();
         // Nothing else is written, and a refusal changes nothing, so the remaining quota is known.
         let (left, asked) = (QUOTA - told("actual")?, told("asked")?);
-        // The quota that a value uses beyond its own bytes, for any name of the same length.
+        // The per-value overhead that counts against the quota. It is the same for all names of equal length.
         let beside = asked - VALUE_BYTES as u64;
         let name = format!("value-{}", "x".repeat(number_of_values.to_string().len()));
         let fits = usize::try_from(left - beside)?;
@@ -366,7 +366,7 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
         pile.grow().await.context("the other two have room")?;
         at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
     }
-    // If the node is made leader again, it hands over again.
+    // Make n1 the leader again. Its disk is still low, so it must hand over leadership again.
     admin.move_lead(Some(1)).await?;
     cluster.leader_other_than(0, bound(NOTICED_WITHIN)).await?;
     std::fs::remove_file(filler)?;

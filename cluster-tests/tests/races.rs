@@ -25,7 +25,7 @@ fn clients() -> usize {
     scale(32, 6)
 }
 
-/// One client's answers in one race.
+/// The answers that one client got from the cluster in one race.
 #[derive(Debug, Clone)]
 struct Seen {
     client: usize,
@@ -36,7 +36,7 @@ struct Seen {
     value: Vec<u8>,
     mod_revision: u64,
     source: i64,
-    /// The first and second round. The first round's winner releases the source before the second round.
+    /// The results of the two rounds of claims. The first round's winner releases the source before the second round.
     rounds: [Round; 2],
 }
 
@@ -55,7 +55,7 @@ struct Racer {
     lease: u64,
 }
 
-/// A race that has started, and when its second round may begin.
+/// A running race. Clients wait at the barrier `between` before they begin the second round of claims.
 #[derive(Debug)]
 struct Race {
     number: usize,
@@ -181,7 +181,7 @@ async fn run(
     let mut all = Vec::new();
     let mut next = 0;
     loop {
-        // Read the flag first, so that no race can start unnoticed before the end.
+        // Read the stop flag before the list of races. In the other order, a race added in between could be missed.
         let is_over = over.load(Ordering::SeqCst);
         let races: Vec<Arc<Race>> = opened.borrow_and_update()[next..].to_vec();
         next += races.len();

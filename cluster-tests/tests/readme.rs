@@ -29,7 +29,7 @@ impl Scratch {
         shell.output().with_context(|| format!("run {line}"))
     }
 
-    /// Runs a line of the page, which must do and print what the page says.
+    /// Runs one command from README.md, and checks its exit code and its output against the text after `#=>`.
     fn follow(&self, line: &str) -> anyhow::Result<()> {
         let (command, prints) = match line.split_once(PRINTS) {
             Some((command, prints)) => (command, Some(prints)),
@@ -62,7 +62,7 @@ impl Scratch {
         Ok(listed["members"][0]["address"].as_str().context("an address")?.to_owned())
     }
 
-    /// Waits for the expected status: degraded if the comment on the command's line says so, otherwise healthy.
+    /// Repeats a README `status` command until it reports healthy, or degraded if the line's comment says "degraded".
     fn status(&self, command: &str) -> anyhow::Result<()> {
         let (began, exit) = (Instant::now(), if command.contains("degraded") { 6 } else { 0 });
         loop {

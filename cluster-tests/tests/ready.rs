@@ -1,5 +1,5 @@
 //! A node that cannot reach a leader reports the problem and its cause at `/readyz` within one election timeout.
-//! `/livez` covers only the process. // N5, G3
+//! `/livez` only says whether the process is alive. // N5, G3
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -33,8 +33,8 @@ async fn becomes(cluster: &Cluster, index: usize, status: u16) -> anyhow::Result
         .await
 }
 
-/// Kills two of three nodes, the follower first. Returns the survivor, which has this role, and the time of the second
-/// kill.
+/// Kills two of three nodes, starting with a follower, so that the surviving node has `role`. Returns the survivor and
+/// the time of the second kill.
 async fn leave_alone(cluster: &Cluster, role: Role) -> anyhow::Result<(usize, Instant)> {
     let began = Instant::now();
     loop {
@@ -46,7 +46,7 @@ async fn leave_alone(cluster: &Cluster, role: Role) -> anyhow::Result<(usize, In
         becomes(cluster, left, 200).await?;
         cluster.kill(second);
         let lost = Instant::now();
-        // An election may have happened between the check and the kill.
+        // Check the survivor's role again: an election may have happened between finding the leader and the kills.
         if (cluster.status(left).await?.role == Role::Leader) == (role == Role::Leader) {
             return Ok((left, lost));
         }
@@ -78,7 +78,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     })
     .await?;
     report("not ready after the leader was killed", format!("{} ms", lost.elapsed().as_millis()));
-    // Several reasons are valid: with long election timeouts, calls to the leader fail before its silence times out.
+    // Accept several reasons: with a long election timeout, calls to the dead leader fail before that timeout expires.
     let reasons = [
         "no contact with the leader, n",
         "no leader is known in term ",
@@ -89,7 +89,7 @@ async fn a_follower_that_lost_its_leader_is_not_ready() -> anyhow::Result<()> {
     let alive = http::get(&cluster.endpoint(left), "/livez").await?;
     ensure!((alive.status, alive.body.as_str()) == (200, "alive\n"), "{alive:?}");
 
-    // Calls made meanwhile are held, and reported as held.
+    // While there is no leader, the node holds incoming calls and reports how many it holds.
     let state = cluster.client_only(left).state();
     let held = tokio::spawn(async move { state.get_object_id("held", "Test").await });
     cluster
@@ -142,7 +142,7 @@ async fn logs_are_json_where_that_is_asked_for() -> anyhow::Result<()> {
     let args = ["--log-format", "json"].map(str::to_owned).to_vec();
     let cluster = Cluster::start(1, Options { args, ..Options::default() }).await?;
     let log = cluster.log(0)?;
-    // The harness logs a line for each start.
+    // Skip the `--- ` line that the test harness adds to the log at each start. It is not JSON.
     let lines = log.lines().filter(|line| !line.starts_with("--- "));
     let events: Vec<Value> = lines
         .map(|line| serde_json::from_str(line).with_context(|| line.to_owned()))
@@ -157,7 +157,7 @@ async fn logs_are_json_where_that_is_asked_for() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Starts a node as a unit of `Type=notify`, and returns as soon as the unit counts as started.
+/// Starts a node as systemd starts a `Type=notify` unit, and returns once the node has notified that it is ready.
 fn start_unit(dir: &Path, ports: &[ports::Port], more: &[&str]) -> anyhow::Result<NodeProcess> {
     let path = |name| dir.join(name).to_string_lossy().into_owned();
     let manager = UnixDatagram::bind(path("notify"))?;
@@ -170,7 +170,7 @@ fn start_unit(dir: &Path, ports: &[ports::Port], more: &[&str]) -> anyhow::Resul
     Ok(node)
 }
 
-/// The unit must start while the other machines are still down.
+/// systemd must see the node as started even while the nodes that it wants to join are still down.
 #[test]
 fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(3)?);
@@ -179,7 +179,7 @@ fn a_service_manager_is_told_as_soon_as_the_node_listens() -> anyhow::Result<()>
     Ok(())
 }
 
-/// Regression: `members invite` right after `systemctl start` found no file.
+/// Regression: `members invite` right after `systemctl start` failed, as the admin's credential file was not there yet.
 #[test]
 fn a_new_cluster_has_its_admin_when_its_unit_has_started() -> anyhow::Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, ports::reserve(2)?);

@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::damage::files;
 use crate::damaged_body::{body, damage_at_rest, flip, store};
 
-/// Changes one bit of the entry that has this text.
+/// Flips one bit in the Raft log entry that contains `text`.
 fn damage_entry(dir: &Path, text: &str) -> anyhow::Result<()> {
     let log = files(&dir.join("raft-log"))?;
     let flipped = log.iter().map(|file| flip(file, text.as_bytes()));
@@ -31,7 +31,7 @@ async fn a_single_node_loses_only_what_is_damaged() -> anyhow::Result<()> {
     let kept = store(&cluster, 0).save(&Object::new("Job", body(2))).await?;
     cluster.stop(0).await?;
 
-    // The stored state already includes the damaged entry.
+    // Damage a log entry that is already applied to the state on disk, so that no data is lost.
     damage_entry(&dir, "in-the-state")?;
     for line in ["recover @/n1", "backup @/file --data-dir @/n1"] {
         ensure!(cluster.json(line)?["lost"] == json!({ "entries": null, "objects": [] }));
@@ -63,7 +63,7 @@ async fn a_single_node_loses_only_what_is_damaged() -> anyhow::Result<()> {
     let object = json!({ "namespace": "default", "id": lost.to_string(), "class": "Job" });
     ensure!(backup["lost"]["objects"] == json!([object]), "{backup}");
 
-    // Another directory has the body.
+    // If a second directory has an intact copy of the damaged body, `recover` takes the body from there.
     copy_dir(&hit, &cluster.dir().join("twin"))?;
     let both = cluster.json("recover @/behind @/twin --salvage --into @/both")?;
     ensure!(

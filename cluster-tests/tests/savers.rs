@@ -18,7 +18,7 @@ async fn savers_on_a_cluster_whose_leaders_are_killed() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
     let every = scale(Duration::from_secs(3), millis(1_500));
     let chaos = Chaos::start(cluster.clone(), every, millis(500));
-    // A fast machine may finish before the first kill.
+    // Repeat the run if needed, because on a fast machine the savers may finish before the first kill.
     let mut run = 0;
     let summary = loop {
         run += 1;
@@ -90,7 +90,7 @@ async fn savers(uri: &str) -> anyhow::Result<String> {
     ))
 }
 
-/// Follows a saver to its end, or kills it after the given number of saves.
+/// Collects a saver's acknowledged saves until it finishes, or kills it after `rounds_to_live` saves.
 async fn run(
     mut saver: SaverProcess,
     rounds_to_live: Option<usize>,

@@ -1,7 +1,7 @@
 //! While writes continue, a follower's disk stalls for longer than the leader waits for an answer. // N3 G9
 //!
-//! At 1cde42b, a stream that the leader had abandoned kept taking entries meant for the next stream. The follower
-//! exited with "entry 240 does not follow the log", or the leader stopped purging.
+//! Regression at commit 1cde42b: a replication stream that the leader had abandoned kept consuming entries meant for
+//! its replacement. The follower exited with "entry 240 does not follow the log", or the leader stopped purging.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use tokio::time::sleep;
 const STALL: Duration = millis(4_000);
 const SNAPSHOT_EVERY: u64 = 100;
 const KEEP: u64 = 20;
-/// By default, 128 MiB of log are kept after a snapshot covers them, and another 128 MiB are written before the next
-/// snapshot. The rest of the limit allows for the files in use and the writes between two checks.
+/// Maximum size of the Raft log. By default, a node keeps 128 MiB from before its last snapshot, and writes 128 MiB
+/// more until the next one. The other 64 MiB allow for the files in use and for the writes between two size checks.
 const LOG_BYTES_MAX: u64 = 320 << 20;
 
 #[derive(Clone, Copy, Debug)]

@@ -1,5 +1,4 @@
-//! The command line's output, formats and exit codes. The tests use it to start, inspect, break and repair a local
-//! cluster.
+//! Tests the output, formats and exit codes of `holdfast` while it starts, inspects, breaks and repairs a cluster.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,9 +12,9 @@ use serde_json::Value;
 /// `status` answers within this time when the quorum is lost.
 const STATUS_MAX: Duration = Duration::from_secs(1);
 
-/// Runs a command until its verdict on the nodes is as expected. A timed run allows only one try.
+/// Repeats a command that judges the nodes' health until `is_expected` accepts the result. Timed runs get one try.
 ///
-/// `holdfast status` gives a nearby node 850 ms, so on a busy machine it may miss a running node.
+/// Retries are needed because `holdfast status` waits only 850 ms for a nearby node, which a busy machine may exceed.
 pub(crate) fn verdict(
     status: impl Fn() -> anyhow::Result<Ended>,
     is_expected: impl Fn(&Ended) -> bool,
@@ -30,8 +29,8 @@ pub(crate) fn verdict(
     }
 }
 
-/// With a 300 ms round trip, TCP, TLS and the first call take 900 ms. The proxy cannot delay the TCP handshake, so it
-/// delays the other two steps by 450 ms each.
+/// Simulates a 300 ms round trip, at which the TCP handshake, the TLS handshake and the first call take 900 ms in
+/// total. The proxy cannot delay the TCP handshake, so it delays the other two steps by 450 ms each.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_is_complete_through_a_slow_proxy() -> anyhow::Result<()> {
     let options = Options { hide_endpoints: true, secured: true, ..Options::default() };
@@ -57,7 +56,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     let mut followers = ["n1", "n2", "n3"].to_vec();
     followers.retain(|node| *node != leader);
 
-    // The old leader and one follower are down, so the cluster has no leader.
+    // Kill one follower and then the leader, so that the remaining node has no leader.
     local.ok(&format!("local kill {}", followers[0]))?;
     // This write needs the other follower, and tells that follower that the first write is committed.
     local.ok("state set demo other 1")?;
@@ -90,7 +89,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     let json = status_json(&local, 4)?;
     ensure!(json["schema"] == "holdfast.status/v1" && json["verdict"] == "no-quorum", "{json}");
     ensure!(json["can_lose"] == 0 && json["error"]["code"] == "no-quorum", "{json}");
-    // Local reads work, as the help promises.
+    // Reads with `--local` still work without a quorum, as the help text promises.
     ensure!(local.ok("state get demo key --local")? == "1\n");
     // A write fails. Either it was sent and its outcome is unknown, or it waited for a leader and was never sent.
     let write = local.run("state set demo key 2 --timeout 1s")?;
@@ -106,7 +105,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     ensure!(status_json(&local, 3)?["verdict"] == "unreachable", "not unreachable");
     ensure!(local.run("state get demo key --timeout 1s")?.code == Some(3), "a read reached nobody");
 
-    // Bringing one node back is enough, as the help says.
+    // Restart the killed nodes. As the help text says, one of them would be enough to restore the quorum.
     local.env = slow_elections();
     local.ok(&format!("local start {leader}"))?;
     local.ok(&format!("local start {}", followers[0]))?;
@@ -238,13 +237,13 @@ fn two_local_clusters_run_side_by_side() -> anyhow::Result<()> {
     local.ok("down --purge --name left").map(drop)
 }
 
-/// A user with a local cluster of three nodes.
+/// Creates a user, and starts a local three-node cluster with `holdfast up`.
 fn up() -> anyhow::Result<User> {
     let user = User::new()?;
     user.ok("up --base-port 0").map(|_| user)
 }
 
-/// The output of `status` when it exits with this code; see [`verdict`].
+/// Runs `holdfast status` until it exits with code `exit`, and returns its output; see [`verdict`].
 fn status(user: &User, exit: i32) -> anyhow::Result<Ended> {
     verdict(|| user.run("status"), |ended| ended.code == Some(exit))
 }

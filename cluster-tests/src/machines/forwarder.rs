@@ -1,4 +1,4 @@
-//! Forwards one address to several others, like a load balancer with standby targets.
+//! Listens on one address and forwards each connection to one of several targets, like a fail-over load balancer.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,5 +1,5 @@
-//! Cleans up resources that must not outlive their test process: a directory that records the started processes, and
-//! the namespaces named after that directory.
+//! Cleans up what a test on simulated machines leaves behind: its temporary directory, the processes recorded there,
+//! and the network namespaces named after that directory.
 //!
 //! A test that ends normally cleans up after itself. If a test was killed, the next test sees that the killed test's
 //! pid is gone. The next test then kills the recorded processes and removes the rest. A process is killed only if both
@@ -25,7 +25,7 @@ const PROCESSES: &str = "processes";
 /// How long processes may take to end after SIGKILL.
 const END_MAX: Duration = Duration::from_secs(5);
 
-/// The directory of one site. Dropping this value deletes the directory.
+/// The temporary directory of one `Site` (a group of simulated machines). Dropping this value deletes it.
 #[derive(Debug)]
 pub(super) struct Dir {
     name: String,
@@ -46,7 +46,7 @@ impl Dir {
         &self.path
     }
 
-    /// The name of a namespace that belongs to this site.
+    /// Builds the name of one of this site's network namespaces: the directory's name, a hyphen, and `of`.
     pub(super) fn namespace(&self, of: &str) -> String {
         format!("{}-{of}", self.name)
     }
@@ -69,18 +69,18 @@ impl Drop for Dir {
     }
 }
 
-/// Records a started process in its site's directory.
+/// Records a process's pid and start time in the directory `site`, so that a later cleanup can kill it.
 pub(super) fn note(site: &Path, pid: u32) -> anyhow::Result<()> {
     // A process without a start time has already exited.
     let Some(started) = started(pid) else { return Ok(()) };
     let path = site.join(PROCESSES);
     let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    // Use a single write, because machines start concurrently.
+    // Write the line in one call, so that it cannot interleave with that of a machine starting at the same time.
     file.write_all(format!("{pid} {started}\n").as_bytes())?;
     Ok(())
 }
 
-/// Kills and removes the leftovers of dead test processes.
+/// Kills the processes that dead test processes left behind, and removes their directories and namespaces.
 pub(super) fn sweep() {
     let Ok(entries) = std::fs::read_dir(std::env::temp_dir()) else { return };
     for entry in entries.flatten() {
@@ -93,7 +93,7 @@ pub(super) fn sweep() {
     namespace::names().iter().filter(|name| is_left(name)).for_each(|name| namespace::delete(name));
 }
 
-/// Whether a name belongs to a test process that has exited.
+/// Whether a directory or namespace name contains the pid of a test process that has exited.
 fn is_left(name: &str) -> bool {
     let owner = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
     owner.is_some_and(|pid| !Path::new("/proc").join(pid).exists())

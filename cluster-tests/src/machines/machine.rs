@@ -1,4 +1,4 @@
-//! One machine, with an address, a node, and commands run on it.
+//! One simulated machine. It has an IP address, runs one node, and can run other commands.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -52,8 +52,8 @@ impl Machine {
             .ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
         let dir = site.path().join(format!("machine{number}"));
         std::fs::create_dir(&dir)?;
-        // Run unsecured, because TLS keys would hide bugs in how nodes tell each other apart. The released program has
-        // no flag for this, so use the environment variable. Nodes that `Machine::shell` starts are still secured.
+        // Run without TLS, because certificate checks would hide bugs in the nodes' own identity checks. Use the
+        // environment variable, because the released binary has no such flag. `Machine::shell` still starts TLS nodes.
         let insecure = vec![("HOLDFAST_INSECURE_NETWORK".to_owned(), "1".to_owned())];
         let node = NodeProcess::new(
             Vec::new(),
@@ -100,7 +100,7 @@ impl Machine {
         self.dir.join("data")
     }
 
-    /// Sets the release that the machine's node runs from the next start.
+    /// Sets the `holdfast` binary that the machine's node runs from its next start on.
     pub fn install(&self, program: &Path) {
         lock(&self.node).set_program(program.to_owned());
     }
@@ -121,10 +121,10 @@ impl Machine {
     /// Starts the machine's node with exactly these arguments, and returns at once.
     ///
     /// # Errors
-    /// As [`Machine::serve`].
+    /// Fails for the same reasons as [`Machine::serve`].
     pub fn start(&self, args: Vec<String>) -> anyhow::Result<()> {
         let mut node = lock(&self.node);
-        // Pass only the process to the starting thread, not the lock guard.
+        // `Namespace::run` uses another thread, and a lock guard is not `Send`. Pass a plain reference instead.
         let node: &mut NodeProcess = &mut node;
         node.set_args(args);
         self.namespace.run(|| node.start())?;
@@ -197,7 +197,7 @@ impl Machine {
     /// Unplugs the network cable.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails if the `ip` command fails.
     pub fn unplug(&self) -> anyhow::Result<()> {
         self.namespace.ip("link set eth0 down\n")
     }
@@ -205,12 +205,12 @@ impl Machine {
     /// Plugs the network cable back in.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails if the `ip` command fails.
     pub fn plug(&self) -> anyhow::Result<()> {
         self.namespace.ip("link set eth0 up\n")
     }
 
-    /// The full log of the machine's nodes since the first start.
+    /// Returns the whole log of the machine's node, across all restarts.
     ///
     /// # Errors
     /// If the log cannot be read.
@@ -229,7 +229,7 @@ impl Machine {
     /// If the log cannot be read.
     pub fn said(&self) -> anyhow::Result<String> {
         let log = self.log()?;
-        // At each start, the log gets a line with the arguments.
+        // Each start writes the line `--- holdfast <arguments>` to the log. Return the text after the last one.
         let (_, last) = log.rsplit_once("--- holdfast ").unwrap_or_default();
         Ok(last.split_once('\n').unwrap_or_default().1.to_owned())
     }
@@ -242,7 +242,6 @@ impl Machine {
         &self.dir
     }
 
-    /// The directory of the machine's site.
     pub(super) fn site(&self) -> &Path {
         &self.site
     }

@@ -34,12 +34,12 @@ use crate::skip::skip;
 use leftovers::Dir;
 use namespace::Namespace;
 
-/// The host part of the test's own address.
+/// The last octet of the IP address that the test process itself uses.
 const TEST_HOST: u8 = 254;
 /// Number of lines that a failed test prints from the end of each log.
 const TAIL_LINES: usize = 60;
 
-/// Some machines on one switch.
+/// A group of simulated machines, connected by one virtual network switch.
 #[derive(Debug)]
 pub struct Site {
     // Field order matters: processes must exit before their namespaces and directories are removed.
@@ -48,7 +48,7 @@ pub struct Site {
     dir: Dir,
 }
 
-/// The address with this host part.
+/// Returns the IP address `10.77.0.<host>` on the simulated network.
 #[must_use]
 pub const fn address(host: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host)
@@ -125,7 +125,7 @@ impl Site {
         Client::connect(config)
     }
 
-    /// Starts a forwarder to these targets, on the test's own host.
+    /// Starts a TCP forwarder to these targets. It listens on the test process's address, 10.77.0.254.
     ///
     /// # Errors
     /// If the forwarder cannot listen.
@@ -136,7 +136,7 @@ impl Site {
     /// Gives a machine another address, and flushes the ARP caches of all hosts.
     ///
     /// # Errors
-    /// If the system refuses.
+    /// Fails if an `ip` command fails.
     pub fn readdress(&self, number: u8, to: Ipv4Addr) -> anyhow::Result<()> {
         self.machine(number).set_address(to)?;
         for machine in &self.machines {
@@ -167,7 +167,7 @@ impl Site {
     }
 }
 
-/// Creates an empty switch, and the directory of its site.
+/// Creates a new site's temporary directory, and its virtual switch with no machines connected yet.
 fn switch() -> anyhow::Result<(Dir, Namespace)> {
     anyhow::ensure!(rustix::process::geteuid().is_root(), "a network namespace needs root");
     leftovers::sweep();

@@ -66,14 +66,14 @@ impl Drop for Namespace {
     }
 }
 
-/// Removes the name of a namespace.
+/// Runs `ip netns delete`. The namespace itself lives on until its last process exits.
 pub(super) fn delete(name: &str) {
     if let Err(error) = ip(&["netns", "delete", name], "") {
         eprintln!("{error:#}");
     }
 }
 
-/// The names of all namespaces.
+/// Lists all named network namespaces on this host.
 pub(super) fn names() -> Vec<String> {
     // The directory does not exist until a namespace has been created.
     let Ok(entries) = std::fs::read_dir(NAMED) else { return Vec::new() };

@@ -1,8 +1,8 @@
 //! A shell on a machine, for running commands exactly as the documentation gives them.
 //!
 //! The machine has its own /etc, /var/lib, /usr/local/bin and /root. All other paths belong to the host, and a script
-//! must not change them. `holdfast` is the program under test. There is no systemd: [`SYSTEMCTL`] replaces it and runs
-//! unit files.
+//! must not change them. The command `holdfast` runs the binary under test. There is no systemd. Instead, the script
+//! [`SYSTEMCTL`] imitates `systemctl` and starts the services that unit files describe.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,16 +15,16 @@ use super::leftovers;
 use super::machine::Machine;
 use crate::programs;
 
-/// A machine's private paths, and their locations in its directory.
+/// The directories that are private to a machine, as pairs of backing subdirectory and mount point.
 const OWN: [(&str, &str); 4] =
     [("etc", "/etc"), ("lib", "/var/lib"), ("bin", "/usr/local/bin"), ("home", "/root")];
-/// Where the program is installed.
+/// The path at which scripts on a machine find the binary under test.
 const PROGRAM: &str = "/usr/local/bin/holdfast";
-/// Mounts the private paths for the script and its children, and runs the script.
+/// Shell wrapper that bind-mounts the machine's private directories, and then runs the caller's script.
 const ENTER: &str = "\
 while [ \"$1\" != -- ]; do mount --bind \"$1\" \"$2\"; shift 2; done; shift
 cd /root; exec sh -eu -c \"$1\"";
-/// Runs units without systemd.
+/// A script that imitates `systemctl`, so that unit files can be run without systemd.
 const SYSTEMCTL: &str = include_str!("systemctl");
 
 /// A script's output and result.
@@ -54,7 +54,7 @@ impl Machine {
         for (own, place) in OWN {
             shell.arg(root.join(own)).arg(place);
         }
-        // Bind-mount the program. A symlink would lead into the build directory, which may be closed to other users.
+        // Bind-mount the binary. A symlink would point into the build directory, which other users may not see.
         shell.arg(programs::holdfast()?).arg(PROGRAM);
         shell.args(["--", script]).envs([("HOME", "/root"), crate::PATIENCE]).stdin(Stdio::null());
         shell.envs(crate::slow_elections()).stdout(out.try_clone()?).stderr(out);

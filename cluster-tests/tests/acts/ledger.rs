@@ -10,7 +10,7 @@ use holdfast_cluster_tests::millis;
 
 /// How long a client waits for a node that may be unable to serve.
 const CALL_MAX: Duration = Duration::from_secs(2);
-/// A client's pause between two draws of new numbers.
+/// A client's pause between two draws. In a draw, the client asks the cluster for new ids and fences.
 const PAUSE: Duration = millis(400);
 
 #[derive(Clone, Default)]
@@ -18,11 +18,11 @@ pub(super) struct Ledger(Arc<Mutex<Book>>);
 
 #[derive(Default)]
 struct Book {
-    /// Number of draws begun. A draw requests one new id or fence of each kind, using the draw's number as the name.
+    /// Number of draws begun. A draw gets one new id or fence of each kind, for items named after the draw's index.
     begun: u64,
     /// Maps each issued id or fence, as kind and number, to the draw that received it.
     given: BTreeMap<(&'static str, u64), u64>,
-    /// The draws whose object was acknowledged, each with the id of the acknowledging cluster, if known.
+    /// Maps each draw whose object creation was acknowledged to the id of the acknowledging cluster, if known.
     objects: BTreeMap<u64, Option<String>>,
     /// The draws whose objects the last `check` found, and the number of the first draw since that check began.
     checked: (BTreeSet<u64>, u64),
@@ -30,7 +30,7 @@ struct Book {
 }
 
 impl Ledger {
-    /// Draws new ids and fences from whichever node runs at this endpoint, until the task is aborted.
+    /// Keeps requesting new ids and fences from whichever node runs at this endpoint, until the task is aborted.
     pub(super) async fn draw_at(self, endpoint: String) {
         loop {
             if tokio::net::TcpStream::connect(&endpoint).await.is_ok() {
@@ -45,8 +45,8 @@ impl Ledger {
         }
     }
 
-    /// Checks that a serving cluster has every object that it acknowledged. After orderly acts (which must lose no
-    /// data), the cluster must also have every object that the previous cluster had.
+    /// Checks that the cluster still has every object whose creation it acknowledged. `is_orderly` means that the last
+    /// acts must lose no data. Then, even if the cluster id changed, the previous cluster's objects must exist too.
     pub(super) async fn check(&self, client: &Client, is_orderly: bool) -> anyhow::Result<()> {
         let next = self.book().begun;
         let cluster = self.draw(client).await?;
@@ -72,7 +72,7 @@ impl Ledger {
         self.book().given.len()
     }
 
-    /// Gets a new number of each kind, and returns the id of the cluster.
+    /// Requests and records one new id or fence of each kind. Returns the id of the cluster.
     async fn draw(&self, client: &Client) -> anyhow::Result<String> {
         let before = client.cluster().members().await?.header.cluster_id;
         let draw = {
@@ -93,7 +93,7 @@ impl Ledger {
         {
             self.note("fence", token, draw);
         }
-        // A client may switch to another cluster between two calls.
+        // Credit the object to this cluster only if the client has not switched to another cluster meanwhile.
         if client.cluster().members().await?.header.cluster_id == before {
             self.book().objects.insert(draw, Some(before.clone()));
         }

@@ -2,9 +2,9 @@
 //! copies or beside their originals, and their disks are filled. The cluster must either serve or suggest a remedy that
 //! works. No id or fence is issued twice, and orderly acts lose nothing. // N1 N6 N12 G9
 //!
-//! A seed has several rounds. Each round is a few acts (`plan`, `site`), after which the `operator` follows the
-//! program's advice until the cluster is healthy. Throughout, clients draw new ids and fences at every address
-//! (`ledger`).
+//! The run for one seed has several rounds. Each round is a few acts (`plan`, `site`), after which the `operator`
+//! follows the program's advice until the cluster is healthy. Throughout, clients request new ids and fences from every
+//! node address (`ledger`).
 //!
 //! `HOLDFAST_SEED=7` runs one seed with all its rounds, and `HOLDFAST_SEED=7..20` several. A seed reproduces its acts,
 //! but not their timing. `HOLDFAST_KEEP=1` keeps the logs of a failed seed.
@@ -40,7 +40,7 @@ const AT_A_TIME: usize = 4;
 /// Number of lines that a failed seed prints from the end of each log.
 const TAIL_LINES: usize = 30;
 
-/// The acts and the operator's steps of one seed.
+/// A text log of the acts and the operator's repair steps in the run for one seed.
 struct Journal {
     began: Instant,
     text: String,

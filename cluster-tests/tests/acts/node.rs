@@ -1,4 +1,4 @@
-//! A node for the acts: one data directory, one address and one process.
+//! A node on which the test performs operator actions. It has one data directory, one address and one process.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use holdfast_cluster_tests::{HANG, NodeProcess, copy_dir, slow_elections};
 use rustix::process::Signal;
 
-/// Node settings. A small reserve and quota allow small disks, and a short log makes nodes need snapshots.
+/// Node flags. A low free-space floor and quota allow small disks. A short Raft log makes lagging nodes need snapshots.
 const SETTINGS: [&str; 4] = [
     "--disk-floor-bytes=67108864",
     "--quota-bytes=16777216",
@@ -41,7 +41,7 @@ impl Node {
         Ok(Node { dir, seat, is_moved: false, refusal: None, process })
     }
 
-    /// Starts the node unless it is running. Like the unit file in the docs, the command always lists the other nodes.
+    /// Starts the node unless it is running. It always gets the other nodes' endpoints, as in the docs' systemd unit.
     pub(super) fn start(&mut self, endpoints: &[String], moved: bool) -> anyhow::Result<()> {
         if self.runs()? {
             return Ok(());
@@ -66,7 +66,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether the node is running. A node that exited by itself must have printed the reason.
+    /// Returns whether the node is running. Fails if the node exited by itself without printing a reason.
     pub(super) fn runs(&mut self) -> anyhow::Result<bool> {
         if self.process.pid().is_none() {
             return Ok(false);

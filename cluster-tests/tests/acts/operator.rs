@@ -15,15 +15,15 @@ use super::Journal;
 use super::node::Node;
 use super::site::Site;
 
-/// How long a verdict must persist before the operator discards data. Until then, the nodes may still recover by
-/// themselves.
+/// How long `holdfast status` must report the same problem before the operator discards data. Until then, the nodes may
+/// still recover by themselves.
 const LASTING: Duration = Duration::from_secs(12);
-/// Maximum number of steps. An operator who needs more is going in circles.
+/// Maximum number of repair steps. If the operator needs more, the program's advice is going in circles.
 const STEPS_MAX: usize = 24;
 /// Timeout for listing the members.
 const LOOK_MAX: Duration = Duration::from_secs(5);
 
-/// The steps that discarded a directory.
+/// Counts the repair steps that discarded a data directory: node replacements and cluster recoveries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Losses {
     pub(super) replaced: usize,
@@ -81,7 +81,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Follows the help text of each node that exited by itself.
+    /// For each node that exited with an error, reads the help text for that error and follows its advice.
     fn read_refusals(&mut self) -> anyhow::Result<()> {
         for index in 0..self.site.nodes.len() {
             let node = &mut self.site.nodes[index];
@@ -94,7 +94,7 @@ impl Operator<'_> {
                 self.step(&format!("free space on machine {index}, and start it"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("stop the original first") {
-                // A restart is enough: the act that ran both a copy and its original has stopped one of them by now.
+                // The error came from running a node and its copy at once. One has stopped since, so just restart.
                 self.step(&format!("start machine {index} again"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("--moved") && !is_moved {
@@ -200,7 +200,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Whether a text, or its runbook section, recommends `recover`.
+    /// Whether the output `said`, or the text of `holdfast help <section>`, recommends `holdfast recover`.
     fn names_recovery(&self, said: &str, section: Option<&str>) -> anyhow::Result<bool> {
         let section = section.map(|code| self.site.run(&["help", code])).transpose()?;
         let names = |text: &str| text.contains("holdfast recover");
@@ -269,7 +269,7 @@ fn words(ended: &Ended) -> String {
     format!("{}{}", ended.stdout, ended.stderr)
 }
 
-/// The word in `error[CODE]`.
+/// Extracts `CODE` from output that contains `error[CODE]`.
 fn code(said: &str) -> Option<&str> {
     Some(said.split_once("error[")?.1.split_once(']')?.0)
 }

@@ -1,4 +1,4 @@
-//! Generates the operator's acts from a seed.
+//! Generates a random sequence of operator actions (*acts*) from a seed.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 /// The indexes of some machines.
 pub(super) type Machines = Vec<usize>;
 
-/// One act. An act does not wait for the cluster, so the next act may interrupt its effects.
+/// One operator action. It does not wait for the cluster to react, so the next act may interrupt that reaction.
 #[derive(Clone, Debug)]
 pub(super) enum Act {
     /// Stops nodes with SIGTERM.
@@ -19,27 +19,27 @@ pub(super) enum Act {
     Wait { ms: u64 },
     /// Stops nodes, saves a copy of each directory in the machine's archive (the shelf), and restarts the nodes.
     Copy(Machines),
-    /// Stops nodes, and starts a copy of each with `--moved`.
+    /// Stops nodes, copies each node's data directory, and starts a node on each copy with `--moved`.
     Move { machines: Machines, readdress: bool },
     /// Stops nodes, and starts each from a saved copy of its directory. `age` 0 selects the newest copy.
     StartOld { machines: Machines, age: usize, in_place: bool, moved: bool },
     /// Stops nodes, and starts them from their previous directories.
     GoBack(Machines),
-    /// Starts copies with `--moved` at other addresses, beside the originals. Then stops either the copies or the
-    /// originals.
+    /// Starts nodes on copied data directories, with `--moved` and at other addresses, so that they run at the same
+    /// time as the original nodes. Then stops either the copies or the originals.
     Beside { machines: Machines, age: Option<usize>, copies_first: bool, keep_copies: bool },
     /// Fills disks until `leave` bytes are left, and overwrites large values.
     Fill { machines: Machines, leave: u64 },
 }
 
 impl Act {
-    /// Whether each node keeps all its data in this act. After such an act, no data may be lost and no node refused.
+    /// Whether this act leaves each node with its latest data. If so, no write may be lost and no node may be refused.
     pub(super) fn is_orderly(&self) -> bool {
         !matches!(self, Act::StartOld { .. } | Act::GoBack(_) | Act::Beside { .. })
     }
 }
 
-/// The acts of one seed.
+/// The generator of the random acts for one seed.
 pub(super) struct Plan {
     /// How many machines there are.
     pub(super) size: usize,
@@ -52,7 +52,7 @@ impl Plan {
         Plan { size: [1, 2, 3, 3, 3, 3, 3, 3][rng.random_range(0..8)], rng }
     }
 
-    /// Generates the acts before the operator's next check of the cluster.
+    /// Generates one round: the acts to perform before the operator next checks the cluster.
     pub(super) fn round(&mut self) -> Vec<Act> {
         let mut acts: Vec<Act> = (0..self.rng.random_range(1..=4)).map(|_| self.act()).collect();
         // A single-node cluster gets only orderly acts. A copy of its only voter keeps the voter's counters, so the

@@ -1,4 +1,4 @@
-//! The machines of one seed, and the acts on them.
+//! Holds the simulated machines of one seeded run, and performs the operator's actions on them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,14 +18,14 @@ use super::plan::Act;
 
 /// Disk size, large enough for a node's current directory, its previous directory, and a copy.
 const DISK_BYTES: u64 = 1 << 30;
-/// How long copies run alone, and also how long they then run beside the originals. The time is enough for an election,
-/// or for the copies to agree.
+/// How long nodes on copied directories run alone, and how long they then run together with the original nodes. This is
+/// enough for an election, or for the copied nodes to reach agreement among themselves.
 const TRIAL: Duration = Duration::from_secs(4);
 /// Maximum number of 1 MB overwrites after a disk is filled.
 const OVERWRITES: u8 = 24;
 /// Timeout of one overwrite. A cluster with full disks need not answer.
 const OVERWRITE_MAX: Duration = Duration::from_secs(3);
-/// How long a node may take to check its disk.
+/// How long a node may take to notice that its free disk space has changed.
 const NOTICED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct Site {
@@ -46,7 +46,7 @@ struct Machine {
 }
 
 impl Site {
-    /// Forms a cluster in the first directory, and starts no node. Logs and saved copies go to `scratch`.
+    /// Creates a cluster in the first machine's directory, but starts no node. Logs and saved copies go to `scratch`.
     pub(super) fn new(size: usize, base: &Path, scratch: &Path) -> anyhow::Result<Site> {
         let ports = ports::reserve(4 * size)?;
         let mut machines = Vec::new();
@@ -75,7 +75,7 @@ impl Site {
         endpoints(&self.nodes)
     }
 
-    /// Each place at which a node may run.
+    /// Iterates over the seats of all machines. A seat is the ports and the log location that a node may use.
     pub(super) fn seats(&self) -> impl Iterator<Item = &Seat> {
         self.machines.iter().flat_map(|machine| &machine.seats)
     }
@@ -149,7 +149,7 @@ impl Site {
         machines.iter().try_for_each(|index| self.nodes[*index].wait())
     }
 
-    /// Gives a machine another directory, at its current address.
+    /// Replaces a machine's stopped node with one that uses the data directory `dir` and the same address.
     pub(super) fn give(&mut self, index: usize, dir: PathBuf) -> anyhow::Result<()> {
         self.change(index, Node::new(dir, self.nodes[index].seat.clone())?)
     }
@@ -161,7 +161,7 @@ impl Site {
         Ok(self.machines[index].disk.path().join(format!("data-{}", self.dirs_made)))
     }
 
-    /// Deletes the filler that [`Act::Fill`] put on a disk. Returns false if there was no filler.
+    /// Deletes the file with which [`Act::Fill`] filled a machine's disk. Returns false if there was no such file.
     pub(super) fn free(&self, index: usize) -> anyhow::Result<bool> {
         let filler = self.filler(index);
         let is_filled = filler.exists();
@@ -186,7 +186,8 @@ impl Site {
         Ok(())
     }
 
-    /// Returns the saved copy of this age, or else the oldest. Without an age or a copy, returns the current directory.
+    /// Chooses the directory to copy from: the saved copy at position `age` (0 is the newest), or the oldest if there
+    /// are too few. If `age` is `None` or no copy was saved, returns the node's current directory.
     fn source(&self, index: usize, age: Option<usize>) -> PathBuf {
         let shelf = &self.machines[index].shelf;
         let old = age.and_then(|age| shelf.get(shelf.len().saturating_sub(age + 1)));

@@ -1,4 +1,4 @@
-//! Masters that take change sources from each other, write under their fences, and die.
+//! Simulated masters for the history test. They compete for change sources, make fenced writes, and die at random.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,17 +16,17 @@ use super::{Lie, Run};
 
 /// The ttl is short, so that many leases expire.
 const TTL: Duration = millis(1000);
-/// Number of claims under one lease.
+/// Range for the random number of claims that a master makes during one lease.
 const TURNS: std::ops::Range<usize> = 1..8;
-/// Number of writes under the fence of one claim.
+/// Range for the random number of fenced writes that a master makes during one claim.
 const WRITES: std::ops::Range<usize> = 0..4;
 /// Pause between any two actions.
 const PAUSE_MS: std::ops::Range<u64> = 0..60;
-/// The longest wait in the queue.
+/// How long a master waits in a change source's queue before it gives up.
 const LINE_MAX: Duration = Duration::from_secs(10);
 /// Extra time for which owners rely on their claims under [`Lie::LateOwners`], in microseconds.
 const LATE_US: u64 = 1_500_000;
-/// The first client number for masters. Writers have the lower numbers.
+/// The lowest client number that masters use in the recorded history. Plain writers have the numbers below it.
 const FIRST_CLIENT: usize = 100;
 
 pub(super) struct Master {
@@ -38,7 +38,6 @@ pub(super) struct Master {
     written: u64,
 }
 
-/// The outcome of a claim.
 enum Claim {
     Granted(u64),
     Taken,
@@ -89,7 +88,7 @@ impl Master {
                 }
             }
         }
-        // The master holds no claim here, so closing the lease ends no tenure.
+        // The master holds no claim here, so there is no period of ownership to record when the lease closes.
         holder.close().await.map(drop).or_else(|error| during_faults(&error))
     }
 
@@ -151,7 +150,7 @@ impl Master {
         }
     }
 
-    /// Claims a source, either at once or by queueing.
+    /// Claims a change source. Chooses at random between a single attempt and waiting in the source's queue.
     async fn claim(&mut self, holder: &LeaseHolder, source: i64) -> Result<Claim, Error> {
         if self.random.random() {
             let invoked_us = boot_us();
@@ -216,7 +215,7 @@ impl Master {
         self.run.recorder.call(self.number, key, op, invoked_us, outcome);
     }
 
-    /// Ends the lease after an error. The injected faults must explain that error.
+    /// Ends the lease after a call has failed. Fails the test unless the injected faults could have caused `error`.
     async fn died(
         &self,
         holder: &LeaseHolder,
@@ -237,13 +236,13 @@ impl Master {
     }
 }
 
-/// The latest time, up to now, at which the holder relied on its claims.
+/// Returns the time until which the holder believed it owned its claims: now if its lease is live, else the loss time.
 fn believed_until(holder: &LeaseHolder) -> u64 {
     let now_us = boot_us();
     if holder.is_live() { now_us } else { micros(holder.lost_at()) }
 }
 
-/// Checks that faults explain an error. Calls may go unanswered and leases may expire, but no request may be refused.
+/// Fails unless injected faults could cause `error`. They cause unanswered calls and expired leases, but no refusals.
 fn during_faults(error: &Error) -> anyhow::Result<()> {
     match error {
         Error::NotApplied { .. }
@@ -258,7 +257,7 @@ fn sighting(source: i64, token: Option<u64>, since_us: u64) -> Sighting {
     Sighting { source, token, revision: None, since_us, by_us: boot_us() }
 }
 
-/// Polls the owners of the change sources.
+/// A client that repeatedly asks the cluster who owns each change source.
 pub(super) struct Observer {
     client: Client,
     run: Run,

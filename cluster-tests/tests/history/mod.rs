@@ -31,11 +31,11 @@ const SOURCES: usize = 4;
 const GROUPED: usize = 2;
 /// A write must succeed within this time after the last fault is healed.
 const PROGRESS_MAX: Duration = Duration::from_secs(5);
-/// Every client must be served again within this time. Calls in flight have to time out first.
+/// Time limit for all clients to be served again after the last fault. It allows for calls in flight to time out first.
 const ALL_PROGRESS_MAX: Duration = Duration::from_secs(10);
 /// The call timeout. It is short, so that some calls go unanswered.
 const CALL_MAX: Duration = Duration::from_secs(3);
-/// One client in this many has a timeout shorter than an election.
+/// Every `IMPATIENT_IN`-th client uses `IMPATIENT_MAX` as its call timeout, which is shorter than an election.
 const IMPATIENT_IN: usize = 4;
 const IMPATIENT_MAX: Duration = millis(300);
 /// The keys of the first and the last write, and the numbers of the clients that make those writes.
@@ -97,7 +97,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     let count = usize::try_from(rounds)?;
     let is_enough =
         |record: &Record| record.calls.len() > 500 * count && record.tenures.len() > 10 * count;
-    // A timed run must have reached the required counts while the faults were active.
+    // A timed run must have recorded enough calls and claims during the faults. Other runs may wait for more.
     let within = timed(Duration::ZERO, HANG);
     wait_for("there are enough calls and tenures", within, || async {
         run.recorder.look(is_enough).then_some(())
@@ -132,7 +132,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
 /// Maximum number of runs that are tried to detect a [`Lie`].
 const LIE_ATTEMPTS: usize = 5;
 
-/// In a real run with a lying client, the checker names the broken rule.
+/// When a client misbehaves on purpose (a `Lie`) on a real cluster, the history checker must name the broken rule.
 #[tokio::test(flavor = "multi_thread")]
 async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
     let options = Options { hide_endpoints: true, network: true, ..Options::default() };
@@ -158,7 +158,7 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
         let clients = run.start(stale).await?;
         // Run long enough for every kind of lie to occur.
         let told = |record: &Record| {
-            // Wait for an actual overlap. Owners die at random, and a late owner overlaps only with a quick heir.
+            // For `LateOwners`, wait until two owners overlap. That needs a random death and a quick take-over.
             let is_told = lie != Some(Lie::LateOwners)
                 || holdfast_history::check_tenures(&record.tenures).is_err();
             is_told && record.calls.len() > scale(400, 250) && record.tenures.len() > scale(12, 4)
@@ -170,7 +170,7 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
         let judged = judge(&record, lie);
         match judged.as_ref().err().map(holdfast_history::Error::rule) {
             None if lie.is_none() => {}
-            // Clients lie at random, and a later write can hide a lie before it is read.
+            // Retry: clients lie at random, and a later write can hide a lie before any read exposes it.
             None if attempt < LIE_ATTEMPTS => runs.push_back((lie, rules, attempt + 1)),
             None => bail!("{lie:?} was not caught in {attempt} runs"),
             Some(rule) => {
@@ -185,7 +185,7 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Checks the rule that the lie should break. Other rules may be broken too.
+/// Checks only the rule that `lie` should break, as it may break others too. Without a lie, checks all rules.
 fn judge(record: &Record, lie: Option<Lie>) -> Result<u64, holdfast_history::Error> {
     use holdfast_history::{STEPS_MAX, check_keys, check_sightings, check_streams, check_tenures};
     match lie {
@@ -266,7 +266,7 @@ impl Run {
         Ok(clients)
     }
 
-    /// Makes a write as the client with this number, and returns its revision.
+    /// Writes `key` as client `number`, to mark the start or end of the run. Returns the revision of the write.
     async fn mark(&self, key: &str, number: usize) -> anyhow::Result<u64> {
         let op = Op::Set { value: key.as_bytes().into() };
         let invoked_us = boot_us();
@@ -320,7 +320,6 @@ impl Run {
     }
 }
 
-/// The running client tasks.
 struct Clients {
     workers: JoinSet<anyhow::Result<()>>,
     /// Watchers finish once they have seen the last write.

@@ -14,7 +14,7 @@ use super::{Lie, Run};
 const KEYS: usize = 6;
 /// Pause between two calls of a client at full scale.
 const PAUSE_MS: std::ops::Range<u64> = 0..30;
-/// One write in this many uses a value that all clients share. All other values are unique.
+/// One write in `SAME_IN` stores a fixed value, the same for all clients. All other writes store unique values.
 const SAME_IN: u32 = 10;
 /// [`Lie::LostWrites`] undoes one write in this many.
 const UNDONE_IN: u32 = 8;
@@ -22,7 +22,7 @@ const UNDONE_IN: u32 = 8;
 pub(super) struct Writer {
     number: usize,
     state: State,
-    /// Answers the reads of [`Lie::StaleReads`].
+    /// For [`Lie::StaleReads`]: a client of the partitioned node, through which this writer makes its reads.
     stale: Option<State>,
     /// A separate session that undoes writes for [`Lie::LostWrites`].
     other: Option<State>,

@@ -1,4 +1,4 @@
-//! Mistakes, requests in other stores' styles, and requests from web sites are refused and change nothing. // H1 H2
+//! Nodes refuse malformed requests, other key-value stores' URLs, and cross-site requests. Nothing changes. // H1 H2
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Options};
@@ -143,7 +143,7 @@ fn web_sites(caller: &Caller) -> anyhow::Result<()> {
     value.is_protected()
 }
 
-/// Legitimate callers: a tunnel, a proxy, a link on another site, and a health check.
+/// Checks that legitimate requests pass: through a tunnel or proxy, from a link on another site, or as a health check.
 fn own_users(caller: &Caller) -> anyhow::Result<()> {
     for headers in [
         &["Host: localhost:17480"][..],

@@ -1,4 +1,4 @@
-//! `/v1` when things go wrong: a lost quorum, a new leader, a restart, a restore, and an older node. // H1 G5
+//! Tests the HTTP API with a lost quorum, a new leader, a restart, a restore, and a node of an older release. // H1 G5
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released};
@@ -7,7 +7,7 @@ use super::{Answer, Caller};
 
 const CREATE: &str = "If-None-Match: *";
 
-/// Makes a request with a timeout for a slow machine, and checks its status.
+/// Makes an HTTP request and checks its status code. The timeout is long enough for a slow machine.
 pub(super) fn expect(
     caller: &Caller,
     status: u16,

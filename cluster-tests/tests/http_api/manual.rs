@@ -58,7 +58,7 @@ async fn follow(cluster: Cluster) -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Runs all commands in one shell, and compares what they print.
+/// Runs the shell examples of docs/http.md in one shell, and compares their output with the output shown there.
 fn commands(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let mut blocks = blocks("sh")?;
     blocks.retain(|block| !block.starts_with("#!"));
@@ -81,7 +81,7 @@ fn commands(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `…` in the pattern stands for any text.
+/// Whether `text` matches `pattern`, in which `…` is a wildcard for any text.
 fn fits(text: &str, pattern: &str) -> bool {
     let Some((first, pattern)) = pattern.split_once('…') else { return text == pattern };
     let Some(text) = text.strip_prefix(first) else { return false };
@@ -132,7 +132,7 @@ async fn haproxy(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A run of the script. Dropping it ends the script.
+/// A running `with-lock` script from docs/http.md. Dropping this value ends the script.
 struct Holder(Child);
 
 impl Holder {
@@ -163,7 +163,7 @@ impl Drop for Holder {
     }
 }
 
-/// One holder loses the lock, the next one is told to stop, and the last one finishes.
+/// Tests the manual's `with-lock` script: the first run loses the lock, the next is told to stop, the last finishes.
 async fn script(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let script = blocks("sh")?.into_iter().find(|it| it.starts_with("#!")).context("a script")?;
     ensure!(script.lines().count() <= 10, "the script has more than ten lines");

@@ -1,4 +1,4 @@
-//! `/v1` as users call it: through curl, a shell, HAProxy and Prometheus, and with bad input. // H1 H2
+//! Tests the HTTP API (`/v1`) through curl, a shell, HAProxy and Prometheus, and with bad input. // H1 H2
 
 mod bad_input;
 mod faults;
@@ -58,7 +58,7 @@ fn run(cluster: &Cluster, script: &str) -> anyhow::Result<String> {
 #[derive(Clone)]
 struct Caller {
     endpoint: String,
-    /// `None` for plain text.
+    /// The CA certificate that verifies the node, or `None` to connect without TLS.
     ca: Option<String>,
     token: Option<String>,
 }
@@ -119,7 +119,7 @@ impl Caller {
     }
 }
 
-/// A node may answer and close the connection before it has read the whole request. That is not an error here.
+/// Sends `request` and reads the response. Tolerates a node that answers and closes before reading the whole request.
 fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>> {
     let (sent, mut bytes) = (stream.write_all(request.as_bytes()), Vec::new());
     let read = stream.read_to_end(&mut bytes);
@@ -138,7 +138,7 @@ impl Answer {
         serde_json::from_str(&self.body).with_context(|| format!("{self:?}"))
     }
 
-    /// Checks that the answer is a complete error for a request that was not applied. Returns the error code.
+    /// Checks that the answer has `status` and is a complete error saying that nothing was applied. Returns its code.
     fn refusal(&self, status: u16) -> anyhow::Result<String> {
         ensure!(self.status == status, "not {status}: {self:?}");
         let error = self.json()?;

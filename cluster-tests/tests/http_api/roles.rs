@@ -15,7 +15,7 @@ enum May {
     Write,
 }
 
-/// These requests all succeed in this order. `FENCE` stands for the lock holder's fence.
+/// Requests, each with the access it needs. With that access they succeed in order. `FENCE` stands for a lock's fence.
 const REQUESTS: [(May, &str); 16] = [
     (May::SeeCluster, "GET /v1/openapi.json"),
     (May::SeeCluster, "GET /v1/status"),
@@ -65,7 +65,7 @@ async fn each_role_uses_only_its_routes() -> anyhow::Result<()> {
         try_all(&caller, may, fence.to_owned()).context(name)?;
         ensure!(may == May::Write || admin.revision()? == before, "{name} has changed something");
     }
-    // The namespace comes from the credential, and a lock belongs to the credential that took it.
+    // Only the credential that took a lock may renew or release it. The namespace defaults to the credential's.
     for line in ["POST /v1/lock/renew", "DELETE /v1/lock"] {
         writer.ask(&format!("{line}?name=secret&fence={fence}"), &[], "")?.refusal(403)?;
     }
@@ -90,7 +90,7 @@ fn try_all(caller: &Caller, may: May, mut fence: String) -> anyhow::Result<()> {
         let status = if may == May::Nothing { 401 } else { 403 };
         answer.refusal(status).with_context(|| line.clone())?;
         ensure!(!answer.body.contains("hidden") && answer.header("etag").is_none(), "{answer:?}");
-        // The same rule applies to the other read methods, and to waiting.
+        // HEAD, OPTIONS, local reads and reads that wait for a change need the same permission as a plain GET.
         if let Some(target) = line.strip_prefix("GET ") {
             let mut others = vec![format!("HEAD {target}")];
             if target.starts_with("/v1/holder") {

@@ -1,11 +1,11 @@
-//! curl, Python and Prometheus verify a node, and work with the files that `holdfast clients` writes. // A2 A4
+//! curl, Python and Prometheus verify a node's TLS certificate and use the files from `holdfast clients`. // A2 A4
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{Cluster, Options, Prometheus, holdfast, released};
 
 use super::run;
 
-/// Prints the status of a request; `000` if there is no answer.
+/// Shell function that runs curl and prints the HTTP status code, or `000` if there is no answer.
 const STATUS: &str = "status() { curl -s -o /dev/null -w '%{http_code} ' \"$@\" || true; }";
 
 /// Verifies a node's certificate with `VERIFY_X509_STRICT`, which Python 3.13 sets by default.

@@ -115,7 +115,7 @@ async fn queue(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends two requests on one connection. At full scale, the first waits longer than a probe's connection may last.
+/// Sends two requests on one connection. At full scale, the first outlasts the time limit on health-probe connections.
 fn one_connection(caller: &Caller) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(&caller.endpoint)?;
     stream.set_read_timeout(Some(HANG))?;
@@ -146,7 +146,7 @@ async fn keys_and_waits_belong_to_their_credential() -> anyhow::Result<()> {
     expect(&admin, 200, "PUT /v1/state?object=job&key=k", &[], "\"secret\"")?;
     watches(&cluster, 0).await?;
     for answer in [poll.answer(), take.answer()].into_iter().flatten() {
-        // If there is no answer, the node has closed the connection.
+        // The request must get a 401, unless the node closed the connection without answering.
         answer.refusal(401)?;
     }
     let has_left = async || {

@@ -1,7 +1,7 @@
-//! An acknowledged write is on a majority of machines, when three nodes are started in the most obvious way.
+//! Even if three nodes are started with default peer addresses, an acknowledged write is on a majority of machines.
 //!
-//! At ea948bb the peer address stayed at loopback. The leader dialled itself, and counted its own answers as those of
-//! both other nodes.
+//! At commit ea948bb, every node's peer address defaulted to loopback. The leader therefore connected to itself, and
+//! counted its own answers as those of both other nodes.
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{machines, scale};
@@ -15,7 +15,7 @@ fn a_write_outlives_the_machine_that_took_it() -> anyhow::Result<()> {
         let data_dir = first.data_dir();
         let data_dir = data_dir.to_str().context("a path of ours")?;
         let formed = first.holdfast(&["form", "--data-dir", data_dir])?;
-        // The released program has no command to form a cluster, and forms one when it starts.
+        // The old release has no `holdfast form`. If that command failed, form the cluster with `serve --form`.
         first.serve(if formed.code == Some(0) { &[] } else { &["--form"] })?;
         votes(site, 1).await?;
         for number in [2, 3] {

@@ -1,4 +1,4 @@
-//! A `--form` left in a unit file does not found a second cluster when the disk is not mounted.
+//! A `--form` flag left in a systemd unit must not create a second cluster when the data disk is not mounted.
 
 use anyhow::ensure;
 use holdfast_cluster_tests::machines;
@@ -12,7 +12,7 @@ fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()
         let first = site.machine(1);
         first.holdfast(&["state", "create", "site", "once", "1"])?.ok()?;
         first.kill();
-        // Wait for a new leader, because only a leader calls the address of a member that is down.
+        // Wait for a new leader. Only a leader calls a member that is down, and that call reveals the existing cluster.
         leader(site).await?;
         let (mounted, away) = (first.data_dir(), first.data_dir().with_extension("away"));
         std::fs::rename(&mounted, &away)?;

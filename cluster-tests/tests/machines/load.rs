@@ -1,4 +1,4 @@
-//! The write load that runs while machines are changed.
+//! Background writes that keep running while a test restarts or reconfigures machines.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ impl Load {
         Ok(Load(Writers::start(&clients, Load::writers() / clients.len()).await?))
     }
 
-    /// Waits for a batch of writes between two steps.
+    /// Waits until the writers have made another batch of writes. Tests call this between their steps.
     pub(super) async fn go_on(&self) -> anyhow::Result<()> {
         self.0.go_on(scale(2_000, 12)).await
     }

@@ -1,4 +1,4 @@
-//! A machine disappears silently, so its connections close long after a new leader was elected.
+//! The leader's machine vanishes silently. Its connections close only later, which must not depose the new leader.
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{HANG, machines, millis, scale, wait_for};
@@ -8,7 +8,7 @@ use super::{all_there, client_of, leader, peer_addr, start, voters, write};
 // N9
 #[test]
 fn the_next_leader_stays_when_connections_of_the_last_one_end() -> anyhow::Result<()> {
-    // With five machines, three survivors form a majority without the new leader, and could elect another leader.
+    // Use five machines, so that the three remaining followers are a majority and could wrongly depose the new leader.
     machines::test(5, async |site| {
         start(site, peer_addr).await?;
         let (lost, before) = leader(site).await?;

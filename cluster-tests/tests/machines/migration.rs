@@ -1,5 +1,5 @@
-//! A data directory from each release, containing work in progress, opens without loss. This holds even if the node is
-//! killed at any step of the migration. // N7
+//! The current build migrates each old release's data directory without loss, including open leases and uploads. This
+//! holds even if the node is killed at any step of the migration. // N7
 //!
 //! `cluster-tests/data/*-busy.tar.gz` were recorded as `old_data.rs` describes.
 
@@ -121,7 +121,7 @@ fn archive(release: &str) -> String {
     format!("{}/data/{release}-busy.tar.gz", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// `more` has the same meaning as in [`record`].
+/// Kills the migration of a directory from `release` at each step. `more` adds release-specific data; see [`record`].
 async fn killed_at_each_step(
     release: &str,
     more: impl AsyncFn(&Node) -> anyhow::Result<()>,
@@ -205,7 +205,7 @@ async fn check(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Records an archive with a released program. `more` adds data that is specific to that release.
+/// Runs an old release's binary to fill a data directory, and archives it. `more` adds data specific to that release.
 async fn record(
     program: &Path,
     archive: &str,
@@ -213,7 +213,7 @@ async fn record(
 ) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut node = Node::start(program, dir.path(), "--form").await?;
-    // The first part of the data ends up in the stored state, and the second part in the log.
+    // Fill in two parts. The clean stop saves the first part in the state store; the second stays in the Raft log.
     node.fill().await?;
     node.process.signal(Signal::TERM)?;
     node.process.wait_end(HANG)?;
@@ -247,7 +247,7 @@ async fn begin_work(node: &Node) -> anyhow::Result<Open> {
     Ok([owner, waiter, upload_id, id])
 }
 
-/// One lease holds a lock, and another one waits for it.
+/// Creates test data: one lease that holds a lock, and a second lease that waits for that lock.
 async fn hold_lock(node: &Node) -> anyhow::Result<()> {
     let mut raw = node.raw().await?;
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! Tests faults between machines. Each machine has its own address here. There is one file per property.
+//! Tests on simulated machines, each with its own IP address. Each submodule tests one property under faults.
 //!
 //! The tests start nodes as a user would, with as few flags as possible.
 
@@ -61,7 +61,7 @@ fn restart(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
     machine.serve(&[&["--peer-addr", &machine.peer_endpoint()], more].concat())
 }
 
-/// The flags that set the peer address, which the released program does not derive by itself.
+/// Returns the `--peer-addr` flag for this machine. The old release needs it, because it does not derive the address.
 fn peer_addr(machine: &Machine) -> Vec<String> {
     vec!["--peer-addr".to_owned(), machine.peer_endpoint()]
 }
@@ -71,7 +71,7 @@ fn steady(machine: &Machine) -> Vec<String> {
     [peer_addr(machine), as_flags(without_elections())].concat()
 }
 
-/// Waits until a machine's node reports its status. Each poll allows only a second.
+/// Polls a machine's node until it reports its status. Each attempt times out after one second.
 async fn status_of(machine: &Machine) -> anyhow::Result<NodeStatus> {
     wait_for(&format!("{machine} answers"), HANG, async || machine.status().await.ok()).await
 }
@@ -114,7 +114,7 @@ fn voters(status: &NodeStatus) -> Vec<&Member> {
     status.members.iter().filter(|member| member.voter).collect()
 }
 
-/// Runs a future while watching which nodes claim to lead.
+/// Runs `test`, and meanwhile polls the nodes to check that no Raft term has two leaders.
 ///
 /// # Errors
 /// If the future fails, or if two machines led in one term.
@@ -195,8 +195,8 @@ async fn all_there(client: &Client, keys: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts a node that must be refused, and returns its error. The error must have three parts and mention `names`, and
-/// the exit code must be non-zero.
+/// Starts a node that must refuse to run, and returns its error message. The message must have `error`, `cause` and
+/// `help` lines and mention each text in `names`. The exit code must be non-zero.
 async fn turned_away(machine: &Machine, args: &[&str], names: &[&str]) -> anyhow::Result<String> {
     machine.serve(args)?;
     let ended = machine.ends(HANG).await;

@@ -1,4 +1,4 @@
-//! Machines that restart at other addresses are found there.
+//! When a node restarts with a new IP address, the other members learn that address and reach the node there.
 
 use std::time::{Duration, Instant};
 
@@ -69,7 +69,7 @@ fn all_nodes_at_new_addresses_find_each_other_by_one() -> anyhow::Result<()> {
         );
         write(&client, "after", 20).await?;
 
-        // Once the addresses are recorded, no node needs to be given them again.
+        // Once the cluster has stored the new addresses, the nodes find each other after a restart without hints.
         for machine in site.machines() {
             is_known(site, machine).await?;
         }

@@ -21,13 +21,13 @@ use holdfast_proto::v1;
 
 use crate::raw::Raw;
 
-/// The node's advertised address. Nothing listens there, so that clients keep their endpoint.
+/// The node's advertised address. Nothing listens there, so clients keep using the endpoint that the test gave them.
 const NOWHERE: &str = "127.0.0.1:1";
 /// Values and bodies above 128 KiB are stored as files beside the database.
 const LARGE_BYTES: usize = 200 << 10;
-/// An idle time long enough for the session to survive from the recording to the test.
+/// Idle timeout of the session in the archived directory. The session must still be alive when a test opens it.
 const SESSION_IDLE: Duration = Duration::from_secs(24 * 60 * 60);
-/// The object that the recorded session writes to.
+/// Name and class of the object that the session in the archived directory writes to.
 const OBJECT: (&str, &str) = ("scheduler-1", "Scheduler");
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,7 +59,7 @@ async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Regression: both commands migrated the directory, so the release that wrote it could no longer start on it.
+/// Regression: taking a backup or planning a recovery migrated the directory, so the old release could not open it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result<()> {
     let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);
@@ -81,7 +81,7 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
-/// Returns the released program if its archive needs recording. An existing archive is never replaced.
+/// Returns the binary of release `commit` if `UPDATE_GOLDENFILES` is set and `archive` does not exist yet.
 pub(super) fn to_record(commit: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();
     if is_wanted { released(commit) } else { Ok(None) }
@@ -178,7 +178,7 @@ impl Node {
         root.children.push(Arc::new(Object::new("Step", "make")));
         self.store().save(&root).await?;
 
-        // The answer to a session's last write is kept until its next write.
+        // A session stores the answer to its last write. Make one write, so that `answers_again` can resend it.
         raw.open_session(u64::try_from(SESSION_IDLE.as_millis())?).await?;
         ensure!(raw.create(object, "once", b"1").await?, "it is new");
         state.set(object, "session", raw.session.to_string()).await?;
@@ -201,7 +201,7 @@ impl Node {
         ClusterStore::new(self.config())
     }
 
-    /// Everything that the node holds, one item per line.
+    /// Dumps all of the node's data as text, one item per line.
     pub(super) async fn contents(&self) -> anyhow::Result<String> {
         let client = self.client();
         let mut text = String::new();
@@ -263,7 +263,7 @@ pub(super) fn lines(what: &str) -> Vec<u8> {
     lines.take(LARGE_BYTES).collect()
 }
 
-/// The bytes themselves, or their length and hash.
+/// Formats up to 64 bytes as escaped text, and anything longer as its length and hash.
 fn short(bytes: &[u8]) -> String {
     match bytes.len() {
         0..=64 => bytes.escape_ascii().to_string(),

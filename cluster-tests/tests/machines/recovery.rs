@@ -1,4 +1,4 @@
-//! Disaster recovery: docs/backups.md is followed exactly, and then an old majority comes back. // N6
+//! Recovers from a disaster exactly as docs/backups.md says. Then a majority of the old cluster comes back. // N6
 
 use anyhow::{bail, ensure};
 use holdfast_cluster_tests::machines::{self, Site};
@@ -28,7 +28,7 @@ fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::R
         run(first, &format!("{set} 1701 {ci}"))?;
         run(first, &blocks_of(PAGE, "Taking backups", "sh")?[0])?;
         run(first, &format!("{set} 1702 {ci}"))?;
-        // Make the future survivor the leader, so that it has every write.
+        // Only n3 will survive the disaster. Make it the leader, so that it has every write.
         run(first, &format!("holdfast members lead n3 {ADMIN}"))?;
 
         [1, 2].into_iter().try_for_each(|number| run(site.machine(number), DESTROY))?;
@@ -77,7 +77,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         let ended = survivor.holdfast(&["serve", "--data-dir", &old])?;
         ensure!(ended.stderr.contains("was recovered from it"), "{ended:?}");
 
-        // The other nodes were not dead after all, and elect a leader before the new node is up.
+        // Restart the nodes that were presumed dead. They elect a leader before the recovered node starts.
         others().try_for_each(|machine| machine.serve(&[]))?;
         let client = site.client();
         write(&client, "in vain", 1).await?;

@@ -1,5 +1,5 @@
-//! docs/three-machines.md is accurate: its commands and unit file create a cluster, on machines with the page's
-//! addresses.
+//! Checks that the commands and the unit file in docs/three-machines.md create a working cluster. The simulated
+//! machines get the IP addresses that the page uses.
 
 use std::net::Ipv4Addr;
 use std::time::Instant;
@@ -8,12 +8,12 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
 use holdfast_cluster_tests::{HANG, report, wait_for};
 
-/// The address that the page gives to a machine.
+/// Returns the IP address that docs/three-machines.md uses for machine `number`.
 const fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, number)
 }
 
-/// The admin's credential, at the page's path.
+/// The flag that passes the admin's credential file, at the path used in docs/three-machines.md.
 pub(super) const ADMIN: &str = "--credential /var/lib/holdfast/admin.credential";
 
 // A1 A2
@@ -105,7 +105,7 @@ fn a_loopback_cluster_stays_there_until_it_is_told_otherwise() -> anyhow::Result
     })
 }
 
-/// Sets up the cluster as a service. Returns the command that checks the cluster.
+/// Installs each node as a systemd service, as the docs describe. Returns the shell command that checks cluster health.
 pub(super) async fn install(site: &Site) -> anyhow::Result<String> {
     settle_in(site)?;
     let (unit, commands) = (blocks("As a service", "ini")?.concat(), blocks("As a service", "sh")?);
@@ -118,7 +118,7 @@ pub(super) async fn install(site: &Site) -> anyhow::Result<String> {
     join_others(site, site.machine(1)).await
 }
 
-/// Joins the services of all other machines to the node on `first`. Returns the command that checks the cluster.
+/// Makes the nodes on all other machines join the node on `first`. Returns the shell command that checks their health.
 pub(super) async fn join_others(site: &Site, first: &Machine) -> anyhow::Result<String> {
     let (commands, check) = (blocks("As a service", "sh")?, format!("holdfast status {ADMIN}"));
     says(first, &check, "Healthy").await?;
@@ -151,7 +151,7 @@ fn copy_script(machine: &Machine) -> anyhow::Result<()> {
     run(machine, &format!("cat >cluster <<'SCRIPT'\n{script}SCRIPT"))
 }
 
-/// Gives the machines the addresses of the page.
+/// Changes the machines' IP addresses to those used in docs/three-machines.md.
 fn settle_in(site: &Site) -> anyhow::Result<()> {
     site.machines().iter().try_for_each(|machine| {
         let number = machine.number();
@@ -159,7 +159,7 @@ fn settle_in(site: &Site) -> anyhow::Result<()> {
     })
 }
 
-/// Runs commands from the page. A command that would run a node in the foreground is put in the background.
+/// Runs shell commands from the docs on a machine. Commands that run a node would block, so they go in the background.
 pub(super) fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
     let leave = |line: &str| match line.starts_with("holdfast serve ")
         || line.starts_with("holdfast join ")
@@ -172,7 +172,7 @@ pub(super) fn run(machine: &Machine, commands: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the page's check says that one more node can fail.
+/// Repeats the shell command `check` until it prints "One more node can fail".
 async fn healthy(machine: &Machine, check: &str) -> anyhow::Result<()> {
     says(machine, check, "One more node can fail").await
 }

@@ -95,7 +95,7 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 let is_new = version == env!("CARGO_PKG_VERSION");
                 ensure!(is_new == (machine.number() <= number), "{machine} runs {version}");
             }
-            // Wait until `status` reports a spare voter, as the guide says. This must work whichever release leads.
+            // As the guide says, wait until `status` says that a node can fail. The leader may run either release.
             let first = site.machine(1);
             let has_spare = async || {
                 let said = first.holdfast(&["status", "--endpoints", &first.endpoint()]).ok()?;
@@ -167,7 +167,7 @@ impl Queue {
         Ok(Queue { client, held, waiters })
     }
 
-    /// Passes the lock to the first waiter. Older nodes report that grant to all waiters.
+    /// Passes the lock to the first waiter. Nodes of older releases notify all waiters of that grant, not just one.
     async fn move_up(&mut self) -> anyhow::Result<()> {
         let locks = self.client.locks();
         ensure!(self.held.is_live() && locks.release("job", self.held.grant().token).await?);
@@ -182,7 +182,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Weighted holders queue after the holder and the waiter from before the upgrade, and then share the lock.
+    /// Checks that weighted requests queue behind the pre-upgrade holder and waiter, and then share the lock.
     async fn end_with_weights(mut self) -> anyhow::Result<()> {
         let shared = lasting_lock(&self.client, "other").shared();
         wait_for("the level rises", HANG, async || shared.hold().await.ok()).await?;
@@ -197,7 +197,7 @@ impl Queue {
     }
 }
 
-/// Checks that weights are refused, whichever node is asked first and whichever leads.
+/// Checks that a partly upgraded cluster refuses weighted locks, whichever node gets the request and whichever leads.
 async fn weights_are_refused(site: &Site) -> anyhow::Result<()> {
     for number in 1..=3 {
         let lock = lasting_lock(&client_of(site, &[number]), "weighted").capacity(5).weight(2);
@@ -224,7 +224,7 @@ async fn secure(site: &Site, keys: &[String]) -> anyhow::Result<()> {
     all_there(&Client::connect_with(config, credential), keys).await
 }
 
-/// Starts three nodes in the most obvious way, which leaves the data only on the first node.
+/// Reproduces a bug of the old release: with default peer addresses, only the first of three nodes gets the writes.
 async fn false_quorum(site: &Site, old: &Path) -> anyhow::Result<Vec<String>> {
     site.machines().iter().for_each(|machine| machine.install(old));
     start(site, |_| Vec::new()).await?;
@@ -236,7 +236,7 @@ async fn false_quorum(site: &Site, old: &Path) -> anyhow::Result<Vec<String>> {
     Ok(keys)
 }
 
-/// Upgrades the nodes of a false quorum in the given order. Returns whether a node's log explains the problem.
+/// Sets up `false_quorum`, and upgrades its nodes in `order`. Returns whether a node's log explains the problem.
 async fn mend(site: &Site, old: &Path, order: &[u8]) -> anyhow::Result<bool> {
     let keys = false_quorum(site, old).await?;
     one_leader_a_term(site, async {

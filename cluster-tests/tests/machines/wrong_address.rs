@@ -1,4 +1,4 @@
-//! Nodes at the wrong address. An answer from a member's address counts only if it comes from that member.
+//! Tests in which a member's address leads to the wrong node. Only answers from the intended member may count.
 
 use anyhow::ensure;
 use holdfast_client::Client;
@@ -37,7 +37,7 @@ fn a_newcomer_that_nobody_can_dial_never_votes() -> anyhow::Result<()> {
         let own = second.peer_endpoint();
         let join = ["--join", &first.endpoint(), "--peer-addr", &own, "--advertise-peer", &nowhere];
         second.serve(&join)?;
-        // The node may exit or wait, but it must say why.
+        // The node cannot join. It may exit or keep waiting, but its log must name the unreachable address.
         wait_for("it is told why it does not belong yet", HANG, async || {
             second.said().ok()?.contains(&nowhere).then_some(())
         })

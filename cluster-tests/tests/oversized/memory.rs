@@ -23,7 +23,7 @@ impl Peak {
     }
 }
 
-/// A cgroup below the test's own, in either version of cgroups(7). Dropping it moves the limited process back.
+/// A child of the test's cgroup (v1 or v2) that limits one process. Dropping it moves that process back to the parent.
 pub(super) struct Cgroup {
     parent: PathBuf,
     dir: PathBuf,

@@ -1,5 +1,5 @@
-//! For every call, the largest malformed request is refused quickly. The node uses only a few times the request's size
-//! in memory. // G9
+//! For every gRPC method, a node quickly refuses a malformed request of the maximum size. While doing so, the node uses
+//! only a few times the request's size in memory. // G9
 //!
 //! Regression: a `Commit` with 16 MiB of empty items took 644 MiB and made the leader lose its leadership. Refusals
 //! also quoted megabytes of the request.
@@ -27,7 +27,7 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 const TIMES_MAX: usize = 6;
 /// Allowance for unrelated memory growth, such as code that runs for the first time.
 const NOISE_BYTES: usize = 16 * MIB;
-/// Maximum size of a refusal in bytes. A refusal may quote two names.
+/// Maximum size of an error response in bytes. This leaves room to quote two names from the request.
 const REFUSAL_BYTES_MAX: usize = 4096;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,7 +44,7 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
     for call in &calls {
         let wire = if call.is_peer() { &peer } else { &client };
         for flaw in &call.flaws {
-            // At small scale, only requests with lists must be large for their memory cost to show.
+            // Below full scale, use small requests. Only those with lists must be large to show their memory cost.
             let small = if matches!(flaw, Flaw::Items { .. }) { 2 * MIB } else { 32 << 10 };
             let request = call.request(flaw, scale(call.bytes_max(), small));
             let what = format!("{} with {flaw}", call.path);
@@ -71,7 +71,7 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
     cluster.finish().await
 }
 
-/// The numbers, reasons and fields match those of earlier releases.
+/// When a list is too long, the error has the same limit, reason code and fields as in earlier releases.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_list_is_refused_with_its_numbers_above_its_limit() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -176,7 +176,7 @@ async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<(
     cluster.finish().await
 }
 
-/// The highest costs of the requests so far.
+/// What the requests so far have cost the node, including the worst cases.
 #[derive(Default)]
 struct Figures {
     times: Vec<Duration>,
@@ -203,7 +203,7 @@ impl Figures {
         ensure!(peak < MEMORY_LIMIT_BYTES, "{what}: the node took {peak} bytes");
         ensure!(growth < TIMES_MAX * bytes + NOISE_BYTES, "{what}: {bytes} bytes cost {growth}");
         match answer {
-            // Reading a name that does not exist is not an error.
+            // A request with bad text may succeed: a read treats that text as a name that does not exist.
             Ok(true) => ensure!(matches!(flaw, Flaw::Text { .. }), "{what}: it was carried out"),
             Ok(false) => {}
             Err(status) => {
@@ -233,8 +233,8 @@ async fn term(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(cluster.status(cluster.leader().await?).await?.header.term)
 }
 
-/// Checks that a list of `max` items is within the limit, and that a list with one more item is not. The request may
-/// have other errors.
+/// Checks that the node refuses a list of `max + 1` items as too long, but not a list of `max` items. The shorter
+/// request may still fail for other reasons.
 async fn has_limit(
     wire: &Wire,
     call: &str,

@@ -1,4 +1,4 @@
-//! The calls of both ports, and malformed requests for them, generated from the proto definitions.
+//! Lists the gRPC methods of the client and peer ports from the proto files, and builds malformed requests for them.
 
 use std::fmt;
 
@@ -11,10 +11,9 @@ use prost_types::{DescriptorProto, FileDescriptorSet};
 
 use super::MIB;
 
-/// Space for the keys and lengths around the large part of a request, and for its small fields.
+/// Bytes reserved in a request for protobuf tags, length prefixes and small fields. The malformed part fills the rest.
 const AROUND_BYTES: usize = 64;
 
-/// One call.
 pub(super) struct Call {
     pub(super) path: String,
     is_unary: bool,
@@ -29,11 +28,11 @@ pub(super) enum Flaw {
     Truncated,
     /// Control characters in one field of text or bytes.
     Text { at: Vec<Step> },
-    /// Minimal items in one list.
+    /// One repeated field, filled with as many of the smallest possible items as fit.
     Items { at: Vec<Step>, kind: Item },
 }
 
-/// The name and number of a field on the path to a flaw.
+/// The name and number of a protobuf field. A list of steps leads through nested messages to the malformed field.
 type Step = (String, u32);
 
 #[derive(Clone, Copy)]

@@ -31,7 +31,7 @@ pub struct Raw {
     pub namespace: String,
 }
 
-/// A node's answer to a call.
+/// The result of a gRPC call: the node's response or its error status.
 pub type Answer<T> = Result<T, Status>;
 
 impl Raw {
@@ -43,7 +43,7 @@ impl Raw {
         Ok(both)
     }
 
-    /// The clients on one connection, with a new session.
+    /// Creates the gRPC clients of all services on one connection, and opens a new session.
     pub async fn on(channel: Channel) -> anyhow::Result<Raw> {
         let mut raw = Raw {
             state: StateClient::new(channel.clone()),
@@ -67,7 +67,7 @@ impl Raw {
         Ok(())
     }
 
-    /// The context for the next sequential write, which reports all earlier writes as answered.
+    /// Returns a `WriteContext` with the session's next sequence number. It marks all earlier writes as answered.
     pub fn context(&mut self) -> Option<v1::WriteContext> {
         self.seq += 1;
         let (session_id, seq) = (self.session, self.seq);
@@ -221,7 +221,7 @@ impl Raw {
         Ok(self.sources.set_group(request).await?.into_inner().changed)
     }
 
-    /// Compares and writes some variables.
+    /// Commits a transaction on variables: applies `writes` if all `comparisons` hold.
     pub async fn commit(
         &mut self,
         comparisons: Vec<v1::Comparison>,

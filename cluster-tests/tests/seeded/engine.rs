@@ -1,4 +1,4 @@
-//! Runs one container on each machine of a site. The script `enter` isolates them.
+//! A minimal container engine. It runs one container per simulated machine, isolated by the shell script `enter`.
 //!
 //! A container can write only to its volumes. It resolves names only through its /etc/hosts, so a name resolves only
 //! after [`Engine::publish`]. Containers are numbered from 0.
@@ -22,7 +22,7 @@ rm -rf $root && mkdir -p $root/usr $root/dev $root/proc $root/etc $root/image
 ln -s usr/bin usr/lib usr/lib64 $root && touch $root/image/holdfast $root/etc/hosts
 echo 'hosts: files' >$root/etc/nsswitch.conf";
 
-/// The containers that one file defines, and the user's directory, which contains `trust`.
+/// The containers of one compose file or StatefulSet, and the user's working directory, with the seed under `trust`.
 pub(super) struct Engine<'a> {
     site: &'a Site,
     pub(super) containers: Vec<Container>,
@@ -30,7 +30,7 @@ pub(super) struct Engine<'a> {
 }
 
 impl<'a> Engine<'a> {
-    /// Makes a seed and empty volumes, and starts nothing.
+    /// Creates the cluster's seed (a CA and a join secret) and empty volumes. Starts no container.
     pub(super) fn new(site: &'a Site, containers: Vec<Container>) -> anyhow::Result<Engine<'a>> {
         let engine = Engine { site, containers, dir: tempfile::tempdir()? };
         engine.on_host(&format!("'{}' trust new trust", holdfast()?.display()))?;
@@ -46,7 +46,7 @@ impl<'a> Engine<'a> {
         &self.site.machines()[node]
     }
 
-    /// Kills a container, and gives it new volumes. The container can then resolve no names.
+    /// Kills a container, and gives it empty volumes and an empty /etc/hosts, so that it cannot resolve host names.
     pub(super) fn wipe(&self, node: usize) -> anyhow::Result<()> {
         self.machine(node).kill();
         let container = &self.containers[node];
@@ -100,7 +100,7 @@ impl<'a> Engine<'a> {
         self.probe(node, &self.containers[node].readiness, 200, "").await
     }
 
-    /// Starts commands in the user's directory. The page's shell function `admin` is defined for container `node`.
+    /// Starts shell commands in the user's directory. The function `admin` from the docs acts on container `node`.
     pub(super) fn run(
         &self,
         node: usize,
@@ -120,7 +120,7 @@ impl<'a> Engine<'a> {
         })
     }
 
-    /// The output of commands that must succeed.
+    /// Runs shell commands like `run`, and returns their output. Fails if the commands fail.
     pub(super) async fn succeed(&self, node: usize, commands: &str) -> anyhow::Result<String> {
         self.run(node, commands)?.await?.ok().with_context(|| commands.to_owned())
     }

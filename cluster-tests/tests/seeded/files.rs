@@ -10,7 +10,7 @@ const PAGE: &str = include_str!("../../../docs/containers.md");
 /// The Kubernetes namespace to which the file is applied.
 const NAMESPACE: &str = "ci";
 
-/// What an engine runs for one node.
+/// The settings of one node's container, as read from the deployment files.
 #[derive(Clone, Debug)]
 pub(super) struct Container {
     /// The container's name in the engine's DNS.
@@ -21,7 +21,7 @@ pub(super) struct Container {
     /// The container's user, as `UID:GID`.
     pub(super) user: String,
     pub(super) groups: String,
-    /// The paths that the container's probes request.
+    /// The HTTP paths of the container's liveness and readiness probes.
     pub(super) liveness: String,
     pub(super) readiness: String,
     /// Shell commands that create the container's new volumes below `$root`, from the files in `trust`.
@@ -104,7 +104,7 @@ pub(super) fn block(heading: &str) -> anyhow::Result<&'static str> {
     Ok(block.split_once("```").context("no end of the block")?.0)
 }
 
-/// A container with the image's defaults, and with the arguments under `key`.
+/// Builds a container from the Dockerfile's defaults, plus the command arguments in the YAML field `container[key]`.
 fn image(container: &Value, key: &str) -> anyhow::Result<Container> {
     let instruction = |name: &str| {
         let found = DOCKERFILE.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -158,7 +158,7 @@ fn object(kind: &str) -> anyhow::Result<Value> {
     objects?.into_iter().find(|object| object["kind"] == kind).with_context(|| format!("no {kind}"))
 }
 
-/// Replaces each `$(NAME)`.
+/// Replaces each `$(NAME)` in `text` with the value of that variable, as Kubernetes does.
 fn expand(text: &str, variables: &[(String, String)]) -> String {
     let replace =
         |text: String, (name, value): &(String, String)| text.replace(&format!("$({name})"), value);

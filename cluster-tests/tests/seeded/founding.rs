@@ -1,4 +1,4 @@
-//! Tests founding with any start order, late DNS names, wiped disks, concurrent `init` runs and an unreachable node.
+//! Tests creating a cluster with any start order, late DNS, wiped disks, concurrent `init` and an unreachable node.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -66,7 +66,7 @@ fn two_inits_and_an_unreachable_node_never_make_a_second_cluster() -> anyhow::Re
                 let id = engine.one_cluster().await?;
                 ensure!(one.0 == id && other.0 == id && (one.1 || other.1), "{one:?} {other:?}");
 
-                // A majority of nodes has empty disks, and cannot reach the cluster's last node.
+                // Two of three nodes get empty disks, and cannot reach the only node that still has the data.
                 engine.machine(away).unplug()?;
                 start_empty(&engine, &[first, second]).await?;
                 inits_fail(&engine, [first, second], away).await?;
@@ -79,7 +79,7 @@ fn two_inits_and_an_unreachable_node_never_make_a_second_cluster() -> anyhow::Re
     })
 }
 
-/// Starts these nodes on new volumes, with all names published.
+/// Starts these nodes on empty volumes, with the host names of all containers resolvable.
 async fn start_empty(engine: &Engine<'_>, nodes: &[usize]) -> anyhow::Result<()> {
     nodes.iter().try_for_each(|node| engine.wipe(*node))?;
     engine.publish(engine.all())?;
@@ -122,7 +122,7 @@ async fn keep_waiting(engine: &Engine<'_>, nodes: &[usize], time: Duration) -> a
     Ok(())
 }
 
-/// The cluster's id, and whether this `init` has founded it.
+/// Parses the output of `init`. Returns the cluster's id, and whether this run of `init` created the cluster.
 fn answer(said: &Ended) -> anyhow::Result<(String, bool)> {
     ensure!(said.code == Some(0), "{said:?}");
     let json = said.json()?;

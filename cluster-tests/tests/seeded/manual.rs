@@ -1,4 +1,4 @@
-//! The steps of docs/containers.md, in containers.
+//! Runs the steps of docs/containers.md in simulated containers, to check that they work.
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::machines::{self, Site, address};
@@ -7,7 +7,7 @@ use holdfast_cluster_tests::{is_full, scale};
 use super::engine::Engine;
 use super::files::{Container, block, compose, kubernetes};
 
-/// Reads with the client credential that the page has created.
+/// Shell command that reads a value, using the client credential created by the steps in docs/containers.md.
 const GET: &str = "inside holdfast state get demo greeting --credential - <ci.credential";
 
 // A6
@@ -82,7 +82,7 @@ async fn restore(engine: &Engine<'_>) -> anyhow::Result<()> {
     engine.one_cluster().await.map(drop)
 }
 
-/// Two more nodes start with a longer list of nodes, while the others still run with the old list.
+/// Adds two nodes. Their list of nodes names all five, while the three running nodes keep their old list.
 async fn grow(engine: &mut Engine<'_>) -> anyhow::Result<()> {
     let last = engine.containers[2].clone();
     let (stem, number) = last.host_name.rsplit_once('-').context("no number")?;

@@ -1,5 +1,5 @@
-//! In each situation in the table of `docs/monitoring.md`, `status`, `/readyz`, the alerts, the log and `doctor` match
-//! the table. One cluster and one Prometheus go through all situations. // N11
+//! `docs/monitoring.md` has a table of situations. This test puts one cluster, watched by one Prometheus, into each of
+//! them, and checks that `status`, `/readyz`, the alerts, the log and `doctor` show what the table says. // N11
 
 mod narrows;
 mod table;
@@ -21,7 +21,7 @@ const LOOK_EVERY: Duration = millis(500);
 /// Words that identify a log line about a problem.
 const TROUBLES: [&str; 2] = [" lost ", " cannot reach "];
 
-/// The cluster, its observer, and the rows still to be tested.
+/// The cluster, the Prometheus that scrapes it, and the rows of the situations table that are still untested.
 struct Stage {
     cluster: Cluster,
     prometheus: Prometheus,
@@ -136,7 +136,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Waits until all outputs match a row at the same time.
+    /// Waits until `status`, `/readyz`, the alerts, the log and `doctor` all match the table row `name` at once.
     async fn expect(&mut self, name: &str, endpoints: &str) -> anyhow::Result<()> {
         let index = self.rows.iter().position(|row| row.name == name);
         let row = self.rows.remove(index.with_context(|| format!("no row {name}"))?);
@@ -162,7 +162,7 @@ impl Stage {
 
     fn check_log(&self, cell: &Cell) -> anyhow::Result<()> {
         let log = self.cluster.log(0)?.split_off(self.log_begin);
-        // In an untimed run, a starved node may be reported as lost at any time.
+        // Require a quiet log only in timed runs. In others, a CPU-starved node may be logged as lost at any time.
         let must_be_quiet = cell.texts().is_empty() && is_timed();
         ensure!(!(must_be_quiet && TROUBLES.iter().any(|word| log.contains(word))), "{log}");
         cell.check(&log)

@@ -1,4 +1,4 @@
-//! A proxy in front of a node. The proxy passes heartbeats and reports, but holds back a snapshot.
+//! A proxy that limits the bytes per connection to a node. Heartbeats and health reports pass, but a snapshot stalls.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// How many bytes a connection may send to the node while the proxy is narrow.
+/// How many bytes each connection may send to the node, until `Narrows::widen` lifts the limit.
 pub(super) const BYTES_MAX: u64 = 256 << 10;
 
 /// The proxy. Dropping it closes its connections.
@@ -45,7 +45,7 @@ impl Narrows {
     }
 }
 
-/// Relays a connection until either end closes it.
+/// Relays a connection until either end closes it. While `is_narrow` is true, at most `BYTES_MAX` reach the node.
 async fn carry(
     mut near: TcpStream,
     target: SocketAddr,

@@ -1,4 +1,4 @@
-//! The table of situations in `docs/monitoring.md`, as expectations.
+//! Parses the table of situations in `docs/monitoring.md` into the outputs that the test expects.
 //!
 //! In each cell, the texts in backquotes must appear in the output; `…` stands for any text.
 
@@ -20,7 +20,7 @@ pub(super) struct Row {
 #[derive(Debug)]
 pub(super) struct Cell(String);
 
-/// The rows, named by their bold words.
+/// Reads the rows of the table. The bold text in each row becomes its name.
 pub(super) fn rows() -> anyhow::Result<Vec<Row>> {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/monitoring.md");
     let page = std::fs::read_to_string(page)?;
@@ -38,12 +38,12 @@ pub(super) fn rows() -> anyhow::Result<Vec<Row>> {
 }
 
 impl Cell {
-    /// The texts in backquotes.
+    /// Returns the backquoted texts in this table cell, which must appear in the output.
     pub(super) fn texts(&self) -> BTreeSet<String> {
         self.0.split('`').skip(1).step_by(2).map(str::to_owned).collect()
     }
 
-    /// The number after "exit".
+    /// Returns the expected exit code: the digit after "exit " in this table cell.
     pub(super) fn exit(&self) -> Option<i32> {
         self.0.split_once("exit ")?.1.get(..1)?.parse().ok()
     }

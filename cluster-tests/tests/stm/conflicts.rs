@@ -1,5 +1,5 @@
-//! Tests which transactions conflict. Transactions on different variables never conflict, nor do readers with
-//! `Writes::Changed`. In all other cases the isolation level decides. // T1 T2 T3 T4
+//! Tests which transactions conflict. Transactions on different variables never do. With `Writes::Changed`, neither do
+//! those that only read a shared variable. In all other cases the isolation level decides. // T1 T2 T3 T4
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ const ISOLATIONS: [Isolation; 4] = [
 ];
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// These tests check rules of the client, so one node is enough unless the run is timed.
+/// Starts three nodes in a timed run, and otherwise one. One is enough, because these tests check client-side logic.
 async fn start() -> anyhow::Result<Cluster> {
     Cluster::start(timed(3, 1), Options::default()).await
 }
@@ -33,7 +33,7 @@ fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
 }
 
-/// The variable store. The default time budget applies only in a timed run, as no commit here should fail as busy.
+/// Returns the client's variable store. Untimed runs give commits a long time budget, so that none fails as busy.
 fn stm(client: &Client) -> Store {
     client.stm().with_budget(bound(millis(250)))
 }
@@ -66,7 +66,7 @@ async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
     let second = x.commit().await?;
     ensure!((x.version(), x.mod_revision()) == (2, second) && second > first, "{x:?}");
 
-    // Another client writes. The copy is now stale, and the conflict reports the current value.
+    // Another client writes the variable. Our copy `x` is now stale, so its commit conflicts and reports the new value.
     let mut theirs = other.usevar(&key("x")).await?;
     theirs.set(&"theirs")?;
     let third = other.set(&mut theirs).await?;
@@ -80,10 +80,10 @@ async fn copies_follow_and_conflicts_say_what_is_there() -> anyhow::Result<()> {
     );
     let content = found.content.as_ref().context("it carries what there is")?;
     ensure!(content.parse::<String>()? == "theirs", "{content:?}");
-    // The copy is unchanged, and stays stale.
+    // The failed commit does not refresh our copy `x`, which keeps its old version and its uncommitted value.
     ensure!(x.version() == 2 && x.get::<i64>()? == Some(3), "{x:?}");
 
-    // A variable that is deleted and recreated has the same version, but still counts as changed.
+    // A deleted and recreated variable can reach its old version again. A commit of a stale copy must still conflict.
     let mut gone = store.usevar(&key("x")).await?;
     let stale = [store.usevar(&key("x")).await?, store.usevar(&key("x")).await?];
     gone.clear();
@@ -126,7 +126,7 @@ async fn collections_are_written_whole() -> anyhow::Result<()> {
     ensure!(lost.total == 3 && lost.variables.len() == 3, "{lost:?}");
     ensure!(lost.to_string().contains("'a', 'b', 'c'"), "{lost}");
 
-    // A conflict on one member fails the whole commit.
+    // A conflict on one variable of a collection fails the commit of the whole collection.
     put(&store, "b", 2).await?;
     one.iter_mut().try_for_each(|member| member.set(&3))?;
     let lost = conflict(one.commit().await)?;
@@ -225,7 +225,7 @@ async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Commits, and retries for as long as a busy machine requires. A conflict is still an error.
+/// Commits, and retries after transient errors, such as those on a busy machine. A conflict is still an error.
 async fn certainly(value: &mut Value) -> anyhow::Result<()> {
     while let Err(error) = value.commit().await {
         ensure!(is_passing(&error), "{error}");
@@ -299,7 +299,7 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
         let in_order = [(Some(1), Some(2)), (Some(2), Some(1))].contains(&written);
         ensure!(in_order == is_compared, "{isolation:?}: write skew, {written:?}");
 
-        // Blind writes: nothing is read, and only the snapshot level compares written variables.
+        // Blind writes: both write z without reading it. Only the snapshot level checks such writes for conflicts.
         let runs = race(&clients, isolation, &[], ["z", "z"]).await?;
         ensure!(is_snapshot || runs == 2, "{isolation:?}: {runs} runs of blind writes");
         ensure!(value(&store, "z").await? == Some(1), "{isolation:?}");
@@ -319,7 +319,7 @@ async fn each_level_forbids_what_it_says() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: at the serializable levels, no run ever sees values from different revisions.
+// T4: at the serializable isolation levels, no attempt of a transaction sees values from different revisions.
 #[tokio::test(flavor = "multi_thread")]
 async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
     let cluster = start().await?;
@@ -354,7 +354,7 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
         let (runs, is_torn) = (seen.len(), is_torn.load(Ordering::Relaxed));
         let may_tear = matches!(isolation, Isolation::RepeatableReads | Isolation::ReadCommitted);
         ensure!(is_torn == may_tear, "{isolation:?}: a run saw two revisions: {is_torn}");
-        // A serializable run is abandoned when it reads y. With repeatable reads the run finishes, but is not applied.
+        // The first attempt aborts on reading y if serializable. With repeatable reads it finishes, but is not applied.
         let expected =
             if isolation == Isolation::ReadCommitted { ((0, 1), 1) } else { ((1, 1), 2) };
         ensure!((sum, runs) == expected, "{isolation:?}: {sum:?} in {runs} runs");
@@ -362,7 +362,7 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: a run's reads are from one revision, even if they do not fit into one response.
+// T4: all reads of one transaction attempt see the same revision, even if they do not fit into one response.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     const LARGE: usize = 9;
@@ -404,7 +404,7 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: transactions of one program on one variable queue locally instead of conflicting.
+// T4: when transactions of one program use the same variable, the client queues them so that they do not conflict.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let (tasks, rounds): (u64, u64) = (timed(16, 4), scale(100, timed(20, 5)));
@@ -432,8 +432,8 @@ async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let runs: u64 = futures::future::try_join_all(counting).await?.into_iter().sum();
     let transactions = tasks * rounds;
     ensure!(value(&stm(&client), "n").await? == Some(i64::try_from(transactions)?), "lost updates");
-    // A run is wasted when several tasks find the queue empty at the same time. A task also stops waiting in the queue
-    // after a second, so a slow machine wastes more runs. Only a timed run checks the bound.
+    // Transactions still conflict and rerun if several tasks find the client's queue empty at once. A task also leaves
+    // the queue after waiting a second, so a slow machine has more reruns. Only a timed run checks their number.
     if is_timed() {
         ensure!(runs <= transactions * 3 / 2, "{runs} runs of {transactions} transactions");
     }
@@ -480,7 +480,7 @@ async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
     ensure!(taken? == 7 && runs == 2, "{runs} runs");
     ensure!(value(&store, "box").await?.is_none(), "it was taken");
 
-    // The timeout must be long enough for the read.
+    // This transaction is meant to time out while it waits for a change, so the timeout must outlast its read.
     let timeout = Some(lasting(millis(200)));
     let options = TransactOptions { timeout, ..TransactOptions::default() };
     let in_vain = store.transact_with(options, |transaction| async move {
