@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::{Cluster, HANG, scale, wait_for};
 
-/// One kill of a leader.
+/// The record of one SIGKILL sent to the leader, and of the cluster's recovery.
 #[derive(Debug, Clone, Copy)]
 pub struct Kill {
     /// The killed node.
@@ -22,7 +22,7 @@ pub struct Kill {
 }
 
 impl Kill {
-    /// How long no write was possible.
+    /// Returns the time from the kill until the cluster acknowledged a new write.
     #[must_use]
     pub fn outage(&self) -> Duration {
         self.recovered - self.at
@@ -112,7 +112,7 @@ async fn run(
         restarted?;
         let kill = Kill { node, at, recovered: recovered? };
         noted.send_modify(|kills| kills.push(kill));
-        // After a slow recovery the clients still get time to make progress.
+        // If recovery was slow, postpone the next kill, so that the clients have time to make progress.
         next = (next + every).max(Instant::now() + every / 4);
     }
     Ok(())

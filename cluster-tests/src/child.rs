@@ -37,7 +37,7 @@ impl Child {
     }
 
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        // The pid cannot be reused before this process has waited for its child.
+        // The signal cannot hit an unrelated process as long as the child is not reaped, as its pid stays reserved.
         kill_process(Pid::from_child(&self.process), signal).context("signal a child")
     }
 
@@ -61,7 +61,7 @@ impl Drop for Child {
     }
 }
 
-/// Called in a child program: exits when standard input is closed, which happens when the test has ended.
+/// Makes the calling helper program exit when its standard input closes, which happens when the parent test ends.
 pub fn end_with_parent() {
     std::thread::spawn(|| {
         let _closed = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
@@ -69,7 +69,7 @@ pub fn end_with_parent() {
     });
 }
 
-/// Called in a child program: prints a line, and exits if the test has stopped reading.
+/// Prints a line from a helper program to its parent test. Exits the helper if the test has stopped reading.
 pub fn report_to_parent(line: &str) {
     if writeln!(std::io::stdout(), "{line}").is_err() {
         std::process::exit(0);

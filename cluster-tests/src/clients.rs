@@ -12,12 +12,12 @@ use crate::HANG;
 /// A ttl that outlasts every test.
 pub const LONG_TTL: Duration = Duration::from_secs(3600);
 
-/// A plain connection to `host:port`, for the generated clients.
+/// Opens a gRPC channel without TLS to `host:port`, for tests that call the generated gRPC stubs directly.
 pub async fn connect(endpoint: &str) -> anyhow::Result<Channel> {
     Ok(Channel::from_shared(format!("http://{endpoint}"))?.connect().await?)
 }
 
-/// The default settings for these endpoints, with a call timeout of [`HANG`].
+/// Returns the default client configuration for these endpoints, but with the long call timeout [`HANG`].
 pub fn patient(endpoints: Vec<String>) -> ClientConfig {
     ClientConfig { call_timeout: HANG, ..ClientConfig::new(endpoints) }
 }
@@ -27,7 +27,7 @@ pub fn store_at(endpoints: Vec<String>) -> ClusterStore {
     ClusterStore::new(patient(endpoints))
 }
 
-/// Opens a lease for a master that has none. Nothing renews the lease.
+/// Opens a lease for the master `name`, and fails if that master already has a lease. The lease is not renewed.
 pub async fn lease(client: &Client, name: &str, ttl: Duration) -> anyhow::Result<Lease> {
     match client.masters().open_lease(name, &Instance::random(), ttl).await? {
         OpenedLease::Granted(lease) => Ok(lease),
@@ -43,7 +43,7 @@ pub async fn holder(client: &Client, name: &str, ttl: Duration) -> anyhow::Resul
     }
 }
 
-/// Bytes that depend only on the seed, do not compress, and have no two equal chunks.
+/// Generates pseudo-random bytes from `seed`. Neither compression nor deduplication of chunks can shrink them.
 pub fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     let mut noise = vec![0; bytes];
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut noise);

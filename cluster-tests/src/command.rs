@@ -71,7 +71,7 @@ impl Ended {
     }
 }
 
-/// Runs `holdfast` with these arguments and variables, as [`Ended::of`] does.
+/// Runs `holdfast` with these arguments and environment variables. Kills it after `within`, as [`Ended::of`] does.
 pub fn run_holdfast(
     args: &[impl AsRef<OsStr>],
     env: &[(&str, &str)],

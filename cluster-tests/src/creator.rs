@@ -16,7 +16,7 @@ pub struct CreatorProcess {
 }
 
 impl CreatorProcess {
-    /// Starts a creator. A stubborn creator continues after it has lost the right to create.
+    /// Starts the helper process. In stubborn mode, it continues even after losing its exclusive right to create.
     ///
     /// # Errors
     /// If the program has not been built.
@@ -48,7 +48,7 @@ impl CreatorProcess {
         }
     }
 
-    /// Lets the creator's callback continue.
+    /// Tells the process, which waits inside its create callback, to go on and produce the value.
     ///
     /// # Errors
     /// If the process has exited.

@@ -27,7 +27,7 @@ pub fn bytes_below(dir: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Copies a directory as an operator would. The directory `to` may already exist.
+/// Copies a directory with `cp -a`, as an operator would. The directory `to` may already exist.
 pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     let copied = Command::new("cp").args(["-aT", "--sparse=always"]).args([from, to]).output()?;
     ensure!(copied.status.success(), "cp: {}", String::from_utf8_lossy(&copied.stderr));

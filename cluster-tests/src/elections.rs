@@ -2,20 +2,20 @@
 
 use crate::scale::is_timed;
 
-/// The environment for nodes that never start an election by themselves, however loaded the machine is.
+/// Returns environment variables with election timeouts so long that even a loaded machine triggers no election.
 ///
-/// Leadership still moves when a test transfers it or stops the leader with SIGTERM. A timed run has a machine to
-/// itself and keeps the production timeouts, to show that they cause no unwanted election.
+/// Leadership still moves when a test transfers it or stops the leader with SIGTERM. Test runs that check timing have a
+/// dedicated machine. They keep the production timeouts, to show that these cause no unwanted election.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
     timers("20000", "21000")
 }
 
-/// The environment for nodes that notice a failed leader within seconds, but do not treat a CPU-starved leader as
-/// failed.
+/// Returns environment variables with election timeouts that detect a failed leader within seconds, but tolerate a
+/// CPU-starved leader.
 ///
-/// With the production timeouts, CPU-starved debug builds can replace their leader faster than they commit a write. A
-/// timed run keeps the production timeouts.
+/// With the production timeouts, CPU-starved debug builds can replace their leader faster than they commit a write.
+/// Test runs that check timing keep the production timeouts.
 #[must_use]
 pub fn slow_elections() -> Vec<(String, String)> {
     timers("1500", "2000")
@@ -31,7 +31,7 @@ fn timers(election_min_ms: &str, election_max_ms: &str) -> Vec<(String, String)>
     timers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// Converts timer variables into flags of `holdfast serve`. Flags override variables.
+/// Converts environment variables for timers into `holdfast serve` flags, which override the node's environment.
 #[must_use]
 pub fn as_flags(timers: Vec<(String, String)>) -> Vec<String> {
     let flag = |name: &str| name.trim_start_matches("HOLDFAST_").to_lowercase().replace('_', "-");

@@ -17,9 +17,9 @@ use crate::proxy::{Flow, Proxy};
 const LASTS_MS: std::ops::Range<u64> = 200..4000;
 /// The pause between two faults, which is sometimes too short for an election.
 const PAUSE_MS: std::ops::Range<u64> = 100..1500;
-/// One fault in this many overlaps with a second fault.
+/// With a probability of 1 in `SECOND_IN`, a second fault is injected while the first is still active.
 const SECOND_IN: u32 = 3;
-/// One fault in this many targets the leader. The other faults target any node.
+/// A fault targets the leader with a probability of 1 in `LEADER_IN`, and otherwise a random node.
 const LEADER_IN: u32 = 2;
 
 /// The kinds of fault.
@@ -137,7 +137,7 @@ impl Faults {
         match kind {
             Kind::Kill => self.cluster.start_node(node),
             Kind::Pause => self.cluster.resume(node),
-            // Healing one cut also heals any other cut that is active at the same time.
+            // `heal` restores the whole network, so it also ends any other network fault that is still active.
             Kind::CutOff | Kind::Mute | Kind::Deaf => {
                 self.cluster.heal();
                 Ok(())

@@ -40,7 +40,7 @@ impl Relative<'_> {
 }
 
 impl<'a> Family<'a> {
-    /// Walks and encodes the objects. Blocks while the objects are being encoded.
+    /// Finds and encodes all objects reachable from `root`. Blocks the thread while encoding.
     pub(super) fn of(root: &'a dyn Persistable) -> Result<Family<'a>, Error> {
         let mut objects = vec![Relative::Root(root)];
         // This map is used only for lookups, so its iteration order does not matter.
@@ -67,7 +67,7 @@ impl<'a> Family<'a> {
         Ok(Family { members: members.collect() })
     }
 
-    /// Clears the ids that belong to another cluster.
+    /// Clears each object's id if another cluster issued it, so that the save assigns a new id.
     pub(super) fn give_up_ids(&self, is_foreign: impl Fn(Id) -> bool) {
         for identity in self.members.iter().map(|member| member.object.get().identity()) {
             if let Some(id) = identity.get().filter(|id| is_foreign(*id)) {
@@ -76,7 +76,7 @@ impl<'a> Family<'a> {
         }
     }
 
-    /// Number of objects that need an id. The root object needs no id if `root` is given.
+    /// Counts the objects that have no id yet. Skips the root object if the argument `root` supplies its id.
     pub(super) fn unnamed(&self, root: Option<Id>) -> usize {
         let is_unnamed = |member: &&Member<'_>| member.object.get().identity().get().is_none();
         let without_root = self.members.iter().skip(usize::from(root.is_some()));
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(classes, ["shared", "right", "left", "root"]);
         let (children, _) = records[1].1.clone().split().unwrap();
         assert_eq!(children, [shared.id().unwrap(); 2]);
-        // All objects have ids now, and keep them.
+        // The first call to `name` gave every object an id. A second call reuses those ids.
         let family = Family::of(&*root).unwrap();
         assert_eq!(family.unnamed(None), 0);
         assert_eq!(family.name(None, Vec::new()).unwrap(), records);

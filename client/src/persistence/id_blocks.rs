@@ -5,10 +5,10 @@ use std::ops::Range;
 use super::id::Id;
 use crate::engine::ClusterId;
 
-/// Maximum number of blocks to keep; the rest are discarded. Reached only when many callers need new ids at once.
+/// Maximum number of cached id ranges; further ranges are discarded. Only many concurrent reservations fill the cache.
 const BLOCKS_MAX: usize = 64;
 
-/// The unused parts of id blocks.
+/// Ranges (blocks) of ids that this process has reserved but not yet assigned to objects.
 #[derive(Debug, Default)]
 pub(super) struct IdBlocks {
     cluster: Option<ClusterId>,
@@ -23,7 +23,7 @@ impl IdBlocks {
         }
     }
 
-    /// Takes `count` ids, if one block has enough.
+    /// Takes `count` ids from the cache. Returns `None` if no single cached range has that many.
     pub(super) fn take(&mut self, count: usize) -> Option<Vec<Id>> {
         if count == 0 {
             return Some(Vec::new());
@@ -39,7 +39,7 @@ impl IdBlocks {
         Some(ids(taken))
     }
 
-    /// Takes `count` ids from a new block, and keeps the rest.
+    /// Returns the first `count` ids of a newly reserved range, and caches the rest if there is space.
     pub(super) fn take_of(&mut self, block: Range<u64>, count: usize) -> Vec<Id> {
         let taken = block.start..block.end.min(block.start + wide(count));
         if taken.end < block.end && self.blocks.len() < BLOCKS_MAX {

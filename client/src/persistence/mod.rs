@@ -20,14 +20,14 @@
 //! - A save of any size is atomic: no reader sees a partial save. Everything is encoded and checked before anything is
 //!   sent or written.
 //! - An id is assigned only once, even after a remove, a restart, a fork or a restore from a copy.
-//! - An unreachable store never reports that an object does not exist ([`Error::is_load_error`]).
+//! - Failure to reach the store is never reported as a missing object ([`Error::is_load_error`]).
 //!
 //! # Where things are
 //! - `store`: the API.
 //! - `persistable`: the trait for storable objects.
 //! - `family`, `tree`: an object and its children, during a save and during a load.
-//! - `record`: the stored form.
-//! - `id`, `id_blocks`, `per_process`: ids, which two processes never share.
+//! - `record`: how an object is represented in a store.
+//! - `id`, `id_blocks`, `per_process`: object ids, and caches of reserved ids that are private to each process.
 //! - `uri`, `registry`: finding the store for a URI.
 //! - `cluster`, `file`: the two kinds of store.
 //!

@@ -5,8 +5,8 @@ use std::sync::OnceLock;
 
 /// A value for each process. A forked child gets its own value on first use.
 ///
-/// A fork copies only one thread, so a lock held by another thread would stay locked forever in the child. This type
-/// therefore uses no lock. The values of ancestor processes are left in place, and the child's value is appended.
+/// This type uses no lock: a fork copies only one thread, so a lock held by another thread would never be released in
+/// the child. The values form a linked list, and a child appends its value after those inherited from its ancestors.
 #[derive(Debug)]
 pub(super) struct PerProcess<T> {
     first: OnceLock<Box<Link<T>>>,
@@ -49,7 +49,7 @@ mod tests {
 
     use super::*;
 
-    // P4 P1: a child never uses its parent's value.
+    // P4 P1: a forked child process creates a new value instead of using the one inherited from its parent.
     #[test]
     fn each_process_has_its_own() {
         let per_process = PerProcess::new();
@@ -57,7 +57,7 @@ mod tests {
         let make = || made.fetch_add(1, Ordering::Relaxed);
         assert_eq!((*per_process.of(10, make), *per_process.of(10, make)), (0, 0));
         assert_eq!((*per_process.of(11, make), *per_process.of(11, make)), (1, 1));
-        // A grandchild may reuse the pid of a process that has exited.
+        // A grandchild may get the pid of an ancestor that has exited. It must still get a new value.
         assert_eq!((*per_process.of(10, make), *per_process.of(10, make)), (2, 2));
     }
 }

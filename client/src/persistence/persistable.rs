@@ -16,10 +16,10 @@ pub type EncodeError = Box<dyn std::error::Error + Send + Sync>;
 /// refer back to their parents. A body contains no ids. Instead, a body can refer to a child by the child's index,
 /// because the order of the children is preserved.
 ///
-/// A store reads an object only during a save: first its children, then its body, each once. The object must not change
-/// in between.
+/// A store reads an object only during a save: it calls `children` once, then `encode` once. The object must not change
+/// between these two calls.
 pub trait Persistable: Send + Sync {
-    /// The class of the object: 1 to 1,024 bytes.
+    /// Returns the name of the object's class, which must be 1 to 1,024 bytes long.
     fn class_name(&self) -> &str;
 
     /// Searchable metadata, at most 8 KiB in total. Up to 64 entries are allowed, or 63 if the object has children.
@@ -33,7 +33,7 @@ pub trait Persistable: Send + Sync {
         Vec::new()
     }
 
-    /// Encodes the body: up to 64 MiB, including 8 bytes for each child.
+    /// Encodes the object's body. The body plus 8 bytes per child reference must not exceed 64 MiB.
     ///
     /// # Errors
     /// If the object cannot be encoded. The save then fails with this error, and nothing is stored.
@@ -45,8 +45,8 @@ pub trait Persistable: Send + Sync {
 
 /// Holds the id of an object. The object's first save assigns the id.
 ///
-/// The object keeps its id even if the save fails or has an unknown outcome. A repeated save thus writes to the same
-/// place. The next save assigns a new id only if the cluster that issued the old id has been replaced.
+/// The object keeps its id even if the save fails or has an unknown outcome, so a retry creates no duplicate. A later
+/// save assigns a new id only if another cluster has replaced the one that issued the old id.
 #[derive(Debug, Default)]
 pub struct Identity(
     // The mutex is held only to read or replace the id.
@@ -72,7 +72,7 @@ impl Identity {
         *self.lock()
     }
 
-    /// Sets the id unless one is already set, and returns the id in effect.
+    /// Assigns `id` and returns it. If the object already has an id, keeps and returns that id instead.
     pub(crate) fn settle(&self, id: Id) -> Id {
         *self.lock().get_or_insert(id)
     }
@@ -87,7 +87,7 @@ impl Identity {
     }
 }
 
-/// A plain object: any bytes, with children of the same type.
+/// A ready-made storable object. Its body is arbitrary bytes, and its children are other `Object`s.
 #[derive(Debug)]
 pub struct Object {
     /// The object's class.
@@ -114,7 +114,7 @@ impl Object {
         }
     }
 
-    /// Returns the same object with this id.
+    /// Sets the object's id, so that a save stores the object under `id`.
     #[must_use]
     pub fn with_id(mut self, id: Id) -> Object {
         self.identity = Identity::of(id);
@@ -129,7 +129,7 @@ impl Object {
 }
 
 impl Drop for Object {
-    /// Avoids recursion, because a long chain of children could overflow the stack.
+    /// Drops the descendants in a loop, because recursion over a long chain of children could overflow the stack.
     fn drop(&mut self) {
         let mut doomed = std::mem::take(&mut self.children);
         while let Some(child) = doomed.pop() {

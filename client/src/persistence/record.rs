@@ -31,7 +31,7 @@ pub(crate) struct Record {
     pub(crate) body: Vec<u8>,
 }
 
-/// An encoded object that only lacks the ids of its children.
+/// An encoded object that becomes a complete record once the ids of its children are added.
 pub(super) struct Encoded {
     record: Record,
     children: usize,
@@ -102,7 +102,7 @@ impl Encoded {
 }
 
 impl Record {
-    /// Splits off the references. Returns the children's ids, and the object's record without the references.
+    /// Removes the children's ids from the front of the body. Returns those ids and the remaining record.
     pub(super) fn split(self) -> Result<(Vec<Id>, Record), String> {
         let Record { class_name, mut metadata, mut body } = self;
         let Some(count) = metadata.remove(CHILDREN) else {
@@ -134,7 +134,7 @@ fn wide(size: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of round trips and limits.
+    //! Tests that records survive encoding and decoding, and that size limits are enforced.
 
     use super::super::persistable::Object;
     use super::*;

@@ -12,7 +12,7 @@ use super::uri::{self, Uri};
 /// Creates a store from its URI.
 pub type Constructor = dyn Fn(&Uri) -> Result<Arc<dyn Store>, Error> + Send + Sync;
 
-// A std lock: held to look up or replace a pointer.
+// This blocking lock is held only briefly, to look up or replace a constructor.
 static CONSTRUCTORS: LazyLock<RwLock<BTreeMap<String, Arc<Constructor>>>> = LazyLock::new(|| {
     let file: Arc<Constructor> = Arc::new(|uri| Ok(Arc::new(FilesystemStore::from_uri(uri)?)));
     let cluster: Arc<Constructor> = Arc::new(|uri| Ok(Arc::new(ClusterStore::from_uri(uri)?)));
@@ -27,10 +27,10 @@ static CONSTRUCTORS: LazyLock<RwLock<BTreeMap<String, Arc<Constructor>>>> = Lazy
 /// - `file:///PATH`, or a plain path: a directory; see [`FilesystemStore`]
 /// - any scheme registered with [`register`]
 ///
-/// Connects to nothing: an unreachable store is reported by the first call.
+/// This function opens no connection. If the store is unreachable, the first operation on it fails.
 ///
 /// # Errors
-/// [`Error::UnknownScheme`], which lists the known schemes; [`Error::BadUri`].
+/// [`Error::UnknownScheme`], listing the known schemes, for an unregistered one; [`Error::BadUri`] for an invalid URI.
 pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
     let uri = Uri::parse(uri)?;
     let constructors = CONSTRUCTORS.read().unwrap_or_else(PoisonError::into_inner);
@@ -111,7 +111,7 @@ mod tests {
         };
         register("Test+own", made("first")).unwrap();
         assert_eq!(make_store("test+own://x").unwrap().name(), "file://first");
-        // Replaces the constructor silently, as upstream does.
+        // Registering a scheme again replaces its constructor without an error, as in GC3Pie.
         register("test+own", made("second")).unwrap();
         assert_eq!(make_store("TEST+OWN://x").unwrap().name(), "file://second");
         assert!(matches!(register("a b", made("third")), Err(Error::BadUri { .. })));

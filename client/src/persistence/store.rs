@@ -12,10 +12,10 @@ use super::id::Id;
 use super::persistable::Persistable;
 use super::tree::Tree;
 
-/// Selects objects. [`Filter::default`] selects all of them.
+/// Conditions that an object must meet to appear in a listing. [`Filter::default`] matches every object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Objects of this class; `None` for any class.
+    /// Selects only objects of this class; `None` matches any class.
     pub class_name: Option<String>,
     /// Selects objects whose metadata contains all of these entries. At most 64 entries are allowed.
     pub metadata: BTreeMap<String, String>,
@@ -54,11 +54,11 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// version.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] and [`Error::Unstorable`], before anything is sent or written; [`Error::UnissuedId`] for an
-    /// id of another store; [`Error::Unavailable`].
+    /// [`Error::TooLarge`] or [`Error::Unstorable`] if an object is rejected; nothing is then sent or written.
+    /// [`Error::UnissuedId`] if an object's id comes from another store. [`Error::Unavailable`].
     fn save<'a>(&'a self, object: &'a dyn Persistable) -> BoxFuture<'a, Result<Id, Error>>;
 
-    /// Like [`Store::save`], but stores the top-level object under the given id. The object's own id does not change.
+    /// Like [`Store::save`], but stores `object` under `id`. Does not change the id held in `object.identity()`.
     ///
     /// # Errors
     /// The same errors as [`Store::save`].
@@ -68,7 +68,7 @@ pub trait Store: fmt::Debug + Send + Sync {
         object: &'a dyn Persistable,
     ) -> BoxFuture<'a, Result<(), Error>>;
 
-    /// Loads an object and all objects that it refers to, as they were at one moment.
+    /// Loads an object and all objects that it refers to, from one consistent snapshot of the store.
     ///
     /// # Errors
     /// [`Error::Load`] if one of the objects does not exist; [`Error::Damaged`]; [`Error::Unavailable`].
@@ -81,7 +81,7 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// [`Error::Unavailable`].
     fn remove(&self, id: Id) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Returns the ids of all objects that match a filter, in order. The list shows the store at one moment.
+    /// Returns the ids of all objects that match a filter, in ascending order, from one snapshot of the store.
     ///
     /// # Errors
     /// [`Error::NotImplemented`] if this kind of store does not support listing; [`Error::Unavailable`].
@@ -92,8 +92,8 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// Like [`Store::list`], but returns a stream, for stores with more objects than fit in memory.
     ///
     /// # Errors
-    /// An error is the last item of the stream. The stream can fail with any error of [`Store::list`]. The stream fails
-    /// with [`Error::BrokenOff`] if it was interrupted and the store has changed since the listing began.
+    /// The stream ends after its first error, which can be any error of [`Store::list`]. The stream fails with
+    /// [`Error::BrokenOff`] if it was interrupted and the store has changed since the listing began.
     fn ids(&self, filter: Filter) -> BoxStream<'_, Result<Id, Error>> {
         let _unused = filter;
         cannot(self.name(), "list")

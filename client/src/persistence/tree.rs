@@ -31,8 +31,8 @@ impl Stored {
     }
 }
 
-/// An object and all objects that it refers to, directly or indirectly. Each object appears once, and all are from the
-/// same moment.
+/// An object and all objects that it refers to, directly or indirectly. Each object appears once, and all were read
+/// from the same snapshot of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree {
     root: Id,
@@ -43,7 +43,7 @@ impl Tree {
     /// The root: the object whose id was passed to the load.
     ///
     /// # Panics
-    /// Never: a tree always has its root.
+    /// Does not panic in practice, because every tree contains its root object.
     #[must_use]
     pub fn root(&self) -> &Stored {
         self.get(self.root).expect("a tree has its root")
@@ -70,21 +70,20 @@ impl Tree {
     /// Returns the root object, and discards the rest of the tree.
     ///
     /// # Panics
-    /// Never: a tree always has its root.
+    /// Does not panic in practice, because every tree contains its root object.
     #[must_use]
     pub fn into_root(mut self) -> Stored {
         self.objects.remove(&self.root).expect("a tree has its root")
     }
 
-    /// Converts the tree to the caller's own objects. Builds each object once, children before their parents, without
-    /// recursion.
+    /// Converts the tree to values of type `T`. Calls `make` once per object, children first, without recursion.
     ///
     /// # Errors
-    /// The error of `make`; [`Error::Cycle`] if objects refer to each other in a cycle. Build such a tree from
-    /// [`Tree::objects`] instead.
+    /// Any error that `make` returns. [`Error::Cycle`] if objects refer to each other in a cycle; to convert such a
+    /// tree, iterate over [`Tree::objects`] instead.
     ///
     /// # Panics
-    /// Never: a tree contains every object that is referenced in it.
+    /// Does not panic in practice, because a tree contains the children of all its objects.
     pub fn build<T, E: From<Error>>(
         &self,
         mut make: impl FnMut(&Stored, Vec<Arc<T>>) -> Result<T, E>,
@@ -116,11 +115,11 @@ impl Tree {
     }
 }
 
-/// A tree that is being loaded level by level.
+/// A partly loaded tree. It is loaded one level at a time: the root, then the root's children, and so on.
 pub(super) struct Growing {
     root: Id,
     objects: BTreeMap<Id, Stored>,
-    /// The ids to fetch next, each with an object that refers to it.
+    /// Maps each id to fetch next to the id of a parent object (`None` for the root).
     level: BTreeMap<Id, Option<Id>>,
 }
 
@@ -129,17 +128,17 @@ impl Growing {
         Growing { root, objects: BTreeMap::new(), level: BTreeMap::from([(root, None)]) }
     }
 
-    /// The ids of the level to be fetched; empty once the tree is complete.
+    /// Returns the ids of the objects to fetch next. The list is empty once the tree is complete.
     pub(super) fn wanted(&self) -> Vec<Id> {
         self.level.keys().copied().collect()
     }
 
-    /// Returns an object that refers to `id`, which is in the current level.
+    /// Returns the id of an object that refers to `id`. `id` must be among the objects to fetch next.
     pub(super) fn parent(&self, id: Id) -> Option<Id> {
         self.level.get(&id).copied().flatten()
     }
 
-    /// Adds a fetched level, which must contain all wanted objects.
+    /// Adds the next level of objects to the tree. `fetched` must contain every object that `wanted` listed.
     pub(super) fn grow(&mut self, fetched: Vec<Stored>) {
         self.level.clear();
         let mut referred = Vec::new();

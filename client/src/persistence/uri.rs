@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::error::Error;
 
-/// A parsed URI: `scheme://authority/path?name=value&…`, or a plain path, which means a file.
+/// A parsed URI: `scheme://authority/path?name=value&…`. A plain path is treated as a `file` URI.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Uri {
     /// The scheme, in lower case; `file` for a plain path.

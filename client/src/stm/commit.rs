@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - A commit is fully assembled and checked before anything is sent.
-//! - A commit keeps its seq as long as it may be applied, so resending never applies it twice. A commit gets a new seq
-//!   only if it was definitely not applied.
+//! - A commit keeps its session sequence number while it might still be applied, so the cluster recognizes a resend as
+//!   a duplicate. A commit gets a new sequence number only if it was definitely not applied.
 //! - [`CommitError::BusyRetry`] is never returned for a commit that was applied.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +21,11 @@ use crate::ground::{Deadline, Error, grouped};
 
 /// Maximum number of variables that one commit compares and writes.
 pub(super) const TRANSACTION_KEYS_MAX: usize = 4096;
-/// Maximum size of a commit (8 MiB). The size includes all values and every occurrence of a key.
+/// Maximum total size of a commit's keys and values (8 MiB). A key that is both compared and written counts twice.
 pub(super) const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 /// Longest value, in bytes (1 MiB).
 pub(super) const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of keys listed in an error message. The rest are only counted.
+/// Maximum number of keys listed in an error message. The message then says how many more there are.
 const NAMED_MAX: usize = 4;
 
 /// The comparisons and writes of a commit. Each key is compared at most once and written at most once.
@@ -35,17 +35,17 @@ pub struct Plan {
     writes: BTreeMap<Key, Option<Content>>,
 }
 
-/// Which copies a commit writes. A commit always compares all copies.
+/// Selects which local copies of variables a commit writes back. All copies are checked for conflicts either way.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Writes {
-    /// Writes all copies, so that every version increases. Axon's store behaves this way.
+    /// Writes every copy, changed or not, so every variable's version increases. The STM of Python's Axon does this.
     #[default]
     All,
     /// Writes only changed copies. Two callers never conflict over a variable that both only read.
     Changed,
 }
 
-/// The expected state of a variable.
+/// The state that a variable must be in for the commit to succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Expected {
     version: u64,
@@ -90,7 +90,7 @@ impl Plan {
         self
     }
 
-    /// The writes. `None` means a deletion.
+    /// Returns the new content of each key that the plan writes. `None` means that the variable is deleted.
     pub(super) fn writes(&self) -> &BTreeMap<Key, Option<Content>> {
         &self.writes
     }
@@ -132,8 +132,8 @@ impl Plan {
         }
     }
 
-    /// Returns the existing variables that the plan both read and writes, each with the modification revision that was
-    /// read. Applying the plan changes all these revisions.
+    /// Returns each variable that existed when read and that the plan writes, with its modification revision at the
+    /// read. If one of these revisions is still current later, the plan has not been applied.
     fn telling(&self) -> Vec<(Key, u64)> {
         let seen = |key: &Key| self.comparisons.get(key)?.mod_revision.filter(|seen| *seen > 0);
         self.writes.keys().filter_map(|key| Some((key.clone(), seen(key)?))).collect()
@@ -158,7 +158,7 @@ pub struct Commit {
     budget: Duration,
     plan: Plan,
     fence: Option<LockFence>,
-    /// The pending write. Set as long as the commit may still be applied.
+    /// The commit's request, kept for resending as long as the cluster might still apply it.
     pending: Option<Pending<proto::CommitRequest>>,
     /// The revision of the commit, once the commit has been applied.
     applied: Option<u64>,
@@ -178,8 +178,8 @@ pub enum CommitError {
     #[error("{0}")]
     ConcurrentUpdate(Conflict),
     /// The commit may have been applied, or may still be applied. While the session lasts
-    /// ([`ClientConfig::session_idle`](crate::ClientConfig)), committing again resolves the outcome and applies the
-    /// commit at most once. Once the session has ended, read the variables again.
+    /// ([`ClientConfig::session_idle`](crate::ClientConfig)), committing again reveals the outcome and applies the
+    /// commit at most once. Once the session has ended, read the variables again to learn their state.
     #[error("the outcome of the commit is unknown; {}: {cause}", advice(.cause))]
     CommitUncertain {
         /// The error of the last attempt.
@@ -190,7 +190,7 @@ pub enum CommitError {
     Refused(Error),
 }
 
-/// What a program can do about an unknown outcome.
+/// Returns the part of the error message that tells the user how to handle a commit with an unknown outcome.
 fn advice(cause: &Error) -> &'static str {
     if cause.tells_of_lost_session() {
         "its session is gone, so read the variables again"
@@ -199,7 +199,7 @@ fn advice(cause: &Error) -> &'static str {
     }
 }
 
-/// The comparisons that failed.
+/// Describes the variables that made a commit fail because they were not in the expected state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
     /// The current state of the conflicting variables. Holds up to 256 variables and up to 1 MiB of values; further
@@ -207,7 +207,7 @@ pub struct Conflict {
     pub variables: Vec<Variable>,
     /// The total number of failed comparisons.
     pub total: u32,
-    /// The revision at which the variables were read, or a later revision.
+    /// The cluster revision at which `variables` was read, or a later revision.
     pub revision: u64,
 }
 
@@ -267,7 +267,7 @@ impl Commit {
         };
         let result = match pending.send_within(budget, deadline).await {
             Sent::Open(cause) => return Err(CommitError::CommitUncertain { cause }),
-            // After a switch of cluster, reading the variables cannot reveal the outcome of this commit.
+            // If another cluster has replaced the commit's cluster, its variables cannot reveal the outcome.
             Sent::Forgotten(cause)
                 if !pending.is_cluster_replaced() && self.is_unapplied(deadline).await =>
             {
@@ -282,8 +282,8 @@ impl Commit {
         result
     }
 
-    /// Whether the current variables prove that the commit was not applied. The result is valid only once the commit
-    /// can no longer be applied.
+    /// Rereads the variables, and returns true if their revisions prove that the commit was not applied. Call this only
+    /// when no attempt still in flight can be applied, or the answer could become wrong.
     async fn is_unapplied(&self, deadline: Deadline) -> bool {
         let telling = self.plan.telling();
         let keys: Vec<Key> = telling.iter().map(|(key, _)| key.clone()).collect();
@@ -292,13 +292,13 @@ impl Commit {
             Ok((_, variables)) => {
                 variables.iter().zip(&telling).any(|(now, (_, seen))| now.mod_revision == *seen)
             }
-            // The outcome stays unknown.
+            // The read failed, so the outcome of the commit stays unknown.
             Err(_) => false,
         }
     }
 }
 
-/// The error of a commit that was definitely not applied.
+/// Converts a client error to a `CommitError`, for a commit that was definitely not applied.
 fn not_applied(error: Error) -> CommitError {
     match error {
         Error::Refused { .. } => CommitError::Refused(error),
@@ -343,7 +343,7 @@ pub(super) async fn read_within(
     get(client, deadline, keys, false, false).await
 }
 
-/// Like [`read`], but linearizable and without values.
+/// Like [`read`], but always linearizable. Fetches only versions and revisions, not the variables' values.
 pub(super) async fn read_versions(
     client: &Client,
     keys: &[Key],

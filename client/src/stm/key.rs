@@ -6,9 +6,9 @@
 //! code point, byte strings by byte, and tuples by element. A prefix sorts before the longer values that start with it.
 //! docs/formats.md specifies the bytes, and `proto/vectors/stm_keys.json` has test vectors for every language.
 //!
-//! Each part is a tag followed by its content. Strings, byte strings and tuples end with a zero byte. Inside a string
-//! or byte string, a zero byte is escaped by a following 0xff. No tag is 0xff or zero, so a terminator sorts before any
-//! continuation.
+//! Each value is encoded as a type tag byte followed by its content. Strings, byte strings and tuples end with a zero
+//! byte. Inside a string or byte string, a zero byte is escaped by a following 0xff. No tag is 0xff or zero, so a value
+//! sorts before any longer value that starts with it.
 //!
 //! The cluster orders keys as bytes and never decodes them.
 
@@ -35,8 +35,8 @@ const END: u8 = 0x00;
 /// The escape byte, which follows every zero byte that is not a terminator.
 const ESCAPE: u8 = 0xff;
 
-/// The value of a key. Different values can be the same key: a bool equals the int 0 or 1, and a float
-/// without a fraction equals an int.
+/// A decoded key, or an element of a tuple key. Different `Part`s can encode to the same key: a bool equals the int 0
+/// or 1, and a float without a fraction equals an int.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Part {
     /// Python's `None`.
@@ -47,7 +47,7 @@ pub enum Part {
     Int(BigInt),
     /// Any float except NaN.
     Float(f64),
-    /// A text.
+    /// A Python `str`.
     Str(Text),
     /// A byte string.
     Bytes(Vec<u8>),
@@ -61,7 +61,7 @@ pub struct Key {
     pub(super) bytes: Arc<[u8]>,
 }
 
-/// A prefix of encoded keys.
+/// A byte prefix that selects all keys whose encoding starts with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Prefix {
     bytes: Vec<u8>,
@@ -70,7 +70,7 @@ pub struct Prefix {
 /// Why a value is not a valid key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// NaN, which does not even equal itself.
+    /// The value is or contains NaN. NaN cannot be a key, because it does not equal itself.
     #[error("NaN cannot be a key or part of a key")]
     NotANumber,
     /// An int with more than 8,192 bits.
@@ -88,7 +88,7 @@ pub enum KeyError {
         /// The length of the encoded key, in bytes.
         actual: usize,
     },
-    /// The text is not a Python literal of a key.
+    /// The text cannot be parsed as a key in Python literal syntax.
     #[error("not a key, at character {at}: {what}")]
     Literal {
         /// The position of the error, counted from 1.
@@ -128,7 +128,7 @@ impl Key {
         &self.bytes
     }
 
-    /// Decodes the key to its simplest value: whole numbers become ints.
+    /// Decodes the key. Bools and whole floats come back as ints, because they share the encoding of ints.
     ///
     /// # Errors
     /// If the key's bytes are not a valid encoding.
@@ -155,9 +155,9 @@ impl Prefix {
         Prefix::default()
     }
 
-    /// Matches `part` itself and all keys that start with `part`. A text or byte string matches the longer values of
-    /// its type that start with it. A tuple matches the tuples that start with its elements. `None` and numbers match
-    /// only themselves.
+    /// Creates a prefix that matches `part` itself and all keys that start with `part`. A string or byte string matches
+    /// the longer values of its type that start with it. A tuple matches the tuples that start with its elements.
+    /// `None` and numbers match only themselves.
     ///
     /// # Errors
     /// The same errors as [`Key::new`].
@@ -235,7 +235,7 @@ impl Reader<'_> {
         Ok(*byte)
     }
 
-    /// Reads and unescapes bytes up to their terminator.
+    /// Reads an encoded string or byte string up to its terminator, and returns the content unescaped.
     fn unescaped(&mut self) -> Result<Vec<u8>, KeyError> {
         let mut bytes = Vec::new();
         loop {
@@ -381,7 +381,7 @@ mod tests {
         (0..hex.len()).step_by(2).map(|i| u8::from_str_radix(&hex[i..i + 2], 16).unwrap()).collect()
     }
 
-    // T6: 1, 1.0 and True are one key.
+    // T6: equal Python values, such as 1, 1.0 and True, must encode to the same bytes.
     #[test]
     fn every_spelling_has_the_bytes_of_the_vectors() {
         let entries = vectors("ordered");

@@ -30,13 +30,13 @@ impl Listing {
         Ok(Listing { parts: Parts::new("the listing", opened, client.pool()), only_keys })
     }
 
-    /// The revision of the listing, and the node that answers.
+    /// Returns the response header, which has the revision of the listing and identifies the node that serves it.
     #[must_use]
     pub fn header(&self) -> &Header {
         self.parts.header()
     }
 
-    /// Returns the next variables, or `None` at the end.
+    /// Returns the next batch of variables, or `None` at the end of the listing.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the stream broke; [`Error::Refused`] with reason `SLOW_READER` if the stream was not

@@ -1,14 +1,14 @@
 //! Prints and parses keys as Python literals.
 //!
-//! A printed key parses back to the same key, in Python too. The parser accepts:
+//! Both this parser and Python read a printed key back as the same key. This parser accepts:
 //! - `None`, `True` and `False`
 //! - ints (`7`, `-1_000`, `0x1f`)
 //! - floats (`1.5`, `1e-7`, and `1e999` for infinity)
 //! - strings and byte strings in either kind of quotes, with Python's escapes except `\N{…}`
 //! - tuples
 //!
-//! A command-line *word* is parsed as a literal if it is one, and otherwise as a string: `balance` is `'balance'`, `7`
-//! is a number, and `'7'` is a string.
+//! A key typed on the command line (a *word*) is parsed as a literal if possible, and otherwise taken as a string:
+//! `balance` is `'balance'`, `7` is a number, and `'7'` is a string.
 
 use std::fmt;
 use std::str::FromStr;
@@ -45,7 +45,7 @@ impl fmt::Display for Part {
             Part::Int(number) => number.fmt(f),
             Part::Float(number) if *number == f64::INFINITY => f.write_str("1e999"),
             Part::Float(number) if *number == f64::NEG_INFINITY => f.write_str("-1e999"),
-            // The shortest text that parses back to the same float.
+            // `{:?}` prints the shortest text that parses back to the same float.
             Part::Float(number) => write!(f, "{number:?}"),
             Part::Str(text) => print_text(text, f),
             Part::Bytes(bytes) => print_bytes(bytes, f),
@@ -101,8 +101,8 @@ fn quote(bytes: &[u8]) -> char {
 }
 
 impl Key {
-    /// Parses the first word of a text, and returns the key and the remaining text. The word is either a literal, which
-    /// may contain spaces, or everything up to the first whitespace.
+    /// Parses a key from the start of `text`, and returns the key and the remaining text. The key is either a Python
+    /// literal, which may contain spaces, or everything up to the first whitespace.
     ///
     /// # Errors
     /// Fails if the first word is a malformed literal or is not a valid key.
@@ -253,7 +253,7 @@ impl Reader {
         bytes.map(Part::Bytes).map_err(|_| self.wrong("a byte is at most \\xff"))
     }
 
-    /// The code points between quotes.
+    /// Parses a quoted string or byte string, and returns its code points with escapes resolved.
     fn quoted(&mut self, kind: Kind) -> Result<Vec<u32>, KeyError> {
         let quote = self.next();
         let mut points = Vec::new();
@@ -306,7 +306,7 @@ impl Reader {
         })
     }
 
-    /// A name or a number.
+    /// Parses an unquoted literal: `None`, `True`, `False` or a number.
     fn word(&mut self) -> Result<Part, KeyError> {
         let is_part = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '.' | '+' | '-');
         let word: String = self.characters[self.at..].iter().take_while(|c| is_part(c)).collect();
@@ -357,7 +357,7 @@ fn number(word: &str) -> Option<Result<Part, KeyError>> {
     Some(Ok(Part::Float(if is_negative { -number } else { number })))
 }
 
-/// A lower bound on the number of bits in an int with this many digits. The first digit is not counted.
+/// Returns a lower bound on the bit length of an int with this many digits. The bound ignores the leading digit.
 fn at_least_bits(digits: usize, radix: u32) -> u64 {
     let bits_of_a_digit = u64::from(radix.ilog2());
     u64::try_from(digits - 1).unwrap_or(u64::MAX).saturating_mul(bits_of_a_digit)
@@ -365,7 +365,7 @@ fn at_least_bits(digits: usize, radix: u32) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of exact output and of invalid literals. Round trips are tested in `key`.
+    //! Tests the exact printed form of keys, and invalid literals. The `key` module tests that printed keys parse back.
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Local copies of variables, which a caller changes and then commits.
 //!
-//! Invariant: a copy keeps the version and modification revision from its read or its last commit. The next commit
-//! compares against these two numbers, regardless of what the caller does to the copy.
+//! Invariant: a copy remembers the variable's version and modification revision as of its read or last commit. The next
+//! commit requires that the variable still has these two numbers. Editing the copy does not change them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -56,7 +56,7 @@ impl Member {
     /// The value of the copy, decoded from JSON.
     ///
     /// # Errors
-    /// [`CodecError`] if the value has another type or codec.
+    /// [`CodecError`] if the value is not stored as JSON, or cannot be deserialized as `T`.
     pub fn get<T: DeserializeOwned>(&self) -> Result<Option<T>, CodecError> {
         self.content.as_ref().map(Content::parse).transpose()
     }
@@ -87,7 +87,7 @@ impl Member {
     }
 }
 
-/// A local copy of one variable, which can be committed.
+/// A local copy of one variable. Edit the copy, then call `commit` to write it to the cluster.
 pub struct Value {
     store: Store,
     members: Members,
@@ -98,11 +98,11 @@ impl Value {
         Value { store, members: Members::new([variable]) }
     }
 
-    /// Writes the value of the copy, if the variable has not changed since it was read. Updates the copy and returns
-    /// the revision.
+    /// Writes the copy's value to the cluster, if the variable has not changed since it was read. Updates the copy's
+    /// version, and returns the revision of the commit.
     ///
-    /// If a call ends with [`CommitError::CommitUncertain`] or is dropped, the next call first resolves the earlier
-    /// commit. That call then commits any later changes.
+    /// If a call fails with [`CommitError::CommitUncertain`] or its future is dropped, the next call first resends that
+    /// commit to learn its outcome. It then commits any changes made to the copy since.
     ///
     /// # Errors
     /// See [`CommitError`]. After [`CommitError::ConcurrentUpdate`] the copy can no longer be committed, so read a new
@@ -154,18 +154,18 @@ impl Collection {
         self.members.by_key.get_mut(key)
     }
 
-    /// Iterates over the copies by key.
+    /// Iterates over the local copies in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Member> {
         self.members.by_key.values()
     }
 
-    /// Iterates over the copies by key.
+    /// Iterates mutably over the local copies in key order.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
         self.members.by_key.values_mut()
     }
 
-    /// Compares and writes all copies atomically. Updates the copies and returns the revision. [`Store::with_writes`]
-    /// decides whether unchanged copies are written.
+    /// Atomically writes the copies, if no variable has changed since it was read. Updates the copies' versions and
+    /// returns the commit's revision. [`Store::with_writes`] decides whether unchanged copies are written.
     ///
     /// # Errors
     /// The same errors as [`Value::commit`].
@@ -187,7 +187,7 @@ struct Members {
 }
 
 impl fmt::Debug for Members {
-    /// Omits the client.
+    /// Prints only whether a commit is pending, not the commit itself, which contains a whole `Client`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Members")
             .field("copies", &self.by_key.values().collect::<Vec<_>>())

@@ -39,16 +39,16 @@
 //! - A commit is applied at most once, however often it is sent. The caller learns whether the commit was applied, was
 //!   not applied, or has an unknown outcome.
 //! - All values are serialised before anything is sent.
-//! - Pickles are treated as bytes and never decoded.
+//! - Values that a Python client has pickled are treated as opaque bytes and never unpickled.
 //!
 //! # Where things are
 //! - `key`, with `number` and `text`: the canonical encoding of keys.
 //! - `literal`: keys as Python literals.
 //! - `value`: variables and their values.
-//! - `local_copy`: local copies.
-//! - `commit`: one commit, sent until its outcome is known.
-//! - `transact`: transactions. `transaction` is one run of a transaction.
-//! - `listing`: all variables at one revision.
+//! - `local_copy`: copies of variables that a program edits in memory and then commits.
+//! - `commit`: sends a commit, and resends it until its outcome is known.
+//! - `transact`: reruns a transaction function until it commits. `transaction`: the reads and writes of one run.
+//! - `listing`: streams variables from a snapshot taken at one revision.
 
 mod commit;
 mod key;
@@ -80,7 +80,7 @@ pub use value::{Codec, CodecError, Content, Snapshot, Variable};
 /// How long to retry a commit that was definitely not applied.
 const BUDGET: Duration = Duration::from_millis(250);
 
-/// The variables of one namespace. Cloning is cheap.
+/// A handle for reading and writing the variables of one namespace. Cloning is cheap.
 #[derive(Debug, Clone)]
 pub struct Store {
     client: Client,
@@ -99,23 +99,22 @@ impl Client {
 }
 
 impl Store {
-    /// Returns the same store with a different retry budget. The default is 250 ms. Once the budget is used up, a
-    /// commit that was definitely not applied fails with [`CommitError::BusyRetry`]. [`Store::usevar`] also fails after
-    /// the budget if no node can be reached. A commit that may have been applied is retried until the client's call
-    /// time-out.
+    /// Clones this handle with another retry time limit, `budget` (default 250 ms). After that time, a commit that was
+    /// definitely not applied fails with [`CommitError::BusyRetry`], and [`Store::usevar`] fails if no node can be
+    /// reached. A commit that may have been applied is retried until the client's call time-out.
     #[must_use]
     pub fn with_budget(&self, budget: Duration) -> Store {
         Store { budget, ..self.clone() }
     }
 
-    /// Returns the same store with a different choice of which copies a commit writes: all, or only changed ones.
+    /// Returns a clone of this handle. `writes` selects whether its commits write all local copies or only edited ones.
     #[must_use]
     pub fn with_writes(&self, writes: Writes) -> Store {
         Store { writes, ..self.clone() }
     }
 
-    /// Returns the same store, fenced by a lock. A commit is refused as `LOCK_LOST` if the lock is no longer held when
-    /// the commit is applied.
+    /// Returns a clone of this handle whose commits require a lock. The cluster refuses a commit as `LOCK_LOST` if the
+    /// lock named by `fence` is no longer held when the commit is applied.
     #[must_use]
     pub fn with_fence(&self, fence: LockFence) -> Store {
         Store { fence: Some(fence), ..self.clone() }
@@ -125,7 +124,7 @@ impl Store {
     /// value. Linearizable; writes nothing.
     ///
     /// # Errors
-    /// The common read errors (see `Client`). Also [`Error::Unavailable`] after the budget if no node can be reached.
+    /// The common read errors (see `Client`). [`Error::Unavailable`] if no node is reachable within the retry budget.
     pub async fn usevar(&self, key: &Key) -> Result<Value, Error> {
         let (_, mut variables) =
             commit::read_within(&self.client, self.budget, std::slice::from_ref(key)).await?;
@@ -136,7 +135,7 @@ impl Store {
     /// Reads several variables at one revision and returns local copies. Linearizable; writes nothing.
     ///
     /// # Errors
-    /// The same errors as [`Store::usevar`]. Refused as `TRANSACTION_TOO_LARGE` above 4,096 keys or 8 MiB.
+    /// The errors of [`Store::usevar`]. A read of more than 4,096 keys or 8 MiB is refused as `TRANSACTION_TOO_LARGE`.
     pub async fn using(&self, keys: impl IntoIterator<Item = Key>) -> Result<Collection, Error> {
         let keys: Vec<Key> = keys.into_iter().collect();
         let (_, variables) = commit::read_within(&self.client, self.budget, &keys).await?;
@@ -146,7 +145,7 @@ impl Store {
     /// Reads several variables at one revision, in the requested order. Linearizable.
     ///
     /// # Errors
-    /// The common read errors (see `Client`). Refused as `TRANSACTION_TOO_LARGE` above 4,096 keys or 8 MiB.
+    /// The common read errors (see `Client`). A read of over 4,096 keys or 8 MiB is refused as `TRANSACTION_TOO_LARGE`.
     pub async fn read(&self, keys: impl IntoIterator<Item = Key>) -> Result<Snapshot, Error> {
         self.read_with(keys, false).await
     }
@@ -169,7 +168,7 @@ impl Store {
         Ok(Snapshot { revision, variables })
     }
 
-    /// Commits a copy, like [`Value::commit`]. Named after the method of Axon's store.
+    /// Calls [`Value::commit`] on `value`. The name matches the STM API of the Python library Axon.
     ///
     /// # Errors
     /// See [`CommitError`].
@@ -177,7 +176,7 @@ impl Store {
         value.commit().await
     }
 
-    /// Commits copies, like [`Collection::commit`]. Named after the method of Axon's store.
+    /// Calls [`Collection::commit`] on `values`. The name matches the STM API of the Python library Axon.
     ///
     /// # Errors
     /// See [`CommitError`].

@@ -4,8 +4,7 @@
 //! - a tag for its sign;
 //! - the exponent of its highest set bit, biased by 0x8000, in two big-endian bytes;
 //! - the bits below the highest set bit, most significant first and without trailing zeros. These bits take at least
-//!   one byte. Each byte holds seven of them in its upper part, and the byte's lowest bit says whether more bytes
-//!   follow.
+//!   one byte. The upper seven bits of each byte hold them, and the byte's lowest bit says whether more bytes follow.
 //!
 //! For a negative number, all bytes after the tag are complemented. Zero and the infinities are just a tag.
 //!
@@ -16,7 +15,7 @@ use num_bigint::{BigInt, BigUint, Sign};
 
 use super::key::{KeyError, Part, Reader};
 
-/// Maximum number of bits in an int. Exceeds the roughly 7,100 bits that fit in a key, as trailing zeros are omitted.
+/// Maximum bit length of an int. A key fits only about 7,100 bits, but an int's trailing zero bits take no space.
 pub(super) const INT_BITS_MAX: u64 = 8192;
 
 pub(super) const NEGATIVE_INFINITY: u8 = 0x10;
@@ -94,7 +93,7 @@ fn encode(is_negative: bool, mantissa: &BigUint, lowest: i64, out: &mut Vec<u8>)
     }
 }
 
-/// Reads what follows the tag of a number that is neither zero nor infinite.
+/// Decodes the exponent and mantissa of a finite, non-zero number. The caller has already read the sign tag.
 pub(super) fn decode(is_negative: bool, reader: &mut Reader<'_>) -> Result<Part, KeyError> {
     let flip = if is_negative { 0xff } else { 0 };
     let raised = u16::from_be_bytes([reader.byte()? ^ flip, reader.byte()? ^ flip]);
@@ -127,7 +126,7 @@ pub(super) fn decode(is_negative: bool, reader: &mut Reader<'_>) -> Result<Part,
     Ok(Part::Int(BigInt::from_biguint(sign, mantissa << lowest.cast_unsigned())))
 }
 
-/// Builds the float `mantissa · 2^lowest`. The value is not a whole number, so it cannot be an int.
+/// Builds the float `mantissa · 2^lowest`. Used only for numbers with a fraction; whole numbers decode as ints.
 fn float(mantissa: &BigUint, lowest: i64) -> Result<f64, KeyError> {
     let digits = u64::try_from(mantissa).ok().filter(|digits| *digits < 1 << FLOAT_BITS);
     let (Some(digits), true) = (digits, lowest >= FLOAT_LOWEST) else {

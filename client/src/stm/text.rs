@@ -34,7 +34,7 @@ impl Text {
         &self.bytes
     }
 
-    /// The code points, up to U+10FFFF.
+    /// Iterates over the string's code points, each of which is at most U+10FFFF.
     pub fn code_points(&self) -> impl Iterator<Item = u32> {
         let mut rest = self.bytes.as_slice();
         std::iter::from_fn(move || {
@@ -61,7 +61,6 @@ impl Text {
 }
 
 impl Default for Text {
-    /// The empty text.
     fn default() -> Text {
         Text::from("")
     }

@@ -1,7 +1,7 @@
 //! Transactions: a function that reads and writes variables, run again until its writes can be applied atomically.
 //!
-//! The model: each run (`transaction`) reads from the cluster and buffers its writes. Then one commit compares the
-//! reads and applies the writes. If a variable has changed, the function runs again.
+//! Each call of the function is a *run* (see `transaction`), which reads from the cluster and buffers its writes. A
+//! commit then applies the writes if the variables read are unchanged. Otherwise the function runs again.
 //!
 //! Invariants:
 //! - The writes of at most one run are applied, completely or not at all.
@@ -20,11 +20,11 @@ use crate::api::{Event, ROUNDS_AT_ONCE, WatchFilter, WatchOptions};
 use crate::engine::{Client, Footprint, Turn};
 use crate::ground::{Cause, Deadline, Error};
 
-/// First pause after a conflict, with jitter. The pause doubles, up to 64 times this value.
+/// Initial backoff before a retry after a conflict. The backoff has jitter, and doubles up to 64 times this value.
 const CONFLICT_PAUSE: Duration = Duration::from_micros(500);
-/// First pause while the cluster is unreachable or has no leader, with jitter. Doubles, up to 64 times this value.
+/// Initial backoff while the cluster is unreachable or has no leader. It has jitter, and doubles up to 64 times this.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
-/// Maximum number of watch filters when waiting for a change. If more are needed, all variables are watched.
+/// Maximum number of keys that a waiting transaction watches individually. If it read more, it watches all variables.
 const FILTERS_MAX: usize = 64;
 
 /// Options of a transaction. Start from [`TransactOptions::default`].
@@ -34,9 +34,9 @@ pub struct TransactOptions {
     pub isolation: Isolation,
     /// Whether a value is written even if the variable already has that value. By default, such a value is written.
     pub writes: Writes,
-    /// How long the transaction may be retried, including waits in [`Transaction::retry`]. By default, those waits have
-    /// no time limit, and retries between two waits are limited by the client's call time-out. Zero means a single run,
-    /// limited by the call time-out.
+    /// How long the transaction may be retried, including waits in [`Transaction::retry`]. With `None` (the default),
+    /// those waits are unlimited, and the client's call time-out limits the retries, restarting after each wait. With
+    /// zero, the function runs only once, within the call time-out.
     pub timeout: Option<Duration>,
 }
 
@@ -58,7 +58,7 @@ pub enum TransactError<E> {
     /// Nothing was written: the commit was refused, or other transactions kept interfering until the time-out.
     #[error(transparent)]
     Commit(CommitError),
-    /// The last run may have been applied, or may still be applied. Committing again resolves the outcome.
+    /// The writes of the last run may have been applied, or may still be. Resend `commit` to learn the outcome.
     #[error("the outcome of the transaction is unknown: {cause}")]
     Uncertain {
         /// The commit with the unknown outcome.
@@ -71,7 +71,7 @@ pub enum TransactError<E> {
     NothingRead,
 }
 
-/// A transaction from its first run to its last.
+/// Drives one transaction, and holds the state that carries over from one run of its function to the next.
 struct Runner<'a> {
     store: &'a Store,
     options: TransactOptions,
@@ -87,7 +87,7 @@ struct Runner<'a> {
 /// How one run ended.
 enum Ended<T, E> {
     Applied(T),
-    /// Run again after this pause, or return this error if the deadline has passed.
+    /// The run should be retried after the given pause. If the deadline has passed, the error is returned instead.
     Again(Duration, TransactError<E>),
     Failed(TransactError<E>),
 }
@@ -149,7 +149,7 @@ impl Runner<'_> {
                 let _noted = transaction.fetch(&unread).await;
             }
         }
-        // From here on, writes through a leftover clone of the run have no effect.
+        // Take the run's state, so that writes through any `Transaction` clone that the function kept have no effect.
         let mut run = std::mem::take(&mut *transaction.run());
         self.turn = run.turn.take().or(self.turn.take());
         self.footprint = run.footprint();
@@ -195,8 +195,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Takes the local locks, so that no overlapping transaction of this program commits concurrently. Returns false if
-    /// the call had to wait for a lock, because this run's reads are then probably stale.
+    /// Takes in-process locks on the run's variables, so that this client's other transactions on them must wait.
+    /// Returns false if this call had to wait for a lock: the previous holder has probably made this run's reads stale.
     async fn take_turn(&mut self) -> bool {
         if self.turn.as_ref().is_some_and(|turn| turn.covers(&self.footprint)) {
             return true;
@@ -225,11 +225,11 @@ impl Runner<'_> {
         let Some(oldest) = run.oldest.filter(|_| !run.reads.is_empty()) else {
             return Ended::Failed(TransactError::NothingRead);
         };
-        // Let other transactions proceed.
+        // Release the in-process locks, so that other transactions can change the variables while this one waits.
         self.turn = None;
         let change = changed(&self.store.client, &run.reads, oldest);
         let changed = if let Some(timeout) = self.options.timeout {
-            // A zero timeout must not wait here, although `self.deadline` then allows a full call time-out.
+            // For a zero `timeout`, `self.deadline` allows a full call time-out. Cap it, because zero means no waiting.
             let deadline = self.deadline.at_most(timeout);
             tokio::select! {
                 changed = change => changed,
@@ -250,7 +250,7 @@ impl Runner<'_> {
     }
 }
 
-/// The outcome of a stale run, which is retried without a commit.
+/// Builds the outcome for a run whose reads are out of date: skip the commit, and run again after `pause`.
 fn moved<T, E>(pause: Duration) -> Ended<T, E> {
     Ended::Again(pause, busy("other transactions kept changing variables that this one reads"))
 }
@@ -281,7 +281,7 @@ async fn changed(
             Some(watching) => watching,
             none => match client.watch(options.clone()).await {
                 Ok(opened) => none.insert(opened),
-                // The history is gone, so assume a change and read again.
+                // The node has discarded the change history that we need. Assume that a variable has changed.
                 Err(error) if error.reason() == Some("COMPACTED") => return Ok(()),
                 Err(error) => return Err(error),
             },

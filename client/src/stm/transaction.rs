@@ -1,7 +1,7 @@
 //! One run of a transaction: the reads and writes of its function.
 //!
-//! The cluster keeps no old values. To keep all reads of a run at one revision, each new read checks that the earlier
-//! reads are still current. If the earlier reads are current, the whole run moves to the later revision.
+//! All reads of a run must be from one revision, but the cluster keeps no old values. So each new read checks that the
+//! variables read earlier are unchanged. If they are, all reads count as made at the newer revision.
 //!
 //! Invariant: at a serializable level, all values that a run sees are from one revision, even if the run is later
 //! discarded.
@@ -21,8 +21,8 @@ use crate::ground::{Error, locked};
 /// The isolation levels of a transaction, as in etcd's software transactional memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Isolation {
-    /// All reads are from one revision. The commit fails if, since that revision, another transaction has changed a
-    /// variable that this transaction read or wrote.
+    /// All reads are from one revision. The commit fails if a variable that this transaction read or wrote has changed
+    /// since that revision.
     #[default]
     SerializableSnapshot,
     /// All reads are from one revision. The commit fails if, since that revision, another transaction has changed a
@@ -36,14 +36,14 @@ pub enum Isolation {
     ReadCommitted,
 }
 
-/// Why a run of a transaction cannot continue. The function must return the interrupt at once. The result of the run is
-/// then ignored. The exception is [`Interrupt::Codec`], which is treated as the function's own error.
+/// Why a run of a transaction cannot continue. The transaction function must return this error at once. Its return
+/// value is then ignored, except after [`Interrupt::Codec`], which aborts the transaction like an application error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Interrupt {
     /// A variable that was read has changed: the function runs again.
     #[error("a variable has changed; the transaction runs again")]
     Moved,
-    /// The function runs again when a variable that it read changes.
+    /// The transaction function called `retry`. It runs again when a variable that it read changes.
     #[error("the transaction waits for a change")]
     Blocked,
     /// A read failed, so the transaction fails.
@@ -77,13 +77,13 @@ pub(super) struct Run {
     writes: BTreeMap<Key, Option<Content>>,
     /// Whether this run is the transaction's first and has not read anything yet. Such a run holds no locks.
     has_done_nothing: bool,
-    /// The local lock on the first variable that was read, if the run queued for that lock.
+    /// The in-process lock on the first variable that the run read; `None` if the run did not queue for that lock.
     pub(super) turn: Option<Turn>,
     pub(super) interrupt: Option<Interrupt>,
 }
 
 impl Transaction {
-    /// Starts a run, and prefetches the previous run's variables in one call.
+    /// Starts a run. The variables that the previous run accessed (`beforehand`) are prefetched in one call.
     pub(super) async fn begin(
         client: Client,
         isolation: Isolation,
@@ -109,7 +109,7 @@ impl Transaction {
     /// Reads a variable: `None` if it does not exist. The read sees the run's own writes.
     ///
     /// # Errors
-    /// [`Interrupt`], which the function must return.
+    /// [`Interrupt`] if this run cannot continue. The transaction function must propagate that error.
     pub async fn get_content(&self, key: &Key) -> Result<Option<Content>, Interrupt> {
         {
             let mut run = self.run();
@@ -129,8 +129,7 @@ impl Transaction {
     /// Reads a variable and decodes its value from JSON; `None` if it does not exist.
     ///
     /// # Errors
-    /// The same errors as [`Transaction::get_content`]. Also [`Interrupt::Codec`] if the value has another type or
-    /// codec.
+    /// The errors of [`Transaction::get_content`]. [`Interrupt::Codec`] if the value is not JSON for a `T`.
     pub async fn get<T: DeserializeOwned>(&self, key: &Key) -> Result<Option<T>, Interrupt> {
         let content = self.get_content(key).await?;
         Ok(content.as_ref().map(Content::parse).transpose()?)
@@ -155,16 +154,16 @@ impl Transaction {
         self.run().writes.insert(key.clone(), None);
     }
 
-    /// Waits until another transaction changes a variable that this run has read, and then runs the function again. Use
-    /// this method as `return Err(transaction.retry().into())`.
+    /// Asks for the transaction function to be run again once another transaction changes a variable that this run has
+    /// read. Use this method as `return Err(transaction.retry().into())`.
     #[must_use = "the function is to return with it"]
     pub fn retry(&self) -> Interrupt {
         self.run().interrupt = Some(Interrupt::Blocked);
         Interrupt::Blocked
     }
 
-    /// Queues for a variable's lock before the first read of the first run. Waiting after a read would only make that
-    /// read stale.
+    /// Waits for the in-process lock on `key`, but only before the transaction's very first read. During a later wait,
+    /// the lock's holder could change the values that this run has already read.
     async fn wait_in_queue(&self, key: &Key) {
         let is_first = std::mem::take(&mut self.run().has_done_nothing);
         if is_first && self.keeps_reads() {
@@ -196,7 +195,7 @@ impl Transaction {
         let (revision, found) = self.read(keys).await?;
         {
             let mut run = self.run();
-            // Whether the variable is unchanged since `at`. An absent variable fails: it may have been deleted since.
+            // True if provably unchanged since revision `at`. False if absent, as it may have been deleted after `at`.
             let was_so = |found: &Variable, at| found.mod_revision > 0 && found.mod_revision <= at;
             let is_consistent = run.snapshot.is_none_or(|at| {
                 revision == at || revision > at && found.iter().all(|found| was_so(found, at))
@@ -210,7 +209,7 @@ impl Transaction {
         self.extend_snapshot(revision, found).await
     }
 
-    /// Adds variables that were read after the snapshot, and advances the snapshot. Fails if any read is stale.
+    /// Adds `found` to the run's reads and moves the run to a newer revision. Fails if any variable read has changed.
     async fn extend_snapshot(&self, read_at: u64, found: Vec<Variable>) -> Result<(), Interrupt> {
         loop {
             let mut all: BTreeSet<Key> = self.run().reads.keys().cloned().collect();
@@ -230,7 +229,7 @@ impl Transaction {
                 return Err(Interrupt::Moved);
             }
             run.snapshot = Some(revision);
-            // The prefetched variables were not validated at the new revision.
+            // Discard the prefetched variables. The check above did not cover them, so they may be stale.
             run.beforehand.clear();
             run.note(read_at, found, true);
             return Ok(());
@@ -257,14 +256,14 @@ impl Run {
     fn note(&mut self, revision: u64, found: Vec<Variable>, keeps_reads: bool) {
         self.oldest = Some(self.oldest.map_or(revision, |oldest| oldest.min(revision)));
         for found in found {
-            // If the function reads one variable twice concurrently, cached reads keep the first result.
+            // Two concurrent reads may fetch the same variable. If reads are cached, keep the first result.
             if !(keeps_reads && self.reads.contains_key(&found.key)) {
                 self.reads.insert(found.key.clone(), found);
             }
         }
     }
 
-    /// Returns the keys that were written but not read. Prefetched keys that were written count as read.
+    /// Moves written keys that were prefetched into `reads`. Returns the written keys that are still not in `reads`.
     pub(super) fn unread_writes(&mut self) -> Vec<Key> {
         let written: Vec<Key> = self.writes.keys().cloned().collect();
         written.iter().for_each(|key| self.ask_for(key));
@@ -280,7 +279,7 @@ impl Run {
 
     pub(super) fn plan(&self, isolation: Isolation, writes: Writes) -> Plan {
         let mut plan = Plan::new();
-        // A write can be skipped only if the commit compares its variable. Otherwise the value may have changed.
+        // Writing an unchanged value can be skipped only if the commit checks that nobody else changed the variable.
         let compared = match isolation {
             Isolation::ReadCommitted => &BTreeMap::new(),
             Isolation::SerializableSnapshot

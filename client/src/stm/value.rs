@@ -33,7 +33,7 @@ pub enum CodecError {
     /// The value's codec is not JSON.
     #[error("the value has codec {0:?}, not Json; read its bytes instead")]
     NotJson(Codec),
-    /// The value is invalid JSON, or JSON of another type.
+    /// The value is not valid JSON, or cannot be deserialized as the requested type.
     #[error("the value cannot be read: {0}")]
     Decode(String),
     /// JSON cannot represent the value.
@@ -71,7 +71,7 @@ impl Content {
     /// Decodes the value from JSON.
     ///
     /// # Errors
-    /// [`CodecError::NotJson`] if the value's codec is not JSON; [`CodecError::Decode`] if the value has another type.
+    /// [`CodecError::NotJson`] if the codec is not JSON; [`CodecError::Decode`] if the JSON does not describe a `T`.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, CodecError> {
         match self.codec {
             Codec::Json => {
@@ -91,7 +91,7 @@ impl fmt::Debug for Content {
     }
 }
 
-/// A variable.
+/// The state of a variable as it was read from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Variable {
     /// The variable's key.
@@ -107,9 +107,9 @@ pub struct Variable {
 /// Variables read at one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The revision.
+    /// The cluster revision at which all the variables were read.
     pub revision: u64,
-    /// The variables, by key or in the requested order.
+    /// The variables: in key order for a listing, or in the requested order for a read of given keys.
     pub variables: Vec<Variable>,
 }
 

@@ -82,7 +82,7 @@ async fn comes_back(open: Open<'_>) {
     let empty = with_metadata("Émpty", "", &[("state", "NEW"), ("ö", "")]);
     let empty_id = store.save(&empty).await.unwrap();
     assert!(empty_id != id);
-    // Another handle sees the same object.
+    // A second store opened at the same location sees the same object.
     for store in [&store, &open("comes back")] {
         let found = store.load(id).await.unwrap().into_root();
         assert_eq!((found.id, found.class_name.as_str(), found.body), (id, "Bytes", bytes.clone()));
@@ -112,7 +112,7 @@ async fn keeps_its_id(open: Open<'_>) {
     assert_eq!(store.save(&job).await.unwrap(), id);
     let found = store.load(id).await.unwrap().into_root();
     assert_eq!((found.class_name.as_str(), found.body.as_slice()), ("Other", &b"two"[..]));
-    // An object rebuilt from a loaded one keeps its id too.
+    // Saving a new `Object` that carries an existing id overwrites the object stored under that id.
     let copy = object("Job", "three").with_id(id);
     assert_eq!(store.save(&copy).await.unwrap(), id);
     assert_eq!(store.load(id).await.unwrap().root().body, b"three");
@@ -129,7 +129,7 @@ async fn replace(open: Open<'_>) {
     let found = store.load(id).await.unwrap().into_root();
     assert_eq!((found.id, found.body.as_slice()), (id, &b"second"[..]));
     assert_eq!(second.id(), Some(own), "its own id stays");
-    // Replacing does not give an object an id, but its children are stored normally.
+    // `replace` does not assign an id to the object passed to it. The object's children get ids as in a save.
     let child = parent("child", &[]);
     let nameless = parent("nameless", &[&child]);
     store.replace(id, &*nameless).await.unwrap();
@@ -170,7 +170,7 @@ async fn unissued(open: Open<'_>) {
     assert!(matches!(refused, Err(Error::UnissuedId { id, .. }) if id == far), "{refused:?}");
     let refused = store.replace(far, &job).await;
     assert!(matches!(refused, Err(Error::UnissuedId { .. })), "{refused:?}");
-    // No part of a tree with such an id is stored.
+    // If a child has an id that the store never issued, the save stores no object at all.
     let child = Arc::new(object("Job", "child").with_id(far));
     let refused = store.save(&*parent("root", &[&child])).await;
     assert!(matches!(refused, Err(Error::UnissuedId { .. })), "{refused:?}");
@@ -194,7 +194,7 @@ async fn children(open: Open<'_>) {
         (&b"right"[..], &[ids[0]; 2][..])
     );
     assert!(right.metadata.is_empty(), "what is ours is not shown");
-    // A child is an object like any other.
+    // A child can be loaded directly by its own id.
     assert_eq!(bodies(&store.load(ids[0]).await.unwrap()), ["shared"]);
     // Removing a parent keeps the child.
     store.remove(id).await.unwrap();
@@ -348,7 +348,7 @@ async fn sizes(open: Open<'_>) {
         assert!(store.load(id).await.unwrap().root().body == big.body, "{size}");
         all.push(big);
     }
-    // Together the objects far exceed one message.
+    // The objects' total size is far above the limit of one gRPC message.
     let root = parent("root", &all.iter().collect::<Vec<_>>());
     let id = store.save(&*root).await.unwrap();
     let tree = open("sizes").load(id).await.unwrap();
@@ -436,7 +436,7 @@ async fn whole(open: Open<'_>) {
         loop {
             let found = match reader.load(id).await {
                 Ok(found) => bodies(&found),
-                // The store fails rather than mix two trees.
+                // The load may fail during concurrent saves, but must never return objects from different saves.
                 Err(Error::Unsteady { .. }) => continue,
                 Err(error) => panic!("{error}"),
             };

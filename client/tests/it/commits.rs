@@ -16,7 +16,7 @@ fn key(name: &str) -> Key {
     Key::new(name).expect("a short key")
 }
 
-/// Returns an uncommitted copy of x, set to `number`.
+/// Reads the variable x and sets the local copy to `number`, without committing.
 async fn changed(client: &holdfast_client::Client, number: u32) -> Result<Value, Error> {
     let mut x = client.stm().with_budget(HANG).usevar(&key("x")).await?;
     x.set(&number).expect("a number is JSON");
@@ -56,7 +56,7 @@ async fn reading_a_copy_fails_within_the_budget_if_no_node_can_be_reached() {
     assert!(errors.iter().all(|e| matches!(e, Error::Unavailable { .. })), "{errors:?}");
 }
 
-// T3: a busy error is reported promptly, and only for a commit that no node can apply.
+// T3: `BusyRetry` is returned within the retry budget, and only for a commit that can never be applied.
 #[tokio::test]
 async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -72,14 +72,14 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let took = began.elapsed();
     assert!(took >= BUDGET && took < bound(BUDGET + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
-    // A node may hold the commit for almost the whole timeout, and the node's rejection must still arrive within the
-    // retry budget. In a past bug, a rejection came 10 ms late and left the commit uncertain.
+    // The timeout sent to the node must be shorter than the retry budget, because the node may reject the commit only
+    // as that timeout ends. In a past bug, a rejection came 10 ms late, leaving the outcome unknown.
     let told = node.seen("commit")[0].timeout;
     assert!(
         told <= BUDGET - Duration::from_millis(20) && (told > BUDGET / 2 || !is_timed()),
         "{told:?}"
     );
-    // The retry is a new commit.
+    // After `BusyRetry`, committing again sends a new write instead of resending the rejected one.
     node.always(Action::Grant);
     in_time(x.commit()).await.expect("there is one again");
     assert_eq!(x.version(), 1);
@@ -154,7 +154,7 @@ async fn dropped_commit_is_settled_by_committing_again() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: once an attempt was lost, the commit is not reported as busy, even if a later attempt gets a definite answer.
+// T3: an attempt whose reply was lost may have been applied, so a later rejection must not result in `BusyRetry`.
 #[tokio::test]
 async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -166,8 +166,8 @@ async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: the cluster forgets a commit's outcome together with the session. An unchanged variable still proves that the
-// commit was not applied.
+// T3: when a session expires, the cluster forgets the outcomes of its commits. The client then rereads the variable: if
+// it is unchanged, the commit was not applied.
 #[tokio::test]
 async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error> {
     for was_applied in [false, true] {
@@ -182,7 +182,7 @@ async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error>
         let error = in_time(x.commit()).await.expect_err("the session is gone");
         match was_applied {
             false => assert!(matches!(&error, CommitError::BusyRetry { .. }), "{error:?}"),
-            // The outcome stays uncertain, because another client could have changed the variable.
+            // The variable has changed, but another client could have changed it, so the outcome stays unknown.
             true => {
                 assert!(matches!(&error, CommitError::CommitUncertain { .. }), "{error:?}");
                 assert!(error.to_string().contains("read the variables again"), "{error}");
@@ -209,7 +209,7 @@ async fn conflict_names_the_variables_and_carries_them() -> Result<(), Error> {
     Ok(())
 }
 
-// T4: an uncertain transaction can be resolved, and is applied once.
+// T4: resending the commit of a transaction with an unknown outcome reveals the outcome, and applies it only once.
 #[tokio::test]
 async fn uncertain_transaction_can_be_settled() -> Result<(), Error> {
     let node = Node::start(1).await;

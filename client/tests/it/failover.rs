@@ -83,7 +83,7 @@ async fn hung_node_costs_an_attempt_and_not_the_deadline() -> Result<(), Error> 
     Ok(())
 }
 
-// G3: a node without a leader holds the call; that is not a failure.
+// G3: a node without a leader keeps the call waiting. The client must not treat that delay as a failure.
 #[tokio::test]
 async fn held_call_takes_the_first_answer() -> Result<(), Error> {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
@@ -113,7 +113,7 @@ async fn answers_of_another_cluster_are_thrown_away() -> Result<(), Error> {
     let error = client.state().get(1, "key").await.expect_err("only the foreign one answers");
     assert!(matches!(&error, Error::Unavailable { .. }), "{error:?}");
     assert!(error.to_string().contains("belongs to cluster another"), "{error}");
-    // The other cluster's refusals are ignored too.
+    // The client also ignores an error response from a node of another cluster.
     theirs.always(theirs.refusal(tonic::Code::NotFound, "UNKNOWN_OBJECT"));
     let error = client.state().get(1, "key").await.expect_err("only the foreign one answers");
     assert!(matches!(&error, Error::Unavailable { .. }), "{error:?}");
@@ -163,7 +163,7 @@ async fn status_asks_one_node_only() -> Result<(), Error> {
     Ok(())
 }
 
-// After a lost attempt of a membership change, a refusal does not prove that the change was not made.
+// A membership change whose reply was lost may have been applied, even if the cluster refuses the retry.
 #[tokio::test]
 async fn membership_change_lost_and_then_refused_is_unknown() {
     let node = Node::start(1).await;

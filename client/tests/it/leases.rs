@@ -34,8 +34,8 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     let opened = node.seen("open_lease");
     assert_eq!(opened.len(), 1);
     assert_eq!(in_time(holder.lost()).await, Loss::Expired);
-    // The cluster's countdown began at the grant. The grant came after the holder's countdown began, and before `open`
-    // returned.
+    // The holder counts the TTL from before it sent the request. The cluster counts from the grant, which comes later
+    // but before `open` returns.
     let told = begun.elapsed();
     assert!(told >= TTL - TTL / 100 - Duration::from_millis(10), "too early: {told:?}");
     assert!(!holder.is_live() && holder.check().is_err());
@@ -43,7 +43,7 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     Ok(())
 }
 
-// M5: the holder's expiry time is less than one TTL after the grant, no matter when the holder checks.
+// M5: the holder counts the TTL from before its request was sent, so it gives up the lease before the cluster does.
 #[tokio::test]
 async fn count_begins_before_the_first_transmission() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -68,7 +68,7 @@ async fn renewals_keep_a_lease_alive() -> Result<(), Error> {
     let holder = open(&client, TTL).await?;
     let first_end = holder.lost_at();
     node.await_seen("keep_alive", 4).await;
-    // The fourth renewal is due after four thirds of the ttl.
+    // Renewals are a third of the TTL apart, so the fourth comes after the lease's original expiry.
     assert!(BootTime::now() > first_end && holder.is_live());
     let seqs: Vec<u64> = node.seen("keep_alive").iter().map(Seen::seq).collect();
     assert_eq!(seqs[..4], [2, 3, 4, 5], "each is a write of its own");
@@ -89,7 +89,7 @@ async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error
     node.await_seen("keep_alive", 1).await;
     assert_eq!(in_time(holder.lost()).await, Loss::Expired);
     let sent = node.seen("keep_alive").len();
-    // Now the cluster renews the lease, for an hour.
+    // Let the node grant the delayed renewal, for an hour. The holder must still treat the lease as lost.
     gate.open();
     let error = holder.claim(3).await.expect_err("lost");
     assert!(matches!(error, Error::LeaseLost { lease: 5, applied: Applied::No }), "{error:?}");
@@ -115,7 +115,7 @@ async fn lease_that_the_cluster_has_ended_is_lost_at_once() -> Result<(), Error>
     Ok(())
 }
 
-// M5: an election in the middle of a renewal.
+// M5: the lease survives a leader election that happens during a renewal.
 #[tokio::test]
 async fn renewal_survives_a_broken_connection_and_an_election() -> Result<(), Error> {
     let (one, two) = (Node::start(1).await, Node::start(2).await);
@@ -146,7 +146,7 @@ async fn claim_that_the_lease_does_not_outlive_is_lost_with_it() -> Result<(), E
     let client = client(&[&node]);
     let holder = open(&client, TTL).await?;
     let error = in_time(holder.claim(3)).await.expect_err("it hangs");
-    // The holder never believes that it owns the claim, regardless of whether the call or the lease ends first.
+    // Whether the call times out or the lease expires first, the claim is reported as unknown, never as granted.
     assert_eq!(error.applied(), Applied::Unknown);
     in_time(holder.lost()).await;
     Ok(())
@@ -248,7 +248,7 @@ thread_local! {
     static WARNINGS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Keeps the warnings of each thread.
+/// A `tracing` subscriber that records warnings separately for each thread.
 struct Warnings;
 
 impl tracing::Subscriber for Warnings {

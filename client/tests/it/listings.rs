@@ -1,4 +1,4 @@
-//! Listings of a cluster store with broken streams: P2 and P6 from the client's side.
+//! Tests how the client handles a stream that breaks while it lists the objects of a cluster store. // P2 P6
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::fake::{Node, Seen, in_time};
 use crate::uploads::{break_streams, cluster, store};
 
 const LIST: &str = "list_stored_objects";
-/// Number of objects. The fake node lists them in three parts of at most a thousand each, and an empty last part.
+/// Number of objects to save. The fake node lists them in three responses of up to 1,000, then an empty response.
 const COUNT: usize = 2500;
 
 /// Saves many objects; returns their ids in order.
@@ -25,7 +25,7 @@ async fn fill(store: &ClusterStore) -> Vec<u64> {
     ids.into_iter().map(Id::get).collect()
 }
 
-/// The id after which each listing began, excluding the listing made by [`fill`].
+/// Returns the `after_id` (resume position) of each list request, except the request made by [`fill`].
 fn listed_after(node: &Node) -> Vec<u64> {
     let after_id = |seen: &Seen| seen.request::<v1::ListStoredObjectsRequest>().after_id;
     node.seen(LIST)[1..].iter().map(after_id).collect()
@@ -103,7 +103,7 @@ async fn listing_whose_revision_is_gone_says_so_and_ends() {
     assert_eq!(listed.len(), COUNT + 1);
 }
 
-// P6: the listing waits for another node, and the error reports how long it waited.
+// P6: a broken listing keeps trying to resume until its timeout, and the error reports how long it waited.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_goes_on_nowhere_was_waited_for() {
     const WAIT: Duration = Duration::from_secs(1);

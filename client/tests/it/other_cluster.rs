@@ -117,7 +117,7 @@ async fn copy_of_a_variable_is_of_its_cluster() -> Result<(), Box<dyn std::error
     copy.set(&2)?;
     let error = in_time(copy.commit()).await.expect_err("it was read elsewhere");
     assert!(error.to_string().contains(OTHER), "{error}");
-    // A transaction restarts automatically, and a commit without comparisons is simply sent.
+    // Two things still work on the new cluster: a transaction, which reruns, and a commit without comparisons.
     let add = async |transaction: holdfast_client::stm::Transaction| {
         let sum = transaction.get::<i64>(&key).await?.unwrap_or(0) + 1;
         transaction.put(&key, &sum)?;
@@ -159,7 +159,7 @@ async fn cluster_that_may_be_out_of_reach_is_not_left() -> Result<(), Error> {
     one.replace(OTHER);
     let error = client.state().get_object_id("name", "class").await.expect_err("two may come back");
     assert!(error.to_string().contains(&format!("belongs to cluster {OTHER}")), "{error}");
-    // Two of the three nodes are enough.
+    // The client switches to the new cluster once two of its three nodes belong to that cluster.
     two.always(Action::Grant);
     two.replace(OTHER);
     let client = client.with_timeout(HANG);

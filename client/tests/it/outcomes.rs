@@ -67,7 +67,7 @@ async fn late_no_is_not_followed_by_another_attempt() {
     assert_eq!(node.seen("set_state").len(), 1);
 }
 
-// G5: a status that does not come from Holdfast is never a definite answer, whatever its code.
+// G5: a gRPC error that does not come from Holdfast never proves that a write was not applied, whatever its code.
 #[tokio::test]
 async fn foreign_status_is_not_a_definite_answer() {
     for code in [Code::Unavailable, Code::InvalidArgument, Code::NotFound, Code::Internal] {
@@ -104,7 +104,7 @@ async fn refusal_says_why() {
     assert_eq!(node.seen("set_state").len(), 1);
 }
 
-// G5: the attempt in flight may have been applied.
+// G5: when one attempt is refused, the client waits for the other attempts in flight, as one may have been applied.
 #[tokio::test]
 async fn refusal_waits_for_the_attempts_in_flight() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
@@ -134,8 +134,8 @@ fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     gate
 }
 
-// G4, S3: a node may answer the first attempt without storing an outcome, so the second attempt could still be
-// executed.
+// G4, S3: a node may answer a write's first attempt without recording the outcome in the session. A second attempt in
+// flight could then still be executed, so the client must not rely on the first answer.
 #[tokio::test]
 async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
@@ -178,7 +178,7 @@ async fn expired_session_is_reported_and_the_write_not_moved() -> Result<(), Err
     let error = in_time(client.state().set(1, "key", "first")).await.expect_err("expired");
     assert!(matches!(&error, Error::SessionExpired { session: 100, .. }), "{error:?}");
     assert_eq!(error.applied(), Applied::No);
-    // The next write opens a new session, and numbering restarts.
+    // The next write opens a new session, whose sequence numbers start afresh.
     in_time(client.state().set(1, "key", "second")).await?;
     let seen = node.seen("set_state");
     let texts: Vec<_> = seen.iter().map(Seen::value).collect();

@@ -55,7 +55,7 @@ async fn damaged_file_is_no_load_error_and_names_itself() -> TestResult {
         assert!(matches!(error, Error::Damaged { .. }), "{error:?}");
         assert!(error.to_string().contains(&path.display().to_string()), "{error}");
     }
-    // The object can be repaired and removed.
+    // A damaged object can be repaired by overwriting it.
     store.replace(id, &Object::new("Job", b"new".to_vec())).await?;
     assert_eq!(store.load(id).await?.root().body, b"new");
     Ok(())
@@ -75,7 +75,7 @@ async fn dropped_save_leaves_no_part() -> TestResult {
     store.save(&whole).await?;
     for round in 0..20_u32 {
         let given_up = tree(&format!("round {round}"));
-        // Polled a few times, and then dropped.
+        // Cancel a save midway: poll its future a few times, and then drop it.
         let mut save = store.save(&given_up);
         for _ in 0..round % 4 {
             if save.as_mut().now_or_never().is_some() {

@@ -53,7 +53,7 @@ async fn first_incomplete_waits_for_the_slowest_write() -> Result<(), Error> {
     Ok(())
 }
 
-// G4: a call ends before its session can expire.
+// G4: a call's deadline is at most half the session's idle timeout, so the session cannot expire during the call.
 #[tokio::test]
 async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -70,7 +70,7 @@ async fn deadline_is_at_most_half_the_idle_time() -> Result<(), Error> {
 #[tokio::test]
 async fn session_that_may_have_expired_is_replaced() -> Result<(), Error> {
     let node = Node::start(1).await;
-    // After half of the idle time, the session is too old for a new write.
+    // Once a session has been unused for half its idle timeout, the client opens a new session for the next write.
     node.state().session_idle_ms = 2000;
     let client = client(&[&node]);
     in_time(client.state().set(1, "key", "first")).await?;
@@ -95,7 +95,7 @@ async fn close_ends_the_session_and_the_next_write_opens_another() -> Result<(),
     Ok(())
 }
 
-// S3: compare-and-set, applied exactly once for each successful call.
+// S3: each successful `update` (a compare-and-set loop) changes the value exactly once.
 #[tokio::test]
 async fn update_counts_every_call_once() -> Result<(), Error> {
     let node = Node::start(1).await;

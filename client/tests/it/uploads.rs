@@ -1,4 +1,4 @@
-//! The cluster store against nodes that disconnect, forget and refuse: P1 to P3 and P6 from the client's side.
+//! Tests `ClusterStore` against nodes that drop connections, lose uploads or refuse calls. // P1 P2 P3 P6
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(crate) fn store(address: &str, wait: Duration) -> ClusterStore {
     ClusterStore::new(ClientConfig { call_timeout: wait, ..ClientConfig::new([address]) })
 }
 
-/// Breaks the next response streams of a method. `parts` gives the number of parts before each break.
+/// Makes the next response streams of method `call` break. Stream `i` breaks after `parts[i]` messages.
 pub(crate) fn break_streams(node: &Node, call: &'static str, parts: &[usize]) {
     node.on(call, parts.iter().copied().map(Action::BreakAfter).chain([Action::Grant]));
 }
@@ -36,7 +36,7 @@ fn large(chunks: usize) -> Object {
     Object::new("Large", (0..chunks * CHUNK).map(byte).collect::<Vec<u8>>())
 }
 
-/// Ends each upload stream after this many answers. One more message is staged but not answered.
+/// Makes the node acknowledge `answers` messages per upload stream, store one more without a reply, and end the stream.
 fn end_uploads_after(node: &Node, answers: usize) {
     node.script(move |seen| match seen.call {
         "upload" if seen.position == answers => Action::applied_then(Action::Fail(Status::ok(""))),
@@ -81,7 +81,7 @@ async fn broken_upload_goes_on_behind_what_was_answered() {
     assert_eq!(firsts, [1, 4, 7, 10, 13, 16, 19, 21]);
     for stream in &streams {
         assert!(stream.windows(2).all(|pair| pair[1] == pair[0] + 1), "{stream:?}");
-        // The window is 4 MiB, and advances with each answer.
+        // The client sends at most 4 MiB beyond what the node has acknowledged.
         assert!(stream.len() <= 3 + 8, "{stream:?}");
     }
 }
@@ -136,7 +136,7 @@ async fn broken_load_is_begun_anew() {
     assert_eq!(node.seen("load_objects").len(), 4);
 }
 
-// P3: a load never mixes two trees.
+// P3: if the objects keep changing during a load, the load fails instead of mixing old and new versions.
 #[tokio::test(flavor = "multi_thread")]
 async fn load_under_which_all_changes_is_given_up() {
     let (node, store) = cluster().await;
@@ -179,7 +179,7 @@ async fn upload_that_goes_nowhere_is_given_up() {
     assert!(error.to_string().contains(&node.address), "{error}");
 }
 
-// G5: if a preparatory step has an unknown outcome, the save is still reported as not applied.
+// G5: if the request for new ids has an unknown outcome, no object was sent, so the save is reported as not applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn save_that_got_no_ids_was_not_carried_out() {
     let node = Node::start(1).await;

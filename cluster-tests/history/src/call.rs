@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-/// A value, byte for byte.
+/// The raw bytes of a stored value.
 pub type Value = Arc<[u8]>;
 
 /// One call on one key.
@@ -10,9 +10,9 @@ pub type Value = Arc<[u8]>;
 pub struct Call {
     /// The calling client. All calls of a client share one session, and may run concurrently.
     pub client: usize,
-    /// The key: object and name, in any notation.
+    /// Identifies the key by its object and name. The caller may format these in any way.
     pub key: Arc<str>,
-    /// The time just before the call was first sent, in microseconds on the history's clock.
+    /// The time just before the call was first sent, in microseconds on a clock shared by all recorded calls.
     pub invoked_us: u64,
     /// The operation.
     pub op: Op,
@@ -25,7 +25,7 @@ pub struct Call {
 pub enum Op {
     /// A linearizable read.
     Get,
-    /// Overwrites the value, unless a concurrent write of another session wins.
+    /// Overwrites the value. The cluster may skip the write if another session writes the key concurrently.
     Set {
         /// The new value.
         value: Value,
@@ -88,14 +88,14 @@ pub enum Answer {
         /// The revision that wrote the value. If the key already had that value, the earlier write's revision is
         /// reported.
         mod_revision: u64,
-        /// The revision at which the outcome was decided.
+        /// The cluster's revision when it accepted the write.
         revision: u64,
     },
     /// For `Set`, `SetIf` and `Create`: the write was not made, so nothing changed.
     Lost {
         /// The current value, or `None` if the key is absent.
         held: Option<Held>,
-        /// The revision at which the outcome was decided.
+        /// The cluster's revision when it rejected the write.
         revision: u64,
     },
     /// For [`Op::Delete`]: whether there was a value.

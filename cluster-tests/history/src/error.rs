@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Why a history does not pass.
+/// Why a recorded history of calls fails a check.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The history violates a rule.
@@ -13,10 +13,10 @@ pub enum Error {
         /// The calls that show the violation.
         what: String,
     },
-    /// The step budget ran out before a valid order was found or ruled out.
+    /// The search reached its step limit before it could decide whether the calls are linearizable.
     #[error("undecided after {steps} steps: {what}")]
     Undecided {
-        /// How many steps were taken.
+        /// The number of search steps taken before giving up.
         steps: u64,
         /// What was being checked.
         what: String,
@@ -41,28 +41,28 @@ impl Error {
 /// The guarantees that are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// G2, G4, S3, S4: the calls on a key fit into one order.
+    /// G2, G4, S3, S4: the calls on a key are linearizable: running them one at a time could give the same answers.
     Linearizable,
-    /// G6: an answer's revision is at least as high as every revision seen before the call began. A change's revision
-    /// is strictly higher.
+    /// G6: an answer's revision is at least as high as every revision seen before the call began. If the call changed
+    /// the key, its revision is strictly higher.
     RealTime,
-    /// One revision writes one value under one key.
+    /// No two different writes have the same revision: each revision belongs to one key and one value.
     OneWrite,
     /// C4, M5: no two owners believe that they own the same change source at the same time.
     Exclusive,
-    /// C5: each grant's token is higher than all earlier tokens of the same change source.
+    /// C5: each time a change source is granted, its fencing token is higher than all its earlier tokens.
     FenceRises,
     /// M5: no client sees a change source reassigned while the owner is still entitled to rely on its claim.
     Held,
-    /// S8: nothing is written under a fence after the next grant.
+    /// S8: once a change source has been granted again, no write with an older fencing token is applied.
     Fenced,
-    /// W1: changes arrive in order, without duplicates.
+    /// W1: a watch delivers changes in order, without duplicates.
     InOrder,
-    /// W1: no change is missing.
+    /// W1: a watch skips no change.
     Complete,
     /// W1: every reported change really happened, and all watchers see the same changes.
     True,
-    /// G2: a read's result matches the changes up to its revision.
+    /// G2: a read returns the state that results from the watched changes up to the read's revision.
     ReadsAgree,
 }
 

@@ -1,4 +1,4 @@
-//! The sequential specification of the calls on one key (S2–S4).
+//! A model of how one key behaves when calls run one at a time (S2–S4).
 //!
 //! # The model
 //! A key is either absent or has a value. The model also keeps the revision and the call that wrote the value. All
@@ -7,9 +7,9 @@
 //! revision is unknown until a later answer reveals it.
 //!
 //! # What it leaves out
-//! A `Set` may lose a race against another session's write. The model keeps only the last writer, so it cannot always
-//! identify the winner. If the losing call's own session wrote the current value, the check only requires that another
-//! session's write overlaps the call.
+//! The cluster may reject a `Set` that races with another session's write. The model keeps only the last writer, so it
+//! cannot always identify that write. If the rejected call's own session wrote the current value, the check only
+//! requires that another session's write overlaps the call in time.
 
 use crate::call::{Answer, Call, Held, Op, Value};
 
@@ -24,7 +24,7 @@ pub struct Key {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Present {
     value: Value,
-    /// The value's revision, or `None` if it is above `floor` but no answer has reported it yet.
+    /// The revision that wrote the value. `None` until an answer reports it; it is then only known to exceed `floor`.
     mod_revision: Option<u64>,
     writer: Writer,
 }
@@ -111,7 +111,7 @@ impl Key {
         }
     }
 
-    /// Returns the key's state, or `None` if the key cannot hold this value at this revision.
+    /// Checks an answer that reported `held` at `revision`. Returns the updated model, or `None` on a contradiction.
     fn holds(&self, held: &Held, revision: u64) -> Option<Key> {
         let present = self.present.as_ref().filter(|present| present.value == held.value)?;
         let is_it = match present.mod_revision {
@@ -149,7 +149,7 @@ impl Key {
         is_change.then_some(Key { present: Some(present), floor: revision })
     }
 
-    /// Returns the key's state, or `None` if the key cannot be at this revision. Revision 0 means absent.
+    /// Assumes the key was last written at `if_revision` (0: absent). Returns that state, or `None` if impossible.
     fn compared(&self, if_revision: u64) -> Option<Key> {
         let Some(present) = &self.present else {
             return (if_revision == 0).then(|| self.clone());
@@ -163,9 +163,9 @@ impl Key {
         }
     }
 
-    /// Returns the key's state if a `Set` may lose a race against the current value (S3). A `Set` never loses to
-    /// another session's write that was acknowledged before the `Set` began. A `Set` loses to a value from its own
-    /// session only if another session's write overlaps the `Set`.
+    /// Returns the unchanged state if a race could explain why this `Set` was rejected (S3). If another session wrote
+    /// the current value, that write must not have been acknowledged before the `Set` began. If the same session wrote
+    /// the current value, some write of another session must overlap the `Set` in time.
     fn lost_race(&self, call: &Call, raced: bool) -> Option<&Key> {
         let writer = self.present.as_ref()?.writer;
         let is_race = match writer.client == call.client {

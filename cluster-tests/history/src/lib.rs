@@ -12,17 +12,17 @@
 //! - A check that exhausts its step budget fails with [`Error::Undecided`]. An undecided history never counts as valid.
 //!
 //! # Where things are
-//! - `call`: recorded state calls.
-//! - `key`: the specification of one key (S1–S4).
+//! - `call`: the recorded reads and writes of object state.
+//! - `key`: a model of how one key must behave (S1–S4).
 //! - `linear`: the search for a valid order of the calls on a key.
-//! - `revisions`: the check of revisions against real time.
+//! - `revisions`: checks that later calls never see lower revisions.
 //! - `tenures`: leases, claims and fences.
 //! - `streams`: watches.
 //! - `error`: which rule was broken.
 //!
-//! The order between keys is checked only through revisions. Linearizability is local (Herlihy and Wing,
-//! *Linearizability: a correctness condition for concurrent objects*, 1990, theorem 1): if each key's history is
-//! linearizable, so is the whole history.
+//! Calls on different keys are compared only by their revisions. That is enough: if each key's history is linearizable,
+//! so is the whole history (Herlihy and Wing, *Linearizability: a correctness condition for concurrent objects*, 1990,
+//! theorem 1).
 
 #![forbid(unsafe_code)]
 

@@ -12,7 +12,7 @@
 //! of unanswered calls.
 //!
 //! # Invariants
-//! - Equal timestamps count as overlapping.
+//! - If one call ends at the same timestamp at which another begins, the two calls count as concurrent.
 //! - Calls are tried in the order of their answers' revisions. This affects the search's speed, never its result.
 //! - The search stays within its step budget, and caches at most [`DEAD_BYTES_MAX`] of dead ends. Once the cache is
 //!   full, the search may revisit a dead end.
@@ -68,7 +68,7 @@ struct Search<'a> {
     /// Number of answered calls that the search has taken.
     taken: usize,
     dead: HashSet<DeadEnd>,
-    /// The approximate memory used by the dead ends.
+    /// The approximate memory used by the cache `dead`, in bytes.
     dead_bytes: usize,
     steps: u64,
     steps_max: u64,
@@ -97,11 +97,11 @@ enum Step {
 /// One level of the depth-first search.
 struct Frame {
     key: Key,
-    /// The previous state, if the last call taken was unanswered. See the module documentation.
+    /// If the last call taken was unanswered, the key's state before it. Used to test whether that call is needed.
     before: Option<Key>,
-    /// The step that led here.
+    /// The step that led from the parent frame to this frame.
     step: Option<Step>,
-    /// The steps still to try from here. The last is tried first.
+    /// The candidate next steps that have not been tried yet. They are popped from the end.
     options: Vec<Step>,
     /// Whether unanswered calls have been added to the options.
     is_widened: bool,
@@ -124,7 +124,7 @@ impl DeadEnd {
     }
 }
 
-/// The furthest point that the search reached, for error messages.
+/// The search state in which the most calls had been put in order. Error messages describe this state.
 #[derive(Default)]
 struct Furthest {
     taken: usize,
@@ -251,7 +251,7 @@ impl<'a> Search<'a> {
         }
         options.sort_by_key(|index| {
             let Candidate { call, answer, returned_us, .. } = &self.answered[*index];
-            // A revision's write comes before the reads of that revision.
+            // Among calls with the same revision, try the write before the reads.
             let is_read = !call.may_have_written();
             std::cmp::Reverse((answer.revision().unwrap_or(0), is_read, *returned_us))
         });
@@ -314,14 +314,14 @@ impl<'a> Search<'a> {
         let taken = |flags: &[bool], from: usize| {
             (from..flags.len()).filter(|index| flags[*index]).collect::<Vec<usize>>()
         };
-        // Only a short range matters: no call that began after the earliest remaining return has been taken.
+        // Scan only up to `reach`. Later calls began after a remaining call returned, so none of them can be taken yet.
         let reach = self.reach();
         let answered = taken(&self.is_taken.answered[..reach], self.first);
         let unanswered = taken(&self.is_taken.unanswered, 0);
         DeadEnd { first: self.first, answered, unanswered, key }
     }
 
-    /// The index after the last answered call that may have been taken.
+    /// Returns an index into `answered` from which on no call can have been added to the order yet.
     fn reach(&self) -> usize {
         let Some(first) = self.answered.get(self.first) else { return self.answered.len() };
         let is_near = |candidate: &Candidate<'_>| candidate.call.invoked_us <= first.returned_us;

@@ -11,7 +11,7 @@ use crate::error::{Error, Rule};
 /// Checks that revisions agree with the order of calls in time, and that each revision wrote one value under one key.
 ///
 /// # Errors
-/// [`Rule::RealTime`] or [`Rule::OneWrite`].
+/// [`Rule::RealTime`] if a later call has too low a revision; [`Rule::OneWrite`] if two writes share a revision.
 pub fn check_revisions(calls: &[Call]) -> Result<(), Error> {
     let mut answers: Vec<(&Call, u64, &Answer)> = Vec::new();
     for call in calls {
@@ -23,8 +23,8 @@ pub fn check_revisions(calls: &[Call]) -> Result<(), Error> {
     check_writes(&answers)
 }
 
-/// Tracks which calls may have written which values. If the key already has the value, a `Set` is answered as if it had
-/// written. That answer carries the revision of the original write.
+/// Tracks which calls may have written which values. The answer alone does not show this: a `Set` of the value that the
+/// key already has is also reported as written, with the revision of the original write.
 struct Writers<'a> {
     /// For each key and revision, the number of calls whose answer reported a write at that revision.
     told: BTreeMap<(&'a str, u64), usize>,
@@ -98,7 +98,7 @@ fn check_writes(answers: &[(&Call, u64, &Answer)]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The current value according to an answer, and the revision that wrote it.
+/// Returns the value that the key had according to the call's answer, and the revision that wrote that value.
 pub(crate) fn held(call: &Call) -> Option<(&[u8], u64)> {
     match call.answer()? {
         Answer::Found { held: Held { value, mod_revision }, .. }
@@ -164,13 +164,13 @@ mod tests {
             rule(&[set("a", (0, 10), 5, 5), set("b", (11, 20), 4, 4)]),
             Some(Rule::RealTime)
         );
-        // A change needs a new revision, even if only a read has seen the previous revision.
+        // A write must not reuse revision 5, even though only a read has reported that revision so far.
         let read = found("c", (0, 10), 3, 5);
         assert_eq!(rule(&[read, set("b", (11, 20), 5, 5)]), Some(Rule::RealTime));
     }
 
-    /// Regression, found by a seven-minute run: the last `Set` found its value already present, and was mistaken for
-    /// the call that made the change.
+    /// Regression test from a seven-minute run. The last `Set` wrote the value that the key already had, and the check
+    /// mistook that `Set` for the call that changed the key.
     // G6 S3
     #[test]
     fn set_that_changed_nothing_has_the_revision_of_the_change() {

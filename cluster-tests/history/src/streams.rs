@@ -29,17 +29,17 @@ pub struct Event {
 /// What one watcher saw.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stream {
-    /// The watcher.
+    /// The number that identifies the watching client.
     pub watcher: usize,
-    /// The stream claims to be complete after this revision.
+    /// The start (exclusive) of the revision range for which `events` must contain every change.
     pub after: u64,
-    /// The stream claims to be complete up to and including this revision.
+    /// The end (inclusive) of the revision range for which `events` must contain every change.
     pub through: u64,
     /// The changes, in order of arrival.
     pub events: Vec<Event>,
 }
 
-/// Changes of one key by revision.
+/// For each key, maps each revision that changed the key to the new value (`None` for a deletion).
 type Changes<'a> = BTreeMap<&'a str, BTreeMap<u64, Option<&'a Value>>>;
 
 /// Checks that the streams are ordered, complete and correct. The streams are compared with each other and with the
@@ -130,7 +130,7 @@ fn check_complete(stream: &Stream, changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that a watcher saw each write reported by an answer, at the reported revision.
+/// Checks that every write mentioned in a call's answer was also seen by a watcher, at the same revision.
 fn check_answers(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     for call in calls {
         let Some((value, mod_revision)) = held(call) else { continue };
@@ -317,7 +317,7 @@ mod tests {
     fn missing_change_is_caught() {
         let missing = [event(5, "a"), deleted(8)];
         assert_eq!(rule(&calls(), &[stream(1, &missing)]), Some(Rule::Complete));
-        // No answer reported the change, but another watcher saw it.
+        // Watcher 2 misses the last change. No call's answer mentions that change, but watcher 1 saw it.
         let both = [stream(1, &events()), stream(2, &events()[..3])];
         assert_eq!(rule(&calls(), &both), Some(Rule::Complete));
         let undeleted = [event(5, "a"), event(7, "b")];
@@ -345,7 +345,7 @@ mod tests {
         assert_eq!(rule(&refused, &[stream(1, &[event(5, "a")])]), Some(Rule::True));
     }
 
-    // W2: a watcher that was told "compacted" continues after a gap.
+    // W2: a watcher skips revisions if the cluster has compacted them. Such a gap leaves the check undecided.
     #[test]
     fn revisions_that_nobody_watched_leave_it_undecided() {
         let begin = Stream { through: 6, ..stream(1, &events()[..1]) };

@@ -13,11 +13,11 @@ use crate::error::{Error, Rule};
 /// A grant of a change source, as its owner saw it. All times are in microseconds on the history's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tenure {
-    /// The owner.
+    /// The number that identifies the client that owned the change source.
     pub owner: usize,
     /// The change source.
     pub source: i64,
-    /// The token of the grant.
+    /// The fencing token of the grant, which is the revision that made the grant.
     pub token: u64,
     /// The time just before the claim was first sent.
     pub asked_us: u64,
@@ -36,28 +36,28 @@ pub struct Sighting {
     pub token: Option<u64>,
     /// The revision at which the ownership changed, if reported.
     pub revision: Option<u64>,
-    /// The earliest time that the observation can describe, in microseconds on the history's clock. The value is 0 if
-    /// the observation may be arbitrarily old.
+    /// The observed state was current at this time or later, in microseconds on the history's clock. The value is 0 if
+    /// the observed state may be arbitrarily old.
     pub since_us: u64,
     /// When the client received the observation.
     pub by_us: u64,
 }
 
-/// A write that was accepted under a fence.
+/// A write that carried a fencing token and that the cluster accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FencedWrite {
-    /// The change source of the fence.
+    /// The change source that the writer claimed to own.
     pub source: i64,
-    /// The token of the fence.
+    /// The fencing token that the write carried.
     pub token: u64,
     /// The revision at which the write was accepted.
     pub revision: u64,
 }
 
-/// Checks that tenures of one change source do not overlap, and that their tokens rise.
+/// Checks that no change source had two owners at once, and that each later grant has a higher fencing token.
 ///
 /// # Errors
-/// [`Rule::FenceRises`] or [`Rule::Exclusive`].
+/// [`Rule::FenceRises`] if tokens repeat or fall; [`Rule::Exclusive`] if two periods of ownership overlap.
 pub fn check_tenures(tenures: &[Tenure]) -> Result<(), Error> {
     for tenures in by_source(tenures).into_values() {
         check_rise(&tenures)?;
@@ -91,7 +91,7 @@ pub fn check_sightings(tenures: &[Tenure], sightings: &[Sighting]) -> Result<(),
     Ok(())
 }
 
-/// Checks that every write under a fence was accepted before the next grant of its change source.
+/// Checks that no write with a fencing token was accepted after its change source had been granted again.
 ///
 /// # Errors
 /// [`Rule::Fenced`].
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::FenceRises));
         let tenures = [tenure(1, 20, 100, 200), tenure(2, 20, 300, 400)];
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::FenceRises));
-        // This grant was requested before the other grant was known, so either may have been first.
+        // Owner 2 sent its claim before owner 1 learned of its grant, so either may have the lower token.
         let early = Tenure { asked_us: 90, ..tenure(2, 10, 300, 400) };
         assert_eq!(check_tenures(&[tenure(1, 20, 100, 200), early]), Ok(()));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_machine::locks::{self, Want};
 use holdfast_machine::{Command, Event, Refusal, Reply, State};
 
-/// One write, with all its transmissions.
+/// The record of one write call, from its first attempt to the end of its last retry.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// The calling client.
@@ -23,7 +23,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// For a lock request, returns the lock's name, the lease, and the requested share.
+    /// If this call acquires a lock, returns the lock's name, the lease id, and how much of the lock it asks for.
     #[must_use]
     pub fn asks_for_lock(&self) -> Option<(&str, u64, Want)> {
         match &self.command {
@@ -48,7 +48,7 @@ pub enum Answer {
         /// What the write did.
         reply: Reply,
     },
-    /// A deterministic refusal.
+    /// The state machine refused the write.
     Refused(Refusal),
     /// The write was not applied and never will be.
     NotApplied,
@@ -56,7 +56,7 @@ pub enum Answer {
     Unknown,
 }
 
-/// A linearizable read of the registers.
+/// The record of one linearizable read of all registers (the keys that the writer clients share).
 #[derive(Clone, Debug)]
 pub struct Read {
     /// The calling client.
@@ -65,13 +65,13 @@ pub struct Read {
     pub began: Duration,
     /// When the read was answered.
     pub ended: Duration,
-    /// The revision of the state that answered.
+    /// The revision of the state that was read.
     pub revision: u64,
     /// The revision and value of each register, by name.
     pub items: BTreeMap<String, (u64, Vec<u8>)>,
 }
 
-/// The transactions' variables, as read from one state.
+/// The values of all variables that the transaction clients use, read at one revision.
 #[derive(Clone, Debug)]
 pub struct Together {
     /// The reading client.
@@ -87,7 +87,7 @@ pub struct Together {
 pub struct StoredCall {
     /// The id of the first object. The second has the next id.
     pub pair: u64,
-    /// The stamp to write to both objects, or `None` for a removal.
+    /// The unique text that this change writes to both objects, or `None` if it removes them.
     pub stamp: Option<String>,
     /// The outcome.
     pub done: Done,
@@ -104,12 +104,12 @@ pub enum Done {
     Perhaps,
 }
 
-/// Which stored objects were seen in one state.
+/// The stored objects that a client saw in one read, grouped into the pairs in which they are written.
 #[derive(Clone, Debug)]
 pub struct Pairs {
     /// The state's revision.
     pub revision: u64,
-    /// The ids, stamps and revisions of each visible pair.
+    /// Maps the first id of each pair to the (id, stamp, revision) of each of its objects that was found.
     pub pairs: BTreeMap<u64, Vec<(u64, String, u64)>>,
 }
 
@@ -128,7 +128,7 @@ pub struct Segment {
     pub through: u64,
 }
 
-/// A node that was seen to lead.
+/// An observation that a node was the leader in a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeadSeen {
     /// The term that the node led.
@@ -144,31 +144,31 @@ pub struct Led {
     pub first: Duration,
     /// When the node was last seen to lead.
     pub last: Duration,
-    /// When the leader was first seen to be ready. From then on, the cluster clock runs.
+    /// When the leader was first seen ready to accept requests. From then on, it advances the cluster clock.
     pub ready: Option<Duration>,
 }
 
 /// The final state of a run, after all faults had ended.
 #[derive(Clone, Debug, Default)]
 pub struct Ended {
-    /// When the last fault was over.
+    /// When the last injected fault (such as a crash or a partition) ended.
     pub healed: Duration,
-    /// When the first write that began after healing was acknowledged.
+    /// When the cluster first acknowledged a write that was sent after the injected faults had ended.
     pub wrote: Option<Duration>,
     /// Each node's applied state, after the nodes had time to catch up.
     pub states: BTreeMap<u64, State>,
-    /// Bodies that the final states refer to but that could not be read.
+    /// The stored objects' contents that a node's final state refers to, but that could not be read from that node.
     pub bodies_missing: Vec<String>,
-    /// Internal faults of nodes.
+    /// The internal errors that stopped a node, as opposed to faults that the simulation injected.
     pub faults: Vec<String>,
 }
 
 /// Everything that was seen in one run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// The object that all items belong to.
+    /// The id of the object under which the clients store all their values.
     pub object: i64,
-    /// The change sources. All except the first belong to one group.
+    /// The ids of the change sources. All except the first form one group, which is claimed as a whole.
     pub sources: Vec<i64>,
     /// Whether every clock is accurate to within half a percent.
     pub clocks_are_good: bool,
@@ -178,7 +178,7 @@ pub struct History {
     pub calls: Vec<Call>,
     /// All linearizable reads that were answered.
     pub reads: Vec<Read>,
-    /// All reads of transactions, linearizable or not.
+    /// All reads of variables that the transaction clients made, linearizable or not.
     pub together: Vec<Together>,
     /// All changes to stored objects, in the order in which they ended.
     pub stored: Vec<StoredCall>,
@@ -202,13 +202,13 @@ impl History {
         revisions.map(|(number, events)| (*number, events.as_slice())).collect()
     }
 
-    /// Whether some watch covered this revision.
+    /// Whether any watch delivered the events of a revision range that includes `revision`.
     #[must_use]
     pub fn is_watched(&self, revision: u64) -> bool {
         self.segments.iter().any(|segment| segment.after < revision && revision <= segment.through)
     }
 
-    /// Returns the change source that represents the group of `changesource`.
+    /// Returns the first member of the group that contains `changesource`, or `changesource` if it is in no group.
     #[must_use]
     pub fn head(&self, changesource: i64) -> i64 {
         match self.sources.as_slice() {

@@ -10,7 +10,7 @@
 //! # Invariants
 //! - The same seed gives the same run, event by event.
 //! - A client records only what it knows: a call without an answer is recorded as unanswered.
-//! - Planted defects (`Plant`) are compiled only into the simulation, never into shipped code.
+//! - Deliberate bugs that test the checks (`Plant`) are compiled only into the simulation, never into shipped code.
 #![cfg(feature = "sim")]
 
 pub mod clients;

@@ -1,7 +1,7 @@
 //! Disk faults (wiped, not mounted, or restored from an older copy), and the operator who repairs the cluster.
 //!
-//! Invariant: only one machine at a time has a disk that may lack data. No other disk is lost until that machine's node
-//! takes part again or has been replaced.
+//! Invariant: at most one machine at a time has a disk that may have lost data. The next disk fault waits until that
+//! machine's node has rejoined the cluster or has been replaced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::Plan;
 use crate::clients::Shared;
 use crate::nemesis::Nemesis;
 
-/// How often the operator polls.
+/// How often the simulated operator checks the progress of a repair.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How long a node with an empty disk may search for the cluster.
+/// How long a node with an empty disk may search for the cluster before it is restarted with current peer addresses.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How long to wait after a repair before the next disk is lost.
 const WATCHED: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ impl<'a> Losses<'a> {
         Losses { plan, nemesis, busy: Arc::clone(&shared.busy), copies: BTreeMap::new(), is_whole }
     }
 
-    /// Either copies a disk or swaps a disk. A swap happens only if no repair is in progress.
+    /// Saves a copy of a node's disk for later, or, if no repair is running, replaces a disk with an old or empty one.
     pub(crate) async fn strike(&mut self, random: &mut SmallRng) {
         let mut nodes = self.nemesis.world.ids();
         nodes.shuffle(random);
@@ -52,7 +52,7 @@ impl<'a> Losses<'a> {
             4..8 if is_whole => {
                 let older = self.copies.remove(&victim).filter(|_| random.random_bool(0.8));
                 self.exchange(victim, older, random);
-                // Sometimes also crash the nodes that still have the lost data.
+                // Sometimes also crash other nodes, which still have the data that the victim has lost.
                 for id in &nodes[1..] {
                     if random.random_bool(0.3) {
                         self.nemesis.crash(*id, random);
@@ -64,8 +64,8 @@ impl<'a> Losses<'a> {
         }
     }
 
-    /// Takes some nodes down while the rest make progress. Then the nodes that were down return, and the rest crash.
-    /// One of the crashed nodes restarts with an older copy of its disk, so no running node has the recent data.
+    /// Stops a minority of the nodes while the majority keeps writing, then restarts the minority and crashes the
+    /// majority. One majority node restarts with an older copy of its disk, so no running node has the recent writes.
     async fn take_witnesses(&mut self, nodes: &[u64], random: &mut SmallRng) {
         let (world, nemesis) = (self.nemesis.world, self.nemesis);
         let (away, witnesses) = nodes[1..].split_at(nodes.len() / 2);
@@ -135,13 +135,13 @@ impl Repair {
         sim::sleep(WATCHED).await;
     }
 
-    /// Waits until a node either takes part in the cluster or is permanently excluded. Returns whether it takes part.
+    /// Waits until a node is a voter that has caught up (returns true), or is permanently excluded (returns false).
     async fn takes_part(&self, id: u64) -> bool {
         let world = &self.world;
         let applied = |id| world.applied(id).and_then(|state| state.header().applied);
         let (mut goal, mut told) = (None, sim::now());
         while world.away(id).is_none() {
-            // The node knows only the peers that it was given, and they may have moved.
+            // The peer addresses given to the node may be out of date, so restart the node with the current ones.
             if applied(id).is_none() && sim::now() > told + PATIENCE {
                 self.start_anew(id).await;
                 told = sim::now();

@@ -1,8 +1,8 @@
 //! Address faults: nodes restart at new addresses, at each other's addresses, or at a shared address.
 //!
-//! A restarted node advertises an address that may or may not route to that node. Before the next move, an operator
-//! corrects wrong addresses, and a leader must know where all nodes are. If a node has no way to find any peer, it is
-//! given one peer's address.
+//! A restarted node advertises an address that may or may not route to that node. Before the next address fault, a
+//! simulated operator corrects wrong addresses, and a leader must have learned every node's address. If a node has no
+//! way to find any peer, it is given one peer's address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// Gives each misplaced node its own new address.
+    /// Gives a new, unique address to each node whose advertised address is wrong or shared.
     fn correct(&mut self, random: &mut SmallRng) {
         let present = self.nemesis.world.ids();
         let misplaced = std::mem::take(&mut self.misplaced);
@@ -75,7 +75,7 @@ impl<'a> Moves<'a> {
         world.leader().is_some_and(is_known)
     }
 
-    /// Restarts each node at the address of the next node.
+    /// Rotates the addresses of `nodes`: each node restarts at the address of the next node in the list.
     fn trade(&self, nodes: &[u64], random: &mut SmallRng) {
         let world = self.nemesis.world;
         let mut addresses: Vec<String> = nodes.iter().map(|id| world.address(*id)).collect();

@@ -63,12 +63,13 @@ impl Nemesis<'_> {
         match random.random_range(0..112) {
             0..18 => self.crash(victim, random),
             18..25 => self.crash(leader, random),
-            // The leader's machine fails. No connection is closed, so only the election timeout can start an election.
+            // Simulate a failure of the leader's whole machine. Followers see no connection close, so they notice the
+            // failure only through the election timeout.
             25..32 => {
                 self.isolate(leader, lasts);
                 self.crash(leader, random);
             }
-            // A power cut.
+            // Simulate a power cut: all nodes crash at once.
             32..40 => nodes.iter().for_each(|id| self.crash(*id, random)),
             40..48 => self.isolate(victim, lasts),
             48..58 => self.isolate(leader, lasts),
@@ -113,7 +114,7 @@ impl Nemesis<'_> {
 
     pub(crate) fn start_after(&self, id: u64, down: Duration) {
         let world = Arc::clone(self.world);
-        // Nodes that are still down at the end are started during healing.
+        // Skip a restart that would fall after the fault phase. All nodes are started anyway when that phase ends.
         if down >= self.left() {
             return;
         }

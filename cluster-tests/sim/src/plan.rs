@@ -6,7 +6,7 @@ use holdfast_node::sim::{Plant, World};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// In runs with this seed or a higher one, nodes also move and lose their disks.
+/// Runs whose seed is at least this number also inject address changes and disk losses.
 pub const MOVING: u64 = 1_000_000;
 
 /// The parameters of a run.
@@ -30,9 +30,9 @@ pub struct Plan {
     pub moves: bool,
     /// The probability that a client uses a write timeout shorter than an election.
     pub gives_up: f64,
-    /// The longest round trip between two nodes; zero if all are near.
+    /// The upper limit of the round-trip time that simulates distance between two nodes; zero for no distance.
     pub round_trip_max: Duration,
-    /// A planted defect that the run should find.
+    /// A deliberate bug to switch on in the nodes, to test that the invariants detect it.
     pub plant: Option<Plant>,
     /// Whether every event is printed.
     pub prints: bool,
@@ -59,7 +59,7 @@ impl Plan {
         }
     }
 
-    /// Adds a machine configured by this plan.
+    /// Adds a simulated machine for node `id`, with the clock rate and node settings that this plan calls for.
     pub(crate) fn add_machine(&self, world: &World, id: u64, random: &mut SmallRng) {
         world.add_machine(id, self.clock_rate(random), |config| {
             config.snapshot_every_entries = self.snapshot_every;
@@ -78,7 +78,7 @@ impl Plan {
         }
     }
 
-    /// The rate of a node's clock, in microseconds per second.
+    /// Picks the speed of a node's clock: how many microseconds it advances per second of simulated time.
     fn clock_rate(&self, random: &mut SmallRng) -> u64 {
         match self.clocks_are_good {
             true => random.random_range(995_000..=1_005_000),

@@ -1,4 +1,4 @@
-//! One run from beginning to end.
+//! Runs one simulation: forms a cluster, runs clients under faults, ends the faults, and checks the history.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -21,13 +21,13 @@ const SOURCES: usize = 4;
 const FORM_MAX: Duration = Duration::from_secs(30);
 /// How long clients may take to finish, and nodes to catch up, after everything is healed.
 const QUIET_MAX: Duration = Duration::from_secs(30);
-/// How often the leader is sampled.
+/// How often the simulation checks which nodes consider themselves the leader.
 pub const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// A hash of everything that happened.
+    /// A hash of all events of the run. Two runs of the same plan must have the same hash.
     pub trace: u64,
     /// The violations found.
     pub violations: Vec<Violation>,
@@ -40,17 +40,17 @@ pub struct Outcome {
 pub struct Counts {
     /// The simulated time.
     pub simulated: Duration,
-    /// Network and node events.
+    /// The number of events in the simulated network and nodes.
     pub events: u64,
-    /// Writes that were answered.
+    /// The number of writes that were answered.
     pub answered: u64,
-    /// Writes with an unknown outcome.
+    /// The number of writes with an unknown outcome.
     pub unknown: u64,
     /// Linearizable reads.
     pub reads: u64,
     /// Revisions delivered to watchers.
     pub watched: u64,
-    /// Terms that had a leader.
+    /// The number of Raft terms in which a leader was seen.
     pub terms: u64,
     /// Injected faults.
     pub faults: u64,
@@ -132,7 +132,7 @@ async fn simulate(
     let mut random = SmallRng::seed_from_u64(plan.seed ^ 0x52_75_6e);
     let simulated = form_and_run(&plan, &world, &recorder, &faults, &mut random).await;
     world.end();
-    // Let tasks that wait for a node notice that it is gone.
+    // Give tasks that are still waiting for a node time to notice that the node has stopped.
     sim::sleep(Duration::from_millis(1)).await;
     simulated
 }
@@ -251,7 +251,7 @@ async fn look_who_leads(shared: Shared) {
     }
 }
 
-/// Heals everything, and waits until the clients have finished and the nodes have caught up.
+/// Ends all injected faults, and waits until the clients have finished and the nodes have caught up.
 async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(), String> {
     let world = &shared.world;
     world.heal();

@@ -9,9 +9,9 @@ use rand::rngs::SmallRng;
 
 use crate::{Plan, run};
 
-/// Time limit for a condition that should come true without intervention.
+/// How long `until` waits for its condition before it fails the test.
 const SOON: Duration = Duration::from_secs(10);
-/// The polling interval, which is shorter than one step of a node.
+/// How often `until` checks its condition. This is often enough to see each step that a node takes.
 const LOOK_EVERY: Duration = Duration::from_micros(100);
 
 /// Forms a cluster of `nodes` nodes and runs a scenario on it.
@@ -31,7 +31,7 @@ pub fn story(nodes: u64, tell: impl AsyncFnOnce(&Arc<World>)) {
         run::form(&plan, &world, &mut SmallRng::seed_from_u64(plan.seed)).await.unwrap();
         tell(&world).await;
         world.end();
-        // Let tasks that wait for a node notice that it is gone.
+        // Give tasks that are still waiting for a node time to notice that the node has stopped.
         sim::sleep(Duration::from_millis(1)).await;
     });
     assert_eq!(world.take_faults(), Vec::<String>::new());

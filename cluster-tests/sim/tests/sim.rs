@@ -15,7 +15,7 @@ use holdfast_sim::{Counts, MOVING, Outcome, Plan, Plant, run};
 
 /// How long each seed injects faults, in simulated time.
 const LASTS: Duration = Duration::from_secs(60);
-/// How long faults are injected in seeds where nodes move. These seeds take longer to compute.
+/// How long faults are injected in runs with address changes and disk losses, which take longer to compute.
 const MOVES_LAST: Duration = Duration::from_secs(40);
 /// How many violations of one invariant are printed.
 const NAMED_MAX: usize = 3;
@@ -27,7 +27,7 @@ fn wanted_seed() -> Option<u64> {
     std::env::var("HOLDFAST_SIM_SEED").ok().map(|seed| seed.parse().unwrap())
 }
 
-/// Number of seeds to run with moving nodes. The same number of seeds runs without moving nodes.
+/// Returns how many seeds to run of each kind: with address changes and disk losses, and without them.
 fn seed_count() -> u64 {
     scale(1000, 5)
 }
@@ -112,7 +112,7 @@ fn nothing_is_violated_where_nodes_move() {
     nothing_is_violated("simulation: nodes that move", MOVING..MOVING + seed_count());
 }
 
-// In this seed, a new node leads before the change that makes it a voter is complete.
+// With this seed, a replacement node becomes leader before the membership change that makes it a voter is complete.
 #[test]
 fn next_disk_is_lost_only_after_a_replacement() {
     let seed = MOVING + 594;
@@ -133,10 +133,10 @@ fn same_seed_gives_the_same_run() {
     assert_ne!(traces[0], traces[1], "seeds do not matter");
 }
 
-/// Each defect, the invariant that must find it, and the seed at which the search starts. To save time, the search
-/// starts at the seed that last found the defect. Some defects show only in seeds where nodes move.
+/// Each deliberate bug, the invariant that must detect it, and the first seed to try. To save time, that is the seed
+/// that last exposed the bug. Some bugs need address changes or disk losses, so their seeds start at `MOVING`.
 const PLANTED: [(Plant, &str, u64); 18] = [
-    // The other nodes detect the lost data, and the node stops.
+    // This bug loses acknowledged data in a crash. The other nodes detect the loss, and the affected node stops.
     (Plant::AcknowledgeBeforeSync, "nodes_stay_up", 1),
     (Plant::ReadWithoutQuorum, "reads_are_fresh", 12),
     (Plant::SkipEvent, "watches_complete", 1),
@@ -154,12 +154,12 @@ const PLANTED: [(Plant, &str, u64); 18] = [
     (Plant::LightOvertakes, "locks_are_fair", 1),
     (Plant::LockNotChecked, "locks_have_their_slots", 1),
     (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 6),
-    // Few runs with this defect reach their end, so detect it through stale reads, which occur early.
+    // Most runs with this bug abort before the final checks, so detect it through stale reads, which occur early.
     (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 6),
 ];
 /// Each defect must be found within this many seeds.
 const SEEDS_MAX: u64 = 400;
-/// How long each seed injects faults when a defect is planted. Most defects show within seconds.
+/// How long faults are injected in a run with a deliberate bug. Most such bugs are detected within seconds.
 const PLANTED_LAST: Duration = Duration::from_secs(10);
 
 #[test]

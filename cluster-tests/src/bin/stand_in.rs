@@ -1,5 +1,5 @@
-//! A master for tests. It opens a lease, claims change sources, writes under its fence, and prints its events as JSON
-//! lines. It runs until standard input is closed.
+//! Stands in for a Buildbot master in tests. It opens a lease, claims change sources, writes with a claim's fencing
+//! token, and prints what happens as JSON lines. It runs until standard input is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,8 +65,8 @@ async fn run() -> anyhow::Result<()> {
     std::future::pending().await
 }
 
-/// Makes writes after the lease is lost. The first write goes through the holder, which reports the loss. The second
-/// write bypasses the holder and uses the old fence.
+/// Tries two writes after the lease is lost. The first goes through the `LeaseHolder`, which reports the loss. The
+/// second goes straight to the cluster with the stale fencing token.
 async fn write_after_loss(
     args: &StandInOptions,
     client: &Client,
@@ -90,8 +90,8 @@ async fn write_after_loss(
     say(&Event::StaleWrite { result: text_of(written) });
 }
 
-/// Reports renewals. The holder counts the ttl from when a renewal was first sent, so the sending time can be computed
-/// from the expiry.
+/// Prints an event for each lease renewal. The holder's expiry is the time at which the renewal was first sent, plus
+/// the TTL, minus a safety margin. This function computes the sending time back from that expiry.
 async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     let counted = ttl - ttl / 100 - Duration::from_millis(10);
     let mut last = Duration::ZERO;

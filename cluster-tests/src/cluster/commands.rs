@@ -16,7 +16,7 @@ impl Cluster {
         let endpoints = self.endpoints().join(",");
         let env =
             [("HOLDFAST_ENDPOINTS", &*endpoints), ("HOLDFAST_CREDENTIAL", &credential), PATIENCE];
-        // A backup or a restore at full scale takes minutes.
+        // Allow more time when the tests run at full size, because a backup or a restore then takes minutes.
         run_holdfast(args, &env, scale(4 * HANG, HANG))
     }
 

@@ -29,7 +29,7 @@ impl Cluster {
     pub fn kill_all(&self) {
         let running = self.running();
         for index in &running {
-            // A node that has already exited needs no signal.
+            // Ignore the error, which means that the node has already exited.
             let _ = self.node(*index).lock().signal(Signal::KILL);
         }
         for index in running {
@@ -57,7 +57,7 @@ impl Cluster {
         .await?
     }
 
-    /// Stops node `index` with SIGTERM, and requires exit code 0. The stored state then reflects the node's whole log.
+    /// Stops node `index` with SIGTERM, and requires exit code 0. Its state on disk is then up to date with its log.
     pub async fn stop(&self, index: usize) -> anyhow::Result<()> {
         self.term(index)?;
         let status = self.wait_end(index, HANG).await?;
@@ -93,7 +93,7 @@ impl Cluster {
     /// Cuts these nodes off from all others in both directions, in addition to existing cuts.
     ///
     /// # Panics
-    /// As [`Cluster::network`].
+    /// If the cluster was started without the option `network`; see [`Cluster::network`].
     pub fn partition(&self, group: &[usize]) {
         let (group, rest) = (0..self.size()).partition(|index| group.contains(index));
         self.network().change(|rules| rules.partition(&[ids(group), ids(rest)]));
@@ -102,7 +102,7 @@ impl Cluster {
     /// Blocks traffic from these nodes to the others. Traffic in the other direction still passes.
     ///
     /// # Panics
-    /// As [`Cluster::network`].
+    /// If the cluster was started without the option `network`; see [`Cluster::network`].
     pub fn mute(&self, group: &[usize]) {
         let (group, rest) = (0..self.size()).partition(|index| group.contains(index));
         self.network().change(|rules| rules.cut(&ids(group), &ids(rest)));
@@ -125,10 +125,10 @@ impl Cluster {
         self.client_with(|config| config.endpoints = proxies.iter().map(Proxy::address).collect())
     }
 
-    /// Removes all cuts and delays.
+    /// Restores the network between the nodes: removes all partitions and added delays.
     ///
     /// # Panics
-    /// As [`Cluster::network`].
+    /// If the cluster was started without the option `network`; see [`Cluster::network`].
     pub fn heal(&self) {
         self.network().change(|rules| *rules = Rules::default());
     }

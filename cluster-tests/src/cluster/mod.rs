@@ -22,7 +22,7 @@ use crate::ports::{self, Port};
 use crate::scale::HANG;
 use crate::wait::wait_for;
 
-/// How long a leader lookup waits for one node, which may be paused.
+/// Timeout of each status request when looking for the leader. A paused node would never answer.
 const LOOK_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of attempts to start a cluster. A start is retried if the chosen ports turn out to be taken.
 const STARTS_MAX: usize = 3;
@@ -32,7 +32,7 @@ const TAIL_LINES: usize = 60;
 /// Options for a test cluster. Start from `Options::default()`.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Another release for all nodes, in place of the program under test.
+    /// The path of a `holdfast` binary, such as an older release, that all nodes run instead of the build under test.
     pub program: Option<PathBuf>,
     /// More arguments for `holdfast serve` on every node, such as `--snapshot-every-entries 500`.
     pub args: Vec<String>,
@@ -49,13 +49,13 @@ pub struct Options {
     /// The nodes reach each other through a [`Network`] that cuts and delays traffic on command: see
     /// [`Cluster::network`], [`Cluster::partition`] and [`Cluster::heal`].
     pub network: bool,
-    /// The cluster is secured, and its clients are admins.
+    /// Whether the cluster uses TLS and credentials. If so, the test's clients get an admin credential.
     pub secured: bool,
     /// The nodes use [`slow_elections`]. Set this option in tests that kill, pause or isolate a leader, or restart a
     /// majority. Such a test must expect an election at any time. If the option is false, the nodes use
     /// [`without_elections`].
     pub elections: bool,
-    /// The nodes use production timers at every scale. This option is for benchmarks.
+    /// Whether the nodes always use the production election timeouts, even in quick test runs. For benchmarks.
     pub default_timers: bool,
 }
 
@@ -96,7 +96,7 @@ struct Node {
     /// The port advertised to clients if the real port is hidden. Nothing listens on this port.
     closed: Port,
     data_dir: PathBuf,
-    // A std lock: held while a process is started or ended, never across an await.
+    // This blocking mutex is held while the process is started or stopped, but never across an await.
     process: Mutex<NodeProcess>,
 }
 
@@ -177,7 +177,7 @@ impl Cluster {
     /// node.
     ///
     /// # Errors
-    /// If a node exited unexpectedly, or after [`HANG`].
+    /// If a node exits unexpectedly, or the wait takes longer than [`HANG`].
     pub async fn settled(&self) -> anyhow::Result<()> {
         let size = self.size();
         self.wait("all nodes vote and agree on a leader", || async {
@@ -194,7 +194,7 @@ impl Cluster {
     /// survivor is never elected.
     ///
     /// # Errors
-    /// As [`Cluster::leader`].
+    /// The same errors as [`Cluster::leader`].
     pub async fn leave_alone(&self, index: usize) -> anyhow::Result<Vec<usize>> {
         let leader = self.leader().await?;
         let mut others: Vec<usize> = (0..self.size()).filter(|other| *other != index).collect();
@@ -206,7 +206,7 @@ impl Cluster {
     /// Makes a write, and waits until every running node has applied it.
     ///
     /// # Errors
-    /// As [`Cluster::settled`].
+    /// The same errors as [`Cluster::settled`].
     pub async fn written_everywhere(&self) -> anyhow::Result<()> {
         let client = self.client_with(|config| config.namespace = "harness".to_owned());
         let state = client.state();
@@ -227,7 +227,7 @@ impl Cluster {
     /// because the node updates this counter only some time after the snapshot's state becomes readable.
     ///
     /// # Errors
-    /// As [`Cluster::settled`].
+    /// The same errors as [`Cluster::settled`].
     pub async fn snapshots_installed(&self, index: usize) -> anyhow::Result<u64> {
         self.wait(&format!("n{} has installed a snapshot", index + 1), || async {
             let installed = self.status(index).await.ok()?.snapshots_installed;
@@ -370,7 +370,7 @@ impl Cluster {
     /// Waits until there is a leader; see [`Cluster::leader_now`].
     ///
     /// # Errors
-    /// If a node ended by itself, or after [`HANG`].
+    /// If a node exits unexpectedly, or there is no leader within [`HANG`].
     pub async fn leader(&self) -> anyhow::Result<usize> {
         self.wait("there is a leader", || self.leader_now()).await
     }
@@ -384,7 +384,7 @@ impl Cluster {
     /// A running node that is not the leader.
     ///
     /// # Errors
-    /// As [`Cluster::leader`], or if only the leader is running.
+    /// If [`Cluster::leader`] fails, or if the leader is the only running node.
     pub async fn follower(&self) -> anyhow::Result<usize> {
         let leader = self.leader().await?;
         self.running().into_iter().find(|index| *index != leader).context("only the leader runs")
@@ -414,10 +414,10 @@ impl Cluster {
         self.node(index).lock().set_program(program);
     }
 
-    /// Waits for a condition like [`wait_for`].
+    /// Polls `condition` until it returns `Some`, as [`wait_for`] does.
     ///
     /// # Errors
-    /// After [`HANG`], or as soon as a node exits unexpectedly.
+    /// If the condition is not met within [`HANG`], or as soon as a node exits unexpectedly.
     pub async fn wait<T, F: Future<Output = Option<T>>>(
         &self,
         what: &str,
@@ -503,7 +503,7 @@ impl Cluster {
         let ended = std::process::Command::new(program).env_clear().args(args).output()?;
         let said = String::from_utf8_lossy(&ended.stderr);
         if said.contains("unrecognized subcommand") {
-            // The program is the build of commit ea948bb, in which `serve` forms the cluster.
+            // This is the old build of commit ea948bb, which forms a cluster with `serve --form` instead of `form`.
             let mut args = serve_args(&node, &self.options);
             args.push("--form".to_owned());
             node.lock().set_args(args);
@@ -538,7 +538,7 @@ impl Cluster {
         if let Some(network) = &self.network {
             let listen = peer.address().parse()?;
             network.open(Route { node: id, listen, target: behind_network(id, &peer) })?;
-            // A round trip is delayed four times: by both nodes, in both directions.
+            // Use a quarter of the round-trip time, because both nodes' delays apply to both the request and the reply.
             let slowed = round_trip().map(|trip| network.change(|rules| rules.slow(id, trip / 4)));
             ensure!(slowed.is_none_or(|slowed| slowed.is_ok()), "the round trip is too long");
         }
@@ -588,7 +588,7 @@ impl Node {
     }
 }
 
-/// The round trip between the nodes of every cluster, from `HOLDFAST_ROUND_TRIP_MS`.
+/// Reads from `HOLDFAST_ROUND_TRIP_MS` the round-trip time to simulate between the nodes of every test cluster.
 fn round_trip() -> Option<Duration> {
     let wanted = std::env::var("HOLDFAST_ROUND_TRIP_MS").ok()?;
     Some(Duration::from_millis(wanted.parse().expect("HOLDFAST_ROUND_TRIP_MS is a number")))

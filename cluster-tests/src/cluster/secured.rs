@@ -28,7 +28,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Creates a join line. This call blocks.
+    /// Runs `holdfast members invite`, and returns the text that lets a new node join. Blocks the thread.
     pub fn invite(&self, flags: &[&str]) -> anyhow::Result<String> {
         let said = self.succeed(&[&["members", "invite"], flags].concat())?.stdout;
         Ok(said.trim().strip_prefix("holdfast join ").context("a join line")?.to_owned())

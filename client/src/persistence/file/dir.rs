@@ -9,11 +9,11 @@
 //! ```
 //!
 //! # Invariants
-//! - Objects are written and synced under `aside`. A single object is then renamed into place. Several objects are
-//!   committed atomically by renaming their directory to `commit`.
+//! - New objects are first written and synced in a staging directory under `aside/`. A single object is then renamed
+//!   into place. Several objects are committed atomically by renaming their staging directory to `commit`.
 //! - A process that takes the lock and finds a leftover `commit` directory first moves those objects into place. So no
 //!   process reads a half-finished commit.
-//! - An unlocked directory under `aside` is abandoned, and gets removed.
+//! - If no process has locked a staging directory, its writer has abandoned it, and a later sweep deletes it.
 //! - Acknowledged writes survive a power cut: files are synced before the rename, and the directory is synced
 //!   afterwards.
 
@@ -32,7 +32,7 @@ use crate::persistence::record::Record;
 const LOCK: &str = "lock";
 const ASIDE: &str = "aside";
 const COMMIT: &str = "commit";
-/// If there are more files than this, the whole file system is synced once instead of each file separately.
+/// Maximum number of files that a save syncs one by one. A larger save syncs the whole file system once.
 const SYNCED_ONE_BY_ONE: usize = 16;
 
 /// A directory of objects, which may not exist yet.
@@ -48,11 +48,11 @@ pub(super) struct Locked<'a> {
     _lock: File,
 }
 
-/// Objects that are staged and synced. Dropping this value deletes the staged files.
+/// Objects that are synced to a staging directory but not yet committed. Dropping this value deletes their files.
 #[derive(Debug)]
 pub(super) struct Staged {
     path: PathBuf,
-    /// The object's id, if there is exactly one object.
+    /// The id of the staged object if exactly one was staged; otherwise `None`.
     only: Option<Id>,
     _lock: File,
 }
@@ -90,7 +90,7 @@ impl Dir {
         Ok(locked)
     }
 
-    /// Stages objects and syncs them. Takes no lock.
+    /// Writes objects to a new staging directory and syncs them. Does not take the store's lock.
     pub(super) fn stage(&self, records: &[(Id, Record)]) -> Result<Staged, Error> {
         let aside = self.path.join(ASIDE);
         make_dirs(&aside)?;
@@ -150,7 +150,7 @@ impl Locked<'_> {
         })
     }
 
-    /// Reads an object's head without the body. Returns `None` if the object does not exist.
+    /// Reads only the header of an object's file. Returns `None` if the object does not exist.
     pub(super) fn head(&self, id: Id) -> Result<Option<Head>, Error> {
         self.open(id, |file| format::read_head(file, id))
     }
@@ -247,7 +247,7 @@ impl Locked<'_> {
         self.dir.path.join(name)
     }
 
-    /// Moves committed objects into place.
+    /// Moves the object files from the `commit` directory into the store's main directory.
     fn settle(&self) -> Result<(), Error> {
         let root = &self.dir.path;
         let commit = root.join(COMMIT);
@@ -271,7 +271,7 @@ fn reserve(aside: &Path) -> Result<(PathBuf, File), Error> {
         let path = aside.join(format!("{:016x}", rand::random::<u64>()));
         let io = |e| failed("make", &path, e);
         fs::create_dir(&path).map_err(io)?;
-        // A sweep may have removed the directory before it was locked.
+        // Until we lock the new directory, it looks abandoned, and a sweep may delete it. If so, try again.
         let dir = match File::open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             opened => opened.map_err(io)?,
@@ -387,7 +387,7 @@ mod tests {
             let new = found.iter().filter(|found| *found == body).count();
             assert_eq!(new, usize::try_from(count)?, "{found:?}");
         }
-        // Interrupted before the commit.
+        // Simulate a process that dies after staging, before the commit.
         let staged = dir.stage(&records("lost", 3))?;
         std::mem::forget(staged);
         assert!(!bodies(&dir)?.contains(&"lost".to_owned()));

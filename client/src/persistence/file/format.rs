@@ -13,7 +13,7 @@
 //!        body
 //! ```
 //!
-//! All numbers are big-endian. Listings can read and check a head without its body.
+//! All numbers are big-endian. A listing can read and verify a file's head without reading the object's body.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -23,7 +23,7 @@ use crate::persistence::record::{BODY_BYTES_MAX, Record};
 
 const MAGIC: &[u8; 8] = b"hfobject";
 const VERSION: u32 = 1;
-/// Number of bytes before the head.
+/// Size in bytes of the fixed prefix that precedes the head in each file.
 const FRAME: usize = 40;
 /// Maximum head size in bytes. A head holds a class name, up to 64 metadata entries totalling 8 KiB, and their lengths.
 const HEAD_BYTES_MAX: usize = 10 << 10;

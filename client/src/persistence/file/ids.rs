@@ -15,8 +15,8 @@ use crate::persistence::id::Id;
 
 const FILE: &str = "next-id";
 const MAGIC: &str = "holdfast-ids 1";
-/// How fast the lower bound for new ids rises. The bound rises faster than a directory can issue ids, but slowly enough
-/// for ids to last until the year 2112.
+/// How much the lower bound for new ids rises per second of wall-clock time. This is faster than a directory can issue
+/// ids, but slow enough for ids to last until the year 2112.
 const IDS_PER_SECOND: u64 = 2_000_000;
 
 /// Reserves `count` ids that were never issued before and will never be issued again.
@@ -40,7 +40,7 @@ fn lease_at(dir: &Locked<'_>, count: u64, unix_seconds: u64) -> Result<Range<u64
     Ok(first..end)
 }
 
-/// The first id that has certainly not been issued.
+/// Returns a lower bound for new ids: no id from this number upward has been issued.
 pub(super) fn next(dir: &Locked<'_>) -> Result<u64, Error> {
     match dir.file(FILE)? {
         Some(bytes) => parse(&bytes).ok_or_else(|| {
@@ -86,7 +86,7 @@ mod tests {
         assert_eq!(lease_at(&locked, 1, 0)?, lowest + 64..lowest + 65);
         let later = lowest + 10 * IDS_PER_SECOND;
         assert_eq!(lease_at(&locked, 5, 10)?, later..later + 5);
-        // Setting the clock back does not issue an id twice.
+        // No id is issued twice, even after the clock is set back.
         assert_eq!(lease_at(&locked, 5, 3)?, later + 5..later + 10);
         assert_eq!(next(&locked)?, later + 10);
         Ok(())

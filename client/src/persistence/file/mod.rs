@@ -28,7 +28,7 @@ use super::tree::{Growing, Stored, Tree};
 use super::uri::Uri;
 use crate::ground::locked;
 
-/// Number of ids taken from the directory at a time. Each block costs two syncs.
+/// Number of ids that a process reserves at a time. Each reservation costs two disk syncs.
 const BLOCK: u64 = 64;
 
 /// A store of objects in a directory. The first save creates the directory.
@@ -63,7 +63,7 @@ impl FilesystemStore {
     /// Creates the store named by a URI such as `file:///var/lib/jobs`, or by a plain path. Does no IO.
     ///
     /// # Errors
-    /// [`Error::BadUri`].
+    /// [`Error::BadUri`] if the URI is not valid for a store in a local directory.
     pub fn from_uri(uri: &Uri) -> Result<FilesystemStore, Error> {
         if !matches!(uri.authority.as_str(), "" | "localhost") {
             let host = &uri.authority;
@@ -167,7 +167,7 @@ impl Inner {
     /// Returns `count` unused ids.
     fn fresh(&self, count: usize) -> Result<Vec<Id>, Error> {
         let blocks = self.ids.get(Mutex::default);
-        // A std lock, held only to take cached ids.
+        // This blocking mutex is held only briefly, to take ids from the cache.
         let take = || locked(blocks).take(count);
         if let Some(ids) = take() {
             return Ok(ids);

@@ -1,4 +1,4 @@
-//! A node that does what a test tells it to, and records what it was asked.
+//! A fake node that answers calls as a test has scripted, and records the calls that it receives.
 //!
 //! The node serves every call of the API on a real TCP port (`server`). Without a script, the node executes calls as a
 //! small cluster would (`state`, `objects`). A script sees each request first, and may answer, refuse, delay or ignore
@@ -28,7 +28,7 @@ use self::state::State;
 use crate::scale::HANG;
 
 pub(crate) const CLUSTER: &str = "0192f0c1-2c5e-7000-8000-000000000001";
-/// The id of every object.
+/// The object id that the fake node returns for every `get_object_id` call.
 pub(crate) const OBJECT: i64 = 7;
 /// The timeout for a call that is expected to time out.
 pub(crate) const SHORT: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ pub(crate) enum Action {
     Hang,
     /// Cuts all connections to the node, without an answer.
     Cut,
-    /// Breaks the response stream after this many parts.
+    /// Sends this many messages of a streamed response, and then breaks the stream.
     BreakAfter(usize),
     /// Executes the call, and then takes the inner action instead of answering.
     Applied(Box<Action>),
@@ -109,8 +109,8 @@ impl Node {
         *self.shared.script.lock().unwrap() = Box::new(script);
     }
 
-    /// Sets a script that takes these actions in turn for the next calls with this name. The last action is repeated
-    /// for all later calls.
+    /// Scripts the method named `call`: its first request gets the first action, its second request the second, and so
+    /// on. The last action is repeated for all later requests.
     pub(crate) fn on(&self, call: &'static str, actions: impl IntoIterator<Item = Action>) {
         let mut actions = VecDeque::from_iter(actions);
         self.script(move |seen| match actions.len() {
@@ -120,7 +120,7 @@ impl Node {
         });
     }
 
-    /// A script that takes this action for every request.
+    /// Makes the node take `action` for every further request.
     pub(crate) fn always(&self, action: Action) {
         self.script(move |_| action.clone());
     }
@@ -129,7 +129,7 @@ impl Node {
         self.shared.state()
     }
 
-    /// Replaces this node with a node of another, empty cluster.
+    /// Makes this node act as a member of a new, empty cluster with the id `cluster`.
     pub(crate) fn replace(&self, cluster: &str) {
         self.state().replace(cluster);
     }
@@ -231,7 +231,7 @@ impl Shared {
     }
 }
 
-/// Builds a status like a real node's. The status says "not applied", unless `fields` say otherwise.
+/// Builds a gRPC error as a real node would. It marks the request as not applied, unless `fields` override that.
 pub(crate) fn status(
     header: &v1::ResponseHeader,
     code: Code,
@@ -268,7 +268,7 @@ pub(crate) fn hedging_client(nodes: &[&Node]) -> Client {
 }
 
 fn patient(endpoints: Vec<String>) -> ClientConfig {
-    // The second attempt follows after a quarter of the call's timeout at the latest.
+    // A client resends after at most a quarter of `call_timeout`, so `4 * HANG` lets the first attempt wait for `HANG`.
     ClientConfig {
         endpoints,
         call_timeout: 4 * HANG,
@@ -289,7 +289,7 @@ pub(crate) fn closed_address() -> String {
     address
 }
 
-/// Awaits a future that must complete, with a timeout.
+/// Awaits a future, and panics if it takes longer than `HANG`.
 pub(crate) async fn in_time<T>(wait: impl Future<Output = T>) -> T {
     tokio::time::timeout(HANG, wait).await.expect("it takes too long")
 }

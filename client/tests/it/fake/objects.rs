@@ -20,7 +20,7 @@ type Stored = (v1::ObjectRecord, Vec<u8>);
 
 #[derive(Default)]
 pub(crate) struct Objects {
-    /// Whether all objects get a new revision after each load.
+    /// If true, all objects get a new revision after each load, which simulates constant concurrent writes.
     pub(crate) is_restless: bool,
     /// The open uploads, by id.
     pub(crate) uploads: BTreeMap<u64, Upload>,
@@ -37,7 +37,7 @@ pub(crate) struct Upload {
 }
 
 impl Objects {
-    /// Executes a call and returns the encoded parts of the answer. A write raises the revision in the header `node`.
+    /// Executes a call and returns its encoded responses. A write raises the revision in `node`, the response header.
     pub(super) fn grant(
         &mut self,
         node: &mut v1::ResponseHeader,

@@ -1,4 +1,4 @@
-//! The gRPC side of the fake node. On the wire, every call is two streams of messages, so one handler serves all calls.
+//! The fake node's gRPC server. One handler serves all methods, by treating each call as a bidirectional stream.
 
 use std::convert::Infallible;
 use std::os::fd::AsFd as _;
@@ -53,7 +53,7 @@ impl Seen {
         String::from_utf8(self.request::<v1::SetStateRequest>().value).unwrap()
     }
 
-    /// The session and the seq of a write.
+    /// Returns the session id and the sequence number of a write request.
     pub(crate) fn number(&self) -> (u64, u64) {
         (self.context.unwrap().session_id, self.seq())
     }
@@ -108,7 +108,7 @@ async fn reply(node: Arc<Shared>, seen: Seen) -> Replies {
     }
     node.record(&seen);
     let mut answers = Vec::new();
-    // Answer in reverse order, since answers are matched to calls by number.
+    // Answer in reverse order, to test that the client matches answers to calls by id.
     for call in seen.request::<v1::ExchangeRequest>().calls.into_iter().rev() {
         let piped = Seen::new(&call.method, &MetadataMap::new(), 0, call.message.into());
         let message = node.reply(&piped).await.unwrap().remove(0).unwrap();
@@ -131,7 +131,7 @@ fn identify(path: &str, message: &[u8]) -> (&'static str, Option<v1::WriteContex
     panic!("the API has no call {path}")
 }
 
-/// tonic encodes a time-out in the finest unit that fits into eight digits.
+/// Parses a `grpc-timeout` header, which tonic writes in the finest unit that fits into eight digits.
 fn parse_timeout(text: &str) -> Duration {
     let (digits, unit) = text.split_at(text.len() - 1);
     let value: u64 = digits.parse().unwrap();

@@ -33,7 +33,7 @@ fn search_agrees_with_trying_everything() {
         assert_eq!(result.is_ok(), is_good, "seed {seed}: {result:?}\n{calls:#?}");
         good += u64::from(is_good);
     }
-    // Both valid and invalid histories must be common.
+    // The test is meaningful only if the mutations produce plenty of both valid and invalid histories.
     assert!(good > SEEDS / 10 && good < SEEDS * 9 / 10, "{good} of {SEEDS} are good");
 }
 
@@ -105,7 +105,7 @@ fn simulate(random: &mut SmallRng) -> Vec<Call> {
     (1..=count)
         .map(|nth| {
             let now_us = 1000 + 100 * nth as u64;
-            // Something else changes in the cluster.
+            // Simulate writes to other keys, which also advance the cluster's revision.
             key.revision += random.random_range(0..2);
             let invoked_us = now_us - random.random_range(0..150);
             let client = random.random_range(0..CLIENTS);

@@ -33,7 +33,7 @@ fn read_sees_what_was_acknowledged_before_it() {
     bad(&[set, get((11, 20), found("b", 5, 5))]);
 }
 
-// G2: a read at a follower that lags behind.
+// G2: the check must catch a stale read, such as a lagging follower could serve.
 #[test]
 fn stale_read_is_caught() {
     let writes = [set("a", (0, 10), written(5)), set("b", (20, 30), written(6))];
@@ -108,14 +108,14 @@ fn one_create_wins_and_all_get_its_value() {
 fn set_loses_to_a_racing_write_of_another_session_only() {
     let first = set("a", (0, 20), written(5));
     good(&[first.clone(), by(2, set("b", (10, 30), lost("a", 5, 5)))]);
-    // The winner was acknowledged before the loser began.
+    // The first `Set` was acknowledged before the second began, so no race justifies rejecting the second.
     bad(&[first.clone(), by(2, set("b", (21, 30), lost("a", 5, 5)))]);
-    // The winner is from the same session.
+    // Both calls are from one session, and a `Set` is rejected only in a race with another session.
     bad(&[first.clone(), set("b", (10, 30), lost("a", 5, 5))]);
-    // A `Set` may lose to its own session's value if another session wrote in between.
+    // A rejected `Set` may report its own session's value as current, if another session wrote concurrently.
     let other = by(2, set("b", (5, 15), written(4)));
     good(&[other, first.clone(), set("c", (6, 30), lost("a", 5, 5))]);
-    // A `Set` may lose to an unanswered write.
+    // A `Set` may be rejected because it raced with a write whose client never got an answer.
     let open = unknown(by(3, set("z", (1, 0), written(0))));
     good(&[first, open, by(2, set("b", (21, 30), lost("z", 6, 6)))]);
 }
@@ -144,7 +144,7 @@ fn comparison_is_with_the_revision_that_stands() {
     let absent = Answer::Lost { held: None, revision: 7 };
     good(&[first.clone(), delete((20, 30), true), set_if("b", 5, (40, 50), absent.clone())]);
     bad(&[first.clone(), set_if("b", 4, (40, 50), absent)]);
-    // Of two writes with the same comparison, only one wins.
+    // If two conditional writes expect the same revision, at most one may succeed.
     let two = [set_if("b", 5, (20, 30), written(6)), by(2, set_if("c", 5, (20, 30), written(7)))];
     bad(&[vec![first], two.to_vec()].concat());
 }
@@ -173,7 +173,7 @@ fn revisions_do_not_fall_along_the_order() {
     bad(&[first, get((11, 20), found("a", 5, 4))]);
 }
 
-/// Builds a history in which each read needs one specific unanswered call.
+/// Builds a history of `count` unanswered writes, followed by reads that each return the value of one such write.
 fn many_unanswered(count: u64, read: impl Fn(u64) -> u64) -> Vec<Call> {
     let client = |nth: u64| usize::try_from(nth).expect("they are few");
     let mut calls: Vec<Call> = (0..count)
@@ -192,7 +192,7 @@ fn hundreds_of_calls_without_an_answer_stay_cheap() {
     let scattered = |nth| nth * 7 % 300;
     let steps = check(&many_unanswered(300, scattered)).expect("each value is read once");
     assert!(steps < 200_000, "{steps} steps");
-    // One value is read twice, and other values are read in between.
+    // Invalid: a value that was written only once reappears after other values have overwritten it.
     bad(&many_unanswered(300, |nth| if nth == 299 { 0 } else { scattered(nth) }));
 }
 

@@ -39,7 +39,7 @@ pub(crate) fn by(client: usize, call: Call) -> Call {
     Call { client, ..call }
 }
 
-/// Returns `call` without its answer.
+/// Marks the outcome of `call` as unknown, as if no answer had arrived.
 pub(crate) fn unknown(call: Call) -> Call {
     Call { outcome: Outcome::Unknown, ..call }
 }

@@ -21,7 +21,7 @@ pub(super) async fn race(mut client: Client) {
             fence: None,
             token: None,
         };
-        // The history records the outcome.
+        // The result can be ignored here, because `write` records it for the checks after the run.
         let _ = client.write(Command::State(command)).await;
         client.pause(ROUND / 3).await;
     }

@@ -1,5 +1,5 @@
-//! Clients that create values exclusively (S5). Each client asks for the right to create, waits for that right and
-//! holds it for a while. Some clients never finish.
+//! Clients that create values exclusively (S5). Each client asks for the sole right to create a value, waits for that
+//! right and holds it for a while. Some clients then never write the value.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ async fn take_part(client: &mut Client, name: String) -> Option<()> {
             _ => return None,
         }
     };
-    // Simulate the time that creating takes, renewing the right as needed.
+    // Simulate the time needed to compute the value. Meanwhile, keep renewing the exclusive right to create it.
     for _ in 0..client.random.random_range(0..4) {
         client.pause(Duration::from_millis(ttl_ms / 3)).await;
         let kept = keep(client, &name, token).await?;
@@ -58,7 +58,7 @@ async fn take_part(client: &mut Client, name: String) -> Option<()> {
         }
     }
     match client.random.random_range(0..100) {
-        // The client sometimes dies, or takes longer than it announced.
+        // Sometimes simulate a client that dies, or that stalls for longer than its TTL.
         0..25 => return None,
         25..40 => client.pause(Duration::from_millis(2 * ttl_ms)).await,
         40..50 => {

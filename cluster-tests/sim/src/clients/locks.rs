@@ -16,7 +16,7 @@ const LOCKS: [(&str, u64); 2] = [("one", 1), ("two", 2)];
 /// The name and capacity of the weighted lock.
 const SHARED: (&str, u64) = ("shared", 3);
 
-/// Takes locks with slots.
+/// Repeatedly takes a random lock from `LOCKS`. Each of these locks admits a fixed number of holders.
 pub(super) async fn hold(mut client: Client) {
     while client.goes_on() {
         let (name, slots) = LOCKS[client.random.random_range(0..LOCKS.len())];
@@ -26,7 +26,7 @@ pub(super) async fn hold(mut client: Client) {
     }
 }
 
-/// Takes some units of one lock, or takes the whole lock without specifying its capacity.
+/// Repeatedly takes the weighted lock: either some of its units, or all of it without stating its capacity.
 pub(super) async fn share(mut client: Client) {
     let (name, capacity) = SHARED;
     while client.goes_on() {
@@ -80,15 +80,15 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
         }),
     };
     let _ = client.write(end).await?;
-    // Sometimes the client forgets that it released the lock.
+    // Sometimes simulate a buggy client that writes with its old token after releasing the lock.
     if client.random.random_bool(0.3) {
         let _ = client.write(write(client, name, token)).await?;
     }
     Some(())
 }
 
-/// Builds a lock request. Half of the slot requests use the older form, which a node sends if it has not seen the last
-/// upgrade.
+/// Builds a command that acquires a lock. Half of the requests for a slot use the older command format, which a node
+/// sends if it has not yet seen the latest feature level upgrade.
 fn acquire(client: &mut Client, name: &str, want: Want, lease: u64) -> locks::Command {
     let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
     let (waits, first_lease, requester) = (client.random.random_bool(0.8), 0, None);

@@ -105,7 +105,7 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
             let command = masters::Command::CloseLease { namespace: namespace(), lease };
             // Regardless of the outcome, this client is done with the lease.
             let _ = client.write(Command::Masters(command)).await;
-            // Sometimes the client forgets that it closed the lease.
+            // Sometimes simulate a buggy client that tries to renew the lease after closing it.
             if client.random.random_bool(0.3) { keep_alive(client, lease).await } else { None }
         }
         _ => {

@@ -36,9 +36,9 @@ const IDLE_MS: u64 = 600_000;
 pub(crate) struct Shared {
     pub(crate) world: Arc<World>,
     pub(crate) recorder: Recorder,
-    /// The object that all items belong to.
+    /// The id of the object under which the clients store all their values.
     pub(crate) object: i64,
-    /// The change sources that are claimed.
+    /// The ids of the change sources that the simulated masters compete for.
     pub(crate) sources: Vec<i64>,
     /// The probability that a client uses a write timeout shorter than an election.
     pub(crate) gives_up: f64,
@@ -88,8 +88,8 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
     for number in 1..=2 {
         shared.start(40 + number, random, readers::read);
         shared.start(50 + number, random, exclusive::create);
-        // With this planted defect, two uploads could get the same id. The resulting fault would end the run before the
-        // defect shows elsewhere.
+        // Skip the upload clients if the deliberate bug `RevisionPerEntry` is on. Two uploads could get the same id,
+        // and the resulting node fault would end the run before another check could detect the bug.
         if !plant::is(Plant::RevisionPerEntry) {
             shared.start(70 + number, random, stored::keep);
         }
@@ -123,17 +123,17 @@ impl Client {
         sim::sleep(pause).await;
     }
 
-    /// A value that no other write has.
+    /// Returns a value that is unique to this client's next write.
     fn unique(&self) -> String {
         format!("{}.{}", self.number, self.seq + 1)
     }
 
-    /// Picks a random node, either for one call or for all further calls.
+    /// Returns the id of a random node to send calls to.
     fn any_node(&mut self) -> u64 {
         self.shared.any_node(&mut self.random)
     }
 
-    /// Makes a write exactly once. Returns `None` if it was not applied or its outcome is unknown.
+    /// Sends a write with exactly-once retries. Returns `None` if the write was not applied or its outcome is unknown.
     pub(crate) async fn write(&mut self, command: Command) -> Option<Result<Reply, Refusal>> {
         let patience = match self.random.random_bool(self.shared.gives_up) {
             true => Duration::from_millis(self.random.random_range(20..1000)),
@@ -143,7 +143,7 @@ impl Client {
         self.have_session(given_up).await?;
         self.seq += 1;
         let began = sim::now();
-        // All earlier writes have been answered or abandoned.
+        // `first_incomplete` is this write itself, because all earlier writes have been answered or abandoned.
         let origin = Origin {
             session: self.session,
             seq: self.seq,

@@ -1,4 +1,4 @@
-//! Clients that read all registers, linearizably, at any node (G2).
+//! Clients that make linearizable reads, at random nodes, of the keys (registers) that `writers` write (G2).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

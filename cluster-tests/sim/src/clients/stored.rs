@@ -1,5 +1,5 @@
-//! Clients that keep pairs of stored objects (P1, P2, P3). Both objects of a pair are saved, staged or removed
-//! together, and carry the same stamp. Seeing only one of them, or two different stamps, reveals a partial write.
+//! Clients that save, upload and remove stored objects in pairs (P1, P2, P3). Each write gives both objects the same
+//! unique text, the *stamp*. Seeing only one object of a pair, or two different stamps, reveals a partial write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +50,7 @@ fn record(id: u64, pair: u64, stamp: &str) -> Record {
     Record { id, class_name: "Simulated".to_owned(), metadata }
 }
 
-/// The chunks of a body with this stamp. A save uses only the first chunk. All uploads share the second chunk.
+/// Returns two body chunks: the stamp, and a constant that all uploads share. A plain save uses only the first.
 fn chunks(stamp: &str) -> [Bytes; 2] {
     [stamp.as_bytes().into(), b"shared by all".as_slice().into()]
 }
@@ -110,7 +110,7 @@ impl Client {
         self.note_stored(pair, Some(stamp), committed.map(|committed| committed.ok()));
     }
 
-    /// Stages data without a session. Returns `None` if the command is refused or its outcome is unknown.
+    /// Sends part of an upload, outside any session. Returns `None` if it is refused or its outcome is unknown.
     async fn stage(&mut self, command: objects::Command) -> Option<()> {
         let request = Request { origin: None, command: Command::Objects(command) };
         match self.send(request, sim::now() + CALL_MAX).await {

@@ -51,7 +51,7 @@ pub(super) async fn share(mut client: Client) {
                     true => transfer(&mut client, &state, &values),
                     false => go_on_or_off_call(&mut client, &state, &values),
                 };
-                // The history records the outcome.
+                // The result can be ignored here, because `write` records it for the checks after the run.
                 let _ = client.write(command).await;
             }
         }
@@ -68,7 +68,7 @@ fn transfer(client: &mut Client, state: &State, values: &BTreeMap<String, u64>) 
     commit(compared.into(), written.into())
 }
 
-/// Writes only one of the two variables that were read. A change to the other variable must still cause a conflict.
+/// Builds a commit that compares both on-call flags but writes only one. A change to either must cause a conflict.
 fn go_on_or_off_call(
     client: &mut Client,
     state: &State,

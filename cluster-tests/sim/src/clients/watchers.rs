@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn watch(mut client: Client) {
     let mut cursor = 0;
-    // At the end, keep watching until caught up with the nodes.
+    // After the run is told to stop, keep watching until this watcher has reached the nodes' revision.
     while client.goes_on() || client.is_behind(cursor) {
         let node = client.any_node();
         let Ok(mut watching) = client.shared.world.watch(node, cursor).await else {
@@ -40,8 +40,8 @@ pub(super) async fn watch(mut client: Client) {
         client.shared.recorder.lock().segments.push(segment);
         if let Some(oldest) = oldest_kept {
             client.pause(PAUSE).await;
-            // The node has compacted the next events. Sometimes skip them, like a client that rereads the state.
-            // Otherwise retry, because another node may have more history.
+            // The node has already discarded the events after `cursor`. Sometimes skip them, like a client that rereads
+            // the state. Otherwise retry, because another node may still have them.
             if client.random.random_bool(0.3) {
                 cursor = oldest - 1;
             }

@@ -1,4 +1,4 @@
-//! Clients that write the same registers. Some writes have a unique value, and others repeat one value, as pollers do.
+//! Clients that overwrite a few shared keys (*registers*), with unique values or, like pollers, with one fixed value.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(super) async fn write(mut client: Client) {
             fence: None,
             noted_revision: None,
         };
-        // The history records the outcome.
+        // The result can be ignored here, because `write` records it for the checks after the run.
         let _ = client.write(Command::State(command)).await;
         // The next write tells the cluster that earlier writes are finished. Sometimes delay that write with a long
         // pause.

@@ -1,4 +1,4 @@
-//! M3: a renewal of a lease that has ended is refused, and revives nothing.
+//! M3: once a lease has ended, the cluster refuses to renew it, and the lease stays ended.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use holdfast_machine::{Command, Event, Refusal, Reply, masters};
 use crate::{Answer, History};
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // The revision from which each lease is known to have ended.
+    // Maps each lease id to a revision at which the lease is known to have ended.
     let mut over: BTreeMap<u64, u64> = BTreeMap::new();
     let mut present: BTreeMap<i64, u64> = BTreeMap::new();
     for (revision, events) in history.events() {

@@ -1,8 +1,8 @@
-//! C4, M5: a change source has one owner at a time, even when each owner times its lease with its own clock.
+//! C4, M5: a change source has one owner at a time, even if each owner judges its lease's expiry by its own clock.
 //!
 //! An owner relies on its grant until its lease expires by its own clock. The owner measures the TTL from just before
 //! it sent the last renewal, and subtracts a margin of 1% and 10 ms. That margin suffices only if clocks are accurate
-//! to within 1%. With worse clocks, only the cluster's view is checked.
+//! to within 1%. With worse clocks, the check covers only the cluster's ownership events, not what owners believed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

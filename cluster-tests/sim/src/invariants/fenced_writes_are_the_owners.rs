@@ -1,4 +1,4 @@
-//! S8: a fenced write takes effect only while its claim is held.
+//! S8: a write with a fencing token takes effect only while the claim with that token is still held.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! C7: the change sources of a group belong to one master under one token, or are all unowned.
+//! C7: all change sources of a group have the same owner and fencing token, or are all unowned.
 
 use std::collections::BTreeMap;
 

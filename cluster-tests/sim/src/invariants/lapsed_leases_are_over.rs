@@ -1,7 +1,7 @@
-//! M4: a lease is over once its deadline has passed, even if it has not been cleaned up yet.
+//! M4: a lease counts as expired once its deadline has passed, even if its row has not been deleted yet.
 //!
-//! The cluster clock advances while one node is the ready leader of one term. In such a period, a renewal must be
-//! refused if it is sent more than one TTL after the answer to the previous renewal.
+//! The check covers only periods with one stable, ready leader, when the cluster clock is sure to advance. There, a
+//! renewal must be refused if it is sent more than one TTL after the answer to the previous renewal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -37,8 +37,8 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap()
 }
 
-/// Converts a write of an item. Fenced writes are skipped, because the item's history alone does not determine their
-/// outcome.
+/// Converts a recorded write to the linearizability checker's format. Skips writes with a fencing token, because their
+/// outcome depends on more than the history of their key.
 fn write(call: &crate::Call) -> Option<Call> {
     let Command::State(command) = &call.command else { return None };
     let (name, op) = match command {

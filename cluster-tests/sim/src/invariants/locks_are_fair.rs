@@ -1,8 +1,8 @@
 //! L1, L4: no waiter starves. A lease never gets a lock ahead of a waiter that was already queued when the lease was
 //! opened.
 //!
-//! This invariant does not check that the first waiter ever gets the lock. If the first waiter never gets the lock, its
-//! client keeps asking and the run cannot finish.
+//! This invariant does not check that the first waiter ever gets the lock. That failure shows up anyway: the waiting
+//! client never gives up, so the run does not finish.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use holdfast_machine::{Reply, locks};
 use crate::History;
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // The waits, by lock and lease. These clients never leave a queue, and take only one grant per lease.
+    // For each (lock, lease), the revisions during which it waited. A lease never leaves a queue or gets two grants.
     let mut waits: BTreeMap<(&str, u64), Range<u64>> = BTreeMap::new();
     let mut tokens: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     for (call, reply, revision) in history.replies() {

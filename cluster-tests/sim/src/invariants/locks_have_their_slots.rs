@@ -1,5 +1,5 @@
-//! L1, L2: a slot of a lock has one holder at a time, even when each holder times its lease with its own clock. A write
-//! under a lock takes effect only while the write's grant is held.
+//! L1, L2: a slot of a lock has one holder at a time, even if each holder judges its lease's expiry by its own clock. A
+//! write that carries a lock's fencing token takes effect only while the slot is still held under that token.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +54,7 @@ fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duratio
 
 /// Checks that no write took effect after its grant had ended.
 fn writes(history: &History) -> Vec<String> {
-    // The grants, and the revisions at which they ended.
+    // `slots` has the current token of each (lock, slot). `over` maps each token to the revision that ended it.
     let mut slots: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     let mut over: BTreeMap<u64, u64> = BTreeMap::new();
     for (revision, events) in history.events() {

@@ -15,7 +15,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let (mut broken, mut last) = (Vec::new(), 0);
     for (revision, events) in history.events() {
         if !(last + 1..revision).all(|between| history.is_watched(between)) {
-            // Any holder may have left during the unwatched revisions.
+            // No watch saw some of the revisions since the last event. Holders may have left then, so forget them.
             held.clear();
         }
         last = revision;

@@ -1,5 +1,5 @@
-//! The invariants that must hold in every run. Each invariant has its own file, which names the rule that it proves.
-//! Two invariants share the module `tenure`.
+//! The invariants that must hold in every run. Each has its own file, which begins with the tag of the rule that it
+//! checks (such as G1). The module `tenure` is not an invariant, but code that invariants share.
 //!
 //! An invariant sees only the [`History`]: what clients and watchers saw, and how the run ended. The invariant returns
 //! the violations that it finds.
@@ -45,9 +45,9 @@ pub struct Invariant {
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which invariant.
+    /// The name of the violated invariant.
     pub invariant: &'static str,
-    /// What was found.
+    /// A description of the violation.
     pub text: String,
 }
 

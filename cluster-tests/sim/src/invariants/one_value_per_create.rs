@@ -1,4 +1,4 @@
-//! S4: exactly one create of an item succeeds, and all callers get its value.
+//! S4: when clients race to create one key, exactly one succeeds, and all of them get the winner's value.
 
 use std::collections::BTreeMap;
 

@@ -39,7 +39,7 @@ fn leases(history: &History) -> Vec<String> {
     broken
 }
 
-/// Finds pairs that are only partly visible.
+/// Reports partial writes: two objects were saved together, but one is missing or comes from a different save.
 fn parts(seen: &Pairs) -> Vec<String> {
     let is_whole = |members: &[(u64, String, u64)]| match members {
         [(_, one, at), (_, other, also_at)] => one == other && at == also_at,

@@ -1,5 +1,5 @@
-//! Checks exclusive rights: no two clients may believe at the same time that they hold one right under different
-//! tokens.
+//! Helpers for checking ownership of an exclusive resource, such as a change source or a lock slot. No two clients may
+//! believe at the same time that they hold the resource under different fencing tokens.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use holdfast_machine::{Command, Reply, locks, masters};
 
 use crate::History;
 
-/// The interval in which a client believed that it held a right.
+/// The time interval in which a client believed that it held an exclusive resource.
 pub(super) struct Tenure {
     pub(super) client: usize,
     pub(super) token: u64,
@@ -16,8 +16,8 @@ pub(super) struct Tenure {
     pub(super) until: Duration,
 }
 
-/// Reports overlaps between tenures of one right that have different tokens. `right` and `holders` name the resource
-/// and its holders in the messages.
+/// Reports periods of ownership of one resource that overlap although their tokens differ. `right` and `holders` name
+/// the resource and its holders in the messages.
 pub(super) fn overlaps(right: &str, holders: &str, tenures: &[Tenure]) -> Vec<String> {
     let mut broken = Vec::new();
     for (at, one) in tenures.iter().enumerate() {
@@ -44,7 +44,7 @@ pub(super) struct Renewal {
     over: Duration,
 }
 
-/// The renewals of all leases, by lease.
+/// Collects the successful calls that opened or renewed a lease, grouped by lease id.
 pub(super) fn renewals(history: &History) -> BTreeMap<u64, Vec<Renewal>> {
     let mut renewals: BTreeMap<u64, Vec<Renewal>> = BTreeMap::new();
     for (call, reply, _) in history.replies() {

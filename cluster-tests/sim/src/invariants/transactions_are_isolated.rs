@@ -28,7 +28,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// Reports an inconsistency among values that were read together.
+/// Reports a violation if, within one read, the accounts do not sum to `TOTAL` or no on-call flag is set.
 fn apart(who: &str, values: &BTreeMap<String, u64>) -> Option<String> {
     let sum = |keys: [&str; 2]| keys.iter().filter_map(|key| values.get(*key)).sum::<u64>();
     match (sum(ACCOUNTS), sum(ON_CALL)) {

@@ -6,7 +6,7 @@ use holdfast_machine::{Command, Event, Reply, fenced, values};
 
 use crate::{Answer, History};
 
-/// The writes of one value to one register.
+/// Summarises all calls that tried to write one particular value to one key.
 #[derive(Default)]
 struct Writes {
     /// The revisions that were reported to the callers.

@@ -1,4 +1,4 @@
-//! Scenarios with distant nodes, stalled disks and failed hand-overs, using the default timers (N10).
+//! Scenarios with high-latency links, stalled disks and failed leadership transfers, using the default timers (N10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ async fn work(world: &Arc<World>, node: u64) -> Duration {
     took
 }
 
-/// Stops a node without closing its connections, so that the node is replaced only after the election timeout.
+/// Stops a node without closing its connections, so that its peers notice only through the election timeout.
 fn switch_off(world: &World, id: u64) {
     world.ids().into_iter().for_each(|other| world.cut(id, other));
     world.crash(id);
@@ -60,7 +60,7 @@ fn a_delay_that_begins_causes_no_election_and_a_dead_leader_is_replaced() {
                 let took = work(world, node).await;
                 assert!(took < 3 * round_trip + ms(500), "{far:?} at {round_trip:?}: {took:?}");
             }
-            // While the cluster is idle, only heartbeats prevent a new term.
+            // Leave the cluster idle, to check that heartbeats alone keep followers from starting an election.
             sim::sleep(ms(3_000)).await;
             assert_eq!(settled_leader(world).await, (leader, term), "{far:?} at {round_trip:?}");
             switch_off(world, leader);
@@ -108,7 +108,7 @@ fn a_late_answer_does_not_confirm_a_later_read() {
 #[test]
 fn a_far_node_learns_that_its_disk_is_outdated_before_it_takes_calls() {
     story(3, async |world| {
-        // Wait until the membership is in the state on disk.
+        // Give the node time to write the cluster membership to its on-disk state before the disk is copied.
         sim::sleep(ms(2_000)).await;
         let older = world.copy_disk(2).unwrap();
         world.crash(2);

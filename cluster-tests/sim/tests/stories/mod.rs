@@ -99,7 +99,7 @@ fn a_moved_disk_may_be_older_than_the_leader() {
             let leader = world.leader().unwrap_or(1);
             world.move_lead(leader).await;
         }
-        // Regression: n3's disk predates the leader n4, so n3 used to wait until n1 or n2 became the leader.
+        // Regression: n3's disk is from before the leader n4 joined, so n3 used to wait until n1 or n2 became leader.
         world.start(3, false).await;
         until("n3 takes part", || !world.is_in_doubt(3) && are_together(world, &[1, 2, 3, 4]))
             .await;
@@ -117,7 +117,7 @@ fn a_change_that_its_leader_has_left_is_completed() {
         let has_heard = |id| id != leader && world.is_changing(id);
         until("another one has heard of the change", || (1..4).any(has_heard)).await;
         world.crash(leader);
-        // Regression: the change stayed unfinished, so a majority of the three previous voters was still required.
+        // Regression: the membership change never finished, so a majority of the three old voters was still required.
         let is_complete = |id| world.voters(id).contains(&4) && !world.is_changing(id);
         until("the change is complete", || world.leader().is_some_and(is_complete)).await;
     });

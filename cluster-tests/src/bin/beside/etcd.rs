@@ -98,7 +98,7 @@ impl Etcd {
         self.nodes.iter().map(|(node, _)| node.id()).collect()
     }
 
-    /// A client that uses this node.
+    /// Creates a client that sends its calls to the node with index `node`.
     pub(crate) fn client(&self, node: usize) -> Client {
         Client::new(&self.endpoints, node)
     }
@@ -139,7 +139,7 @@ pub(crate) struct Client {
     node: usize,
 }
 
-/// A watch on its own stream.
+/// An etcd watch. Each watch has a separate gRPC stream.
 pub(crate) struct Watch {
     responses: Streaming<WatchResponse>,
     received: VecDeque<Event>,
@@ -188,7 +188,7 @@ impl Client {
 
     /// Watches the keys with this prefix from now on.
     pub(crate) async fn watch(&mut self, prefix: &str) -> anyhow::Result<Watch> {
-        // This byte never occurs in UTF-8.
+        // 0xff never occurs in UTF-8, so this end key sorts after every key with the prefix.
         let range_end = [prefix.as_bytes(), &[0xff]].concat();
         let create = Some(WatchCreateRequest { key: prefix.into(), range_end });
         let requests = stream::iter([WatchRequest { create }]).chain(stream::pending());
@@ -216,7 +216,7 @@ impl Client {
         Ok(Held { client: self.clone(), key })
     }
 
-    /// Writes a value if the key has none. If the key has a value, reads that value.
+    /// Creates the key with `value` if the key does not exist. Otherwise reads the existing value.
     pub(crate) async fn create(&mut self, key: Vec<u8>, value: Vec<u8>) -> anyhow::Result<()> {
         let is_absent = Compare {
             target: CREATE_REVISION,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A result of one system in one round.
+/// One number, such as a rate or a latency, measured on one cluster in one round of the benchmark.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Figure {
     pub(crate) name: &'static str,

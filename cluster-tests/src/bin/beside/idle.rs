@@ -13,7 +13,7 @@ const SETTLE: Duration = Duration::from_secs(2);
 /// The idle measurement runs this many times as long as the others, because CPU time has a resolution of only 10 ms.
 const LONGER: u32 = 3;
 
-/// Memory and processor time of all nodes together.
+/// Measures the memory and CPU time that the idle nodes use, summed over all nodes.
 pub(crate) async fn cost(system: &System, duration: Duration) -> anyhow::Result<Vec<Figure>> {
     let pids = system.pids();
     tokio::time::sleep(SETTLE).await;
@@ -27,7 +27,7 @@ pub(crate) async fn cost(system: &System, duration: Duration) -> anyhow::Result<
     ])
 }
 
-/// The sum of one field of `smaps_rollup`; see proc_pid_smaps(5).
+/// Sums `field` of `/proc/PID/smaps_rollup` over the processes `pids`, in MiB; see proc_pid_smaps(5).
 fn mebibytes(pids: &[u32], field: &str) -> anyhow::Result<f64> {
     let mut kibibytes = 0.0;
     for pid in pids {

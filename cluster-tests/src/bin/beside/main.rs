@@ -2,9 +2,9 @@
 //! runs etcd, another Holdfast release, or Holdfast with TLS. `scripts/bench --help` has the usage, and
 //! docs/benchmarks.md has the method.
 //!
-//! Each row gets two new clusters with default settings. The two clusters take turns in every round, and the same code
-//! measures both (`system`). The table shows the median of each figure, and the median of the per-round ratios. Other
-//! load on the machine slows both systems, so it affects a ratio less than a single figure.
+//! Each table row gets two new clusters with default settings. A round measures first one cluster and then the other,
+//! with the same code (`system`). The table shows medians over the rounds: of each figure, and of the ratio between the
+//! clusters. Other load on the machine slows both clusters, so it affects a ratio less than a single figure.
 
 mod delays;
 mod etcd;
@@ -22,7 +22,7 @@ use figure::{Figure, median};
 use rates::Workload;
 use system::System;
 
-/// What a row measures.
+/// The benchmark behind one row of the result table.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     /// Makes this many writes, and measures the delay until a watcher sees the last write.
@@ -36,7 +36,7 @@ enum Kind {
     Rate(Workload, u64),
 }
 
-/// The name for `--rows`, the title in the table, and the measurement.
+/// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
 const ROWS: [Row; 19] = [
@@ -65,7 +65,7 @@ const ROWS_OF_RELEASES: &str = "put,put-new,get";
 
 /// The command line.
 struct Plan {
-    /// `etcd`, `tls`, or the path of a program.
+    /// What to compare with: `etcd`, `tls` (Holdfast with TLS), or the path of another `holdfast` binary.
     other: String,
     /// How long one system is measured in one round.
     duration: Duration,
@@ -141,7 +141,7 @@ fn rows_named(names: &str) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// The figures of each round, for Holdfast and for the other system.
+/// Runs one benchmark on both clusters. Returns the results per round, first Holdfast's and then the other cluster's.
 async fn compare(plan: &Plan, kind: Kind) -> anyhow::Result<[Vec<Vec<Figure>>; 2]> {
     let systems = [System::holdfast(Options::default()).await?, plan.start_other().await?];
     let mut found = [Vec::new(), Vec::new()];

@@ -1,4 +1,4 @@
-//! Rates in a closed loop. Each client has its own connection to the leader.
+//! Throughput benchmarks. Each client has its own connection to the leader, and makes one call at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,7 +27,7 @@ pub(crate) enum Workload {
     Get,
     /// All clients try to create the same keys, in the same order.
     CreateOnce,
-    /// All clients add to one number.
+    /// All clients increment one shared counter.
     Add,
 }
 
@@ -76,7 +76,7 @@ pub(crate) async fn with_watches(
     ])
 }
 
-/// Opens watches spread over the nodes. Each waits for a change that never comes.
+/// Opens `count` watches, spread over the nodes, on keys that are never written.
 async fn open_watches(
     system: &System,
     count: usize,
@@ -90,7 +90,7 @@ async fn open_watches(
     Ok(watching)
 }
 
-/// Runs the clients in a closed loop, and counts the answers within the duration.
+/// Has each client make calls back to back, and counts the calls that are answered within `duration`.
 async fn measure(
     system: &System,
     workload: Workload,

@@ -32,7 +32,7 @@ pub(crate) enum Held {
     Etcd(Box<etcd::Held>),
 }
 
-/// A value that differs for each pair of numbers.
+/// Builds a value of `VALUE_BYTES` bytes that is unique to this combination of `client` and `number`.
 pub(crate) fn value(client: u64, number: u64) -> Vec<u8> {
     let mut value = format!("{client:08x}{number:016x}").into_bytes();
     value.resize(VALUE_BYTES, b'.');
@@ -50,7 +50,7 @@ impl System {
         Ok(System::Etcd(Etcd::start(NODES).await?))
     }
 
-    /// The processes, in the order of the nodes.
+    /// Returns the process ids of the nodes, ordered by node index.
     pub(crate) fn pids(&self) -> Vec<u32> {
         match self {
             System::Holdfast { cluster, .. } => {
@@ -88,7 +88,7 @@ impl System {
         }
     }
 
-    /// A client whose first call goes to this node, even if that call is a watch.
+    /// Creates a client whose first call goes to `node`. A client from `caller` could open a watch at any node.
     pub(crate) fn caller_only(&self, node: usize) -> Caller {
         match self {
             System::Holdfast { cluster, object } => {
@@ -98,7 +98,7 @@ impl System {
         }
     }
 
-    /// Stops a node's process. Its connections stay open.
+    /// Freezes a node's process with SIGSTOP. The node's connections stay open.
     pub(crate) fn freeze(&self, node: usize) -> anyhow::Result<()> {
         self.signal(node, Signal::STOP)
     }
@@ -182,7 +182,7 @@ impl Caller {
         }
     }
 
-    /// Watches the keys with this prefix from now on. Holdfast's client chooses one of its nodes at random.
+    /// Watches the keys with this prefix from now on. Holdfast's client opens the watch at a random endpoint.
     pub(crate) async fn watch(&mut self, prefix: &str) -> anyhow::Result<Watcher> {
         match self {
             Caller::Holdfast { client, object } => {
@@ -195,7 +195,7 @@ impl Caller {
         }
     }
 
-    /// Opens a lease, and waits for a lock under it.
+    /// Opens a lease, and waits until that lease holds the lock `name`.
     pub(crate) async fn lock(&mut self, name: &str) -> anyhow::Result<Held> {
         match self {
             Caller::Holdfast { client, .. } => {

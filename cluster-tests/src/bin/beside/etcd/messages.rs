@@ -51,7 +51,7 @@ pub(super) struct RangeResponse {
     pub(super) kvs: Vec<KeyValue>,
 }
 
-/// The last two fields form one `oneof`.
+/// A condition of an etcd transaction. Set only one of the last two fields, which are a protobuf `oneof`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Compare {
     #[prost(int32, tag = "1")]
@@ -66,7 +66,7 @@ pub(super) struct Compare {
     pub(super) mod_revision: Option<i64>,
 }
 
-/// Exactly one of the two fields is set.
+/// An operation in an etcd transaction. Exactly one of the two fields is set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Op {
     #[prost(message, optional, tag = "1")]
