@@ -17,7 +17,7 @@ pub struct Kill {
     pub node: usize,
     /// When the signal was sent.
     pub at: Instant,
-    /// When the first write that began after the kill was acknowledged.
+    /// When the cluster first acknowledged a write that was sent after the kill.
     pub recovered: Instant,
 }
 
@@ -44,7 +44,7 @@ pub struct Chaos {
 }
 
 impl Chaos {
-    /// Starts the task. The first kill comes after `every`, and each killed node stays down for `down`.
+    /// Starts the task. `every` is the time before and between kills, and `down` is how long a killed node stays down.
     #[must_use]
     pub fn start(cluster: Arc<Cluster>, every: Duration, down: Duration) -> Chaos {
         let (noted, kills) = watch::channel(Vec::new());
@@ -53,7 +53,7 @@ impl Chaos {
         Chaos { kills, stop, task }
     }
 
-    /// The kills so far that the cluster has recovered from.
+    /// Returns the leader kills so far. A kill is listed only after the cluster has recovered from it.
     #[must_use]
     pub fn kills(&self) -> Vec<Kill> {
         self.kills.borrow().clone()

@@ -37,7 +37,7 @@ impl Child {
     }
 
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        // The signal cannot hit an unrelated process as long as the child is not reaped, as its pid stays reserved.
+        // The child's pid stays reserved until the child is reaped. Until then, the signal cannot hit another process.
         kill_process(Pid::from_child(&self.process), signal).context("signal a child")
     }
 

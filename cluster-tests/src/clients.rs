@@ -1,4 +1,4 @@
-//! Client-side helpers for many tests: connections, stores, leases and bodies.
+//! Helpers that many tests use to create connections, object stores, leases and random object bodies.
 
 use std::time::Duration;
 

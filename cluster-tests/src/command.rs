@@ -65,7 +65,7 @@ impl Ended {
         Ok(())
     }
 
-    /// Checks like [`Ended::fails`] that the command failed with this error code and reason.
+    /// Checks that the command exited with `exit`, and printed the error `code` and `why`; see [`Ended::fails`].
     pub fn refused(&self, exit: i32, code: &str, why: &str) -> anyhow::Result<()> {
         self.fails(exit, &[&format!("error[{code}]: "), why])
     }

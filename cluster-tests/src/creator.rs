@@ -16,7 +16,7 @@ pub struct CreatorProcess {
 }
 
 impl CreatorProcess {
-    /// Starts the helper process. In stubborn mode, it continues even after losing its exclusive right to create.
+    /// Starts the helper process. In stubborn mode, it continues even after it loses the right to create the value.
     ///
     /// # Errors
     /// If the program has not been built.

@@ -4,8 +4,9 @@ use crate::scale::is_timed;
 
 /// Returns environment variables with election timeouts so long that even a loaded machine triggers no election.
 ///
-/// Leadership still moves when a test transfers it or stops the leader with SIGTERM. Test runs that check timing have a
-/// dedicated machine. They keep the production timeouts, to show that these cause no unwanted election.
+/// The leader still changes when a test transfers leadership or stops the leader with SIGTERM. When the tests check
+/// timing, they run on a dedicated machine and keep the production timeouts. This shows that those timeouts cause no
+/// unwanted election.
 #[must_use]
 pub fn without_elections() -> Vec<(String, String)> {
     timers("20000", "21000")

@@ -1,5 +1,5 @@
-//! Random faults from a seed: nodes are killed, paused, or cut off in one or both directions from each other or from
-//! clients.
+//! Injects random faults, chosen from a seed. A fault kills a node, pauses it, or blocks its traffic with other nodes
+//! or with clients. Traffic can be blocked in one direction or in both.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::cluster::Cluster;
 use crate::proxy::{Flow, Proxy};
 
-/// Range of a fault's duration. A fault can be shorter than an election, or outlast the timeout of a silent connection.
+/// How long a fault lasts. Some faults are shorter than an election, and others make a silent connection time out.
 const LASTS_MS: std::ops::Range<u64> = 200..4000;
 /// The pause between two faults, which is sometimes too short for an election.
 const PAUSE_MS: std::ops::Range<u64> = 100..1500;
@@ -78,7 +78,7 @@ impl Faults {
         Ok(Faults { cluster, proxies, random, counts: BTreeMap::new(), overlaps: 0 })
     }
 
-    /// The endpoints that clients must use to be affected by faults, in node order.
+    /// Returns the addresses of the proxies, in node order. Clients must use them, or they will bypass injected faults.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.proxies.iter().map(Proxy::address).collect()

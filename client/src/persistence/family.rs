@@ -76,7 +76,7 @@ impl<'a> Family<'a> {
         }
     }
 
-    /// Counts the objects that have no id yet. Skips the root object if the argument `root` supplies its id.
+    /// Counts the objects that have no id yet. If the argument `root` is `Some`, the root object is not counted.
     pub(super) fn unnamed(&self, root: Option<Id>) -> usize {
         let is_unnamed = |member: &&Member<'_>| member.object.get().identity().get().is_none();
         let without_root = self.members.iter().skip(usize::from(root.is_some()));

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// The lowest id. All ids have 16 digits, so they sort the same as text and as numbers.
+/// The lowest id. All ids have 16 digits, so sorting them as text gives the same order as sorting them as numbers.
 const LOWEST: u64 = 1_000_000_000_000_000;
 /// The highest id.
 const HIGHEST: u64 = 9_999_999_999_999_999;

@@ -5,7 +5,8 @@ use std::ops::Range;
 use super::id::Id;
 use crate::engine::ClusterId;
 
-/// Maximum number of cached id ranges; further ranges are discarded. Only many concurrent reservations fill the cache.
+/// Maximum number of cached id ranges. A new range is discarded if the cache is full, which happens only when many
+/// callers reserve ids at the same time.
 const BLOCKS_MAX: usize = 64;
 
 /// Ranges (blocks) of ids that this process has reserved but not yet assigned to objects.

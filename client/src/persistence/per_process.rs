@@ -5,8 +5,8 @@ use std::sync::OnceLock;
 
 /// A value for each process. A forked child gets its own value on first use.
 ///
-/// This type uses no lock: a fork copies only one thread, so a lock held by another thread would never be released in
-/// the child. The values form a linked list, and a child appends its value after those inherited from its ancestors.
+/// This type uses no lock. A fork copies only the calling thread, so if another thread held a lock, the child would
+/// never see it released. The values form a linked list, to which a child process appends its own value.
 #[derive(Debug)]
 pub(super) struct PerProcess<T> {
     first: OnceLock<Box<Link<T>>>,

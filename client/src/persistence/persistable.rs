@@ -11,10 +11,10 @@ pub type EncodeError = Box<dyn std::error::Error + Send + Sync>;
 
 /// An object that can be stored.
 ///
-/// An object has a class, searchable metadata, a body of bytes, and references to other such objects, its *children*.
-/// Each child is stored separately and only once, under its own id, however many objects refer to it. Children may
-/// refer back to their parents. A body contains no ids. Instead, a body can refer to a child by the child's index,
-/// because the order of the children is preserved.
+/// An object has a class, searchable metadata, a body of bytes, and references to other objects, called its *children*.
+/// Each child is stored separately and only once, under its own id, even if many objects refer to it. Children may
+/// refer back to their parents. A body contains no ids. The store preserves the order of the children, so a body can
+/// refer to a child by its index instead.
 ///
 /// A store reads an object only during a save: it calls `children` once, then `encode` once. The object must not change
 /// between these two calls.
@@ -33,7 +33,7 @@ pub trait Persistable: Send + Sync {
         Vec::new()
     }
 
-    /// Encodes the object's body. The body plus 8 bytes per child reference must not exceed 64 MiB.
+    /// Encodes the object's body. The body's size, plus 8 bytes for each child, must not exceed 64 MiB.
     ///
     /// # Errors
     /// If the object cannot be encoded. The save then fails with this error, and nothing is stored.

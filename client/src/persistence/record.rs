@@ -31,7 +31,7 @@ pub(crate) struct Record {
     pub(crate) body: Vec<u8>,
 }
 
-/// An encoded object that becomes a complete record once the ids of its children are added.
+/// An encoded object that still lacks the ids of its children. Adding those ids turns it into a `Record`.
 pub(super) struct Encoded {
     record: Record,
     children: usize,

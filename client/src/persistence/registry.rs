@@ -30,7 +30,8 @@ static CONSTRUCTORS: LazyLock<RwLock<BTreeMap<String, Arc<Constructor>>>> = Lazy
 /// This function opens no connection. If the store is unreachable, the first operation on it fails.
 ///
 /// # Errors
-/// [`Error::UnknownScheme`], listing the known schemes, for an unregistered one; [`Error::BadUri`] for an invalid URI.
+/// [`Error::UnknownScheme`] if the scheme is not registered; the error lists the known schemes. [`Error::BadUri`] if
+/// the URI is invalid.
 pub fn make_store(uri: &str) -> Result<Arc<dyn Store>, Error> {
     let uri = Uri::parse(uri)?;
     let constructors = CONSTRUCTORS.read().unwrap_or_else(PoisonError::into_inner);

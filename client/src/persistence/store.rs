@@ -49,9 +49,8 @@ pub trait Store: fmt::Debug + Send + Sync {
     /// The store's URI, which identifies the store in messages.
     fn name(&self) -> String;
 
-    /// Atomically saves an object and all objects that it refers to. Returns the id of the top-level object. An object
-    /// without an id gets one, and keeps that id even if the save fails. An object with an id overwrites its stored
-    /// version.
+    /// Atomically saves `object` and all objects that it refers to, and returns the id of `object`. Each object that
+    /// has no id gets one, and keeps it even if the save fails. Each object that has an id replaces its stored version.
     ///
     /// # Errors
     /// [`Error::TooLarge`] or [`Error::Unstorable`] if an object is rejected; nothing is then sent or written.
@@ -89,7 +88,7 @@ pub trait Store: fmt::Debug + Send + Sync {
         Box::pin(self.ids(filter.clone()).try_collect())
     }
 
-    /// Like [`Store::list`], but returns a stream, for stores with more objects than fit in memory.
+    /// Like [`Store::list`], but returns a stream. Use it if the whole list would not fit in memory.
     ///
     /// # Errors
     /// The stream ends after its first error, which can be any error of [`Store::list`]. The stream fails with

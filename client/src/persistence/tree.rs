@@ -119,7 +119,7 @@ impl Tree {
 pub(super) struct Growing {
     root: Id,
     objects: BTreeMap<Id, Stored>,
-    /// Maps each id to fetch next to the id of a parent object (`None` for the root).
+    /// The ids to fetch next. Each is mapped to the id of an object that refers to it (`None` for the root).
     level: BTreeMap<Id, Option<Id>>,
 }
 
@@ -133,7 +133,7 @@ impl Growing {
         self.level.keys().copied().collect()
     }
 
-    /// Returns the id of an object that refers to `id`. `id` must be among the objects to fetch next.
+    /// Returns the id of a parent of the object `id`, which must be one of the objects to fetch next.
     pub(super) fn parent(&self, id: Id) -> Option<Id> {
         self.level.get(&id).copied().flatten()
     }

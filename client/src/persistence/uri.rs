@@ -56,7 +56,7 @@ impl Uri {
         })
     }
 
-    /// The error to return from a constructor that cannot use this URI.
+    /// Builds the error that a store's constructor should return if it cannot use this URI.
     #[must_use]
     pub fn bad(&self, reason: impl Into<String>) -> Error {
         Error::BadUri { uri: self.text.clone(), reason: reason.into() }

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - A commit is fully assembled and checked before anything is sent.
-//! - A commit keeps its session sequence number while it might still be applied, so the cluster recognizes a resend as
-//!   a duplicate. A commit gets a new sequence number only if it was definitely not applied.
+//! - While a commit might still be applied, each resend uses the same sequence number, so that the cluster can
+//!   recognize duplicates. The commit gets a new sequence number only if it was definitely not applied.
 //! - [`CommitError::BusyRetry`] is never returned for a commit that was applied.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ pub enum Writes {
     /// Writes every copy, changed or not, so every variable's version increases. The STM of Python's Axon does this.
     #[default]
     All,
-    /// Writes only changed copies. Two callers never conflict over a variable that both only read.
+    /// Writes only changed copies. Two callers never conflict over a variable that neither of them changes.
     Changed,
 }
 
@@ -132,8 +132,8 @@ impl Plan {
         }
     }
 
-    /// Returns each variable that existed when read and that the plan writes, with its modification revision at the
-    /// read. If one of these revisions is still current later, the plan has not been applied.
+    /// Returns the variables that the plan overwrites or deletes, each with the modification revision that was read
+    /// earlier. If one of these variables still has that revision later, the plan has not been applied.
     fn telling(&self) -> Vec<(Key, u64)> {
         let seen = |key: &Key| self.comparisons.get(key)?.mod_revision.filter(|seen| *seen > 0);
         self.writes.keys().filter_map(|key| Some((key.clone(), seen(key)?))).collect()
@@ -177,9 +177,9 @@ pub enum CommitError {
     /// Nothing was written, because other transactions have changed variables that this commit compares.
     #[error("{0}")]
     ConcurrentUpdate(Conflict),
-    /// The commit may have been applied, or may still be applied. While the session lasts
-    /// ([`ClientConfig::session_idle`](crate::ClientConfig)), committing again reveals the outcome and applies the
-    /// commit at most once. Once the session has ended, read the variables again to learn their state.
+    /// The commit may have been applied already, or may be applied later. While the session lasts
+    /// ([`ClientConfig::session_idle`](crate::ClientConfig)), call `commit` again to learn the outcome. The commit is
+    /// applied at most once. After the session has ended, read the variables again to learn their state.
     #[error("the outcome of the commit is unknown; {}: {cause}", advice(.cause))]
     CommitUncertain {
         /// The error of the last attempt.
@@ -267,7 +267,7 @@ impl Commit {
         };
         let result = match pending.send_within(budget, deadline).await {
             Sent::Open(cause) => return Err(CommitError::CommitUncertain { cause }),
-            // If another cluster has replaced the commit's cluster, its variables cannot reveal the outcome.
+            // If a different cluster now answers, rereading the variables cannot reveal the commit's outcome.
             Sent::Forgotten(cause)
                 if !pending.is_cluster_replaced() && self.is_unapplied(deadline).await =>
             {
@@ -283,7 +283,7 @@ impl Commit {
     }
 
     /// Rereads the variables, and returns true if their revisions prove that the commit was not applied. Call this only
-    /// when no attempt still in flight can be applied, or the answer could become wrong.
+    /// once the cluster can no longer apply the commit. Otherwise a delayed attempt could be applied after the read.
     async fn is_unapplied(&self, deadline: Deadline) -> bool {
         let telling = self.plan.telling();
         let keys: Vec<Key> = telling.iter().map(|(key, _)| key.clone()).collect();
@@ -427,7 +427,7 @@ mod tests {
         );
     }
 
-    // An absent variable proves nothing about a commit, because the variable may have been written and then deleted.
+    // A variable that is still absent does not prove that the commit failed: it may have been written, then deleted.
     #[test]
     fn only_what_was_there_and_is_written_tells_of_a_commit() {
         let found = |n, mod_revision| Variable {

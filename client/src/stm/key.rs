@@ -6,9 +6,9 @@
 //! code point, byte strings by byte, and tuples by element. A prefix sorts before the longer values that start with it.
 //! docs/formats.md specifies the bytes, and `proto/vectors/stm_keys.json` has test vectors for every language.
 //!
-//! Each value is encoded as a type tag byte followed by its content. Strings, byte strings and tuples end with a zero
-//! byte. Inside a string or byte string, a zero byte is escaped by a following 0xff. No tag is 0xff or zero, so a value
-//! sorts before any longer value that starts with it.
+//! Each value is encoded as one byte for its type (the tag), followed by its content. Strings, byte strings and tuples
+//! end with a zero byte. Inside a string or byte string, a zero byte is written as 0x00 0xff. Because no tag is 0xff or
+//! zero, a value sorts before any longer value of which it is a prefix.
 //!
 //! The cluster orders keys as bytes and never decodes them.
 
@@ -23,7 +23,7 @@ use crate::ground::grouped;
 
 /// Longest encoded key, in bytes: the cluster's limit for names.
 pub const KEY_BYTES_MAX: usize = 1024;
-/// Maximum nesting depth of tuples. The limit is more than any key needs, and low enough for any client's stack.
+/// Maximum nesting depth of tuples. It is high enough for any real key, and too low to overflow a client's stack.
 pub(super) const DEPTH_MAX: usize = 64;
 
 const NONE: u8 = 0x01;
@@ -155,9 +155,9 @@ impl Prefix {
         Prefix::default()
     }
 
-    /// Creates a prefix that matches `part` itself and all keys that start with `part`. A string or byte string matches
-    /// the longer values of its type that start with it. A tuple matches the tuples that start with its elements.
-    /// `None` and numbers match only themselves.
+    /// Creates a prefix that matches `part` itself and all keys that start with `part`. A string matches the strings
+    /// that start with it, and a byte string works the same way. A tuple matches the tuples that start with the same
+    /// elements. `None` and numbers match only themselves.
     ///
     /// # Errors
     /// The same errors as [`Key::new`].

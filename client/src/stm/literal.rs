@@ -1,6 +1,6 @@
 //! Prints and parses keys as Python literals.
 //!
-//! Both this parser and Python read a printed key back as the same key. This parser accepts:
+//! Parsing a printed key, here or in Python, gives the original key. This parser accepts:
 //! - `None`, `True` and `False`
 //! - ints (`7`, `-1_000`, `0x1f`)
 //! - floats (`1.5`, `1e-7`, and `1e999` for infinity)

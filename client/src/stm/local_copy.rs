@@ -1,7 +1,7 @@
 //! Local copies of variables, which a caller changes and then commits.
 //!
-//! Invariant: a copy remembers the variable's version and modification revision as of its read or last commit. The next
-//! commit requires that the variable still has these two numbers. Editing the copy does not change them.
+//! Invariant: a copy remembers the version and modification revision that the variable had when the copy was read or
+//! last committed. The next commit succeeds only if the variable still has both. Editing the copy changes neither.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -102,7 +102,7 @@ impl Value {
     /// version, and returns the revision of the commit.
     ///
     /// If a call fails with [`CommitError::CommitUncertain`] or its future is dropped, the next call first resends that
-    /// commit to learn its outcome. It then commits any changes made to the copy since.
+    /// commit to learn its outcome. If the copy was edited between the two calls, those edits are committed next.
     ///
     /// # Errors
     /// See [`CommitError`]. After [`CommitError::ConcurrentUpdate`] the copy can no longer be committed, so read a new

@@ -30,10 +30,10 @@
 //!
 //! # The model
 //! A variable has a version, which starts at 1 and rises by one with each write. A variable also records the revision
-//! that last wrote it. A variable that does not exist has version 0. A commit atomically checks that variables have not
-//! changed since they were read, and writes variables. A program can work on local copies and commit them.
-//! Alternatively, a program can pass a function that reads and writes variables. The function is run again until its
-//! commit succeeds.
+//! of its last write. A variable that does not exist has version 0. In one atomic step, a commit checks that the
+//! variables that were read are unchanged, and writes the new values. A program can edit local copies and commit them.
+//! Alternatively, it can pass the store a function that reads and writes variables. The store reruns that function
+//! until its writes are committed.
 //!
 //! # Invariants
 //! - A commit is applied at most once, however often it is sent. The caller learns whether the commit was applied, was
@@ -47,7 +47,7 @@
 //! - `value`: variables and their values.
 //! - `local_copy`: copies of variables that a program edits in memory and then commits.
 //! - `commit`: sends a commit, and resends it until its outcome is known.
-//! - `transact`: reruns a transaction function until it commits. `transaction`: the reads and writes of one run.
+//! - `transact`: reruns a transaction function until it commits. `transaction`: records its reads and writes.
 //! - `listing`: streams variables from a snapshot taken at one revision.
 
 mod commit;
@@ -99,9 +99,10 @@ impl Client {
 }
 
 impl Store {
-    /// Clones this handle with another retry time limit, `budget` (default 250 ms). After that time, a commit that was
-    /// definitely not applied fails with [`CommitError::BusyRetry`], and [`Store::usevar`] fails if no node can be
-    /// reached. A commit that may have been applied is retried until the client's call time-out.
+    /// Clones this handle and sets the clone's time limit for retries to `budget` (default 250 ms). When the limit is
+    /// reached, a commit that was definitely not applied fails with [`CommitError::BusyRetry`]. The same limit applies
+    /// to [`Store::usevar`] while no node is reachable. A commit that may have been applied is instead retried until
+    /// the client's call time-out.
     #[must_use]
     pub fn with_budget(&self, budget: Duration) -> Store {
         Store { budget, ..self.clone() }
@@ -204,12 +205,12 @@ impl Store {
     }
 
     /// Runs `function` as a transaction with the isolation level [`Isolation::SerializableSnapshot`]. `function` reads
-    /// and writes variables through its [`Transaction`], and runs again if other transactions have changed those
-    /// variables. The writes of exactly one run are applied, atomically, and the result of that run is returned.
-    /// `function` may run many times and should have no side effects. `function` must return errors of the
-    /// [`Transaction`] at once. If `function` returns an error of its own, nothing is written.
+    /// and writes variables through its [`Transaction`]. If other transactions change those variables, `function` is
+    /// called again, so it should have no side effects. The writes of exactly one call are applied, atomically, and the
+    /// result of that call is returned. If a method of the [`Transaction`] fails, `function` must return that error at
+    /// once. If `function` returns an application error, nothing is written.
     ///
-    /// If the future is dropped, the commit of the last run may or may not be applied.
+    /// If the future is dropped, the writes of the latest call of `function` may or may not be committed.
     ///
     /// # Errors
     /// See [`TransactError`].

@@ -15,7 +15,7 @@ use num_bigint::{BigInt, BigUint, Sign};
 
 use super::key::{KeyError, Part, Reader};
 
-/// Maximum bit length of an int. A key fits only about 7,100 bits, but an int's trailing zero bits take no space.
+/// Maximum bit length of an int. This exceeds the roughly 7,100 bits that a key holds, as trailing zeros are omitted.
 pub(super) const INT_BITS_MAX: u64 = 8192;
 
 pub(super) const NEGATIVE_INFINITY: u8 = 0x10;
@@ -32,7 +32,7 @@ const GROUP_BITS: usize = 7;
 const MORE: u8 = 1;
 /// Bits in a float's mantissa, including the implicit leading bit.
 const FLOAT_BITS: u64 = 53;
-/// Exponent of the lowest bit that a float can have.
+/// The smallest positive float is 2 raised to this exponent.
 const FLOAT_LOWEST: i64 = -1074;
 /// The lowest exponent of a normal (not subnormal) float.
 const FLOAT_NORMAL: i64 = -1022;

@@ -1,7 +1,8 @@
 //! Transactions: a function that reads and writes variables, run again until its writes can be applied atomically.
 //!
 //! Each call of the function is a *run* (see `transaction`), which reads from the cluster and buffers its writes. A
-//! commit then applies the writes if the variables read are unchanged. Otherwise the function runs again.
+//! commit then applies the writes. The isolation level decides which variables the commit checks. If one of them has
+//! changed, nothing is written and the function runs again.
 //!
 //! Invariants:
 //! - The writes of at most one run are applied, completely or not at all.
@@ -24,7 +25,7 @@ use crate::ground::{Cause, Deadline, Error};
 const CONFLICT_PAUSE: Duration = Duration::from_micros(500);
 /// Initial backoff while the cluster is unreachable or has no leader. It has jitter, and doubles up to 64 times this.
 const BUSY_PAUSE: Duration = Duration::from_millis(5);
-/// Maximum number of keys that a waiting transaction watches individually. If it read more, it watches all variables.
+/// A waiting transaction watches the keys that it has read. If there are more than this, it watches all variables.
 const FILTERS_MAX: usize = 64;
 
 /// Options of a transaction. Start from [`TransactOptions::default`].
@@ -34,9 +35,9 @@ pub struct TransactOptions {
     pub isolation: Isolation,
     /// Whether a value is written even if the variable already has that value. By default, such a value is written.
     pub writes: Writes,
-    /// How long the transaction may be retried, including waits in [`Transaction::retry`]. With `None` (the default),
-    /// those waits are unlimited, and the client's call time-out limits the retries, restarting after each wait. With
-    /// zero, the function runs only once, within the call time-out.
+    /// The time limit for retrying the transaction, including the time spent waiting after [`Transaction::retry`]. With
+    /// `None` (the default), such waits are unlimited. Other retries are then limited by the client's call time-out,
+    /// which restarts after each wait. With zero, the function runs only once, within the call time-out.
     pub timeout: Option<Duration>,
 }
 
@@ -58,7 +59,7 @@ pub enum TransactError<E> {
     /// Nothing was written: the commit was refused, or other transactions kept interfering until the time-out.
     #[error(transparent)]
     Commit(CommitError),
-    /// The writes of the last run may have been applied, or may still be. Resend `commit` to learn the outcome.
+    /// The writes may have been applied already, or may be applied later. Resend `commit` to learn the outcome.
     #[error("the outcome of the transaction is unknown: {cause}")]
     Uncertain {
         /// The commit with the unknown outcome.
@@ -80,14 +81,14 @@ struct Runner<'a> {
     /// The variables that the last run accessed.
     footprint: Footprint,
     turn: Option<Turn>,
-    /// Number of failed runs since the start, or since the last wait for a change.
+    /// Number of failed attempts since the transaction began, or since it last waited for a variable to change.
     vain: u32,
 }
 
 /// How one run ended.
 enum Ended<T, E> {
     Applied(T),
-    /// The run should be retried after the given pause. If the deadline has passed, the error is returned instead.
+    /// Run the transaction function again after this pause. If the deadline has passed, return this error instead.
     Again(Duration, TransactError<E>),
     Failed(TransactError<E>),
 }
@@ -135,7 +136,7 @@ impl Runner<'_> {
         Transaction::begin(client, self.options.isolation, &self.footprint).await
     }
 
-    /// Finishes a run after its function has returned.
+    /// Acts on the transaction function's result: commits, waits for a change, asks for a retry, or fails.
     async fn end<T, E>(
         &mut self,
         transaction: &Transaction,
@@ -145,11 +146,11 @@ impl Runner<'_> {
         if self.options.isolation == Isolation::SerializableSnapshot && returned.is_ok() {
             let unread = transaction.run().unread_writes();
             if !unread.is_empty() && transaction.run().interrupt.is_none() {
-                // The result can be ignored, because `fetch` records any failure in the run.
+                // The result can be ignored, because `fetch` also stores any failure in `Run::interrupt`.
                 let _noted = transaction.fetch(&unread).await;
             }
         }
-        // Take the run's state, so that writes through any `Transaction` clone that the function kept have no effect.
+        // The function may have kept a clone of `transaction`. Move the state out, so that later writes have no effect.
         let mut run = std::mem::take(&mut *transaction.run());
         self.turn = run.turn.take().or(self.turn.take());
         self.footprint = run.footprint();
@@ -195,8 +196,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Takes in-process locks on the run's variables, so that this client's other transactions on them must wait.
-    /// Returns false if this call had to wait for a lock: the previous holder has probably made this run's reads stale.
+    /// Locks the transaction's variables within this process, so that this client's other transactions on them wait.
+    /// Returns false if it had to wait for a lock, because the previous holder has probably changed the values read.
     async fn take_turn(&mut self) -> bool {
         if self.turn.as_ref().is_some_and(|turn| turn.covers(&self.footprint)) {
             return true;
@@ -220,7 +221,7 @@ impl Runner<'_> {
         longest.mul_f64(rand::random_range(0.0..1.0))
     }
 
-    /// Waits until something that the run read has changed.
+    /// Waits for a change to any variable that the transaction function has read.
     async fn wait_for_change<T, E>(&mut self, run: &Run) -> Ended<T, E> {
         let Some(oldest) = run.oldest.filter(|_| !run.reads.is_empty()) else {
             return Ended::Failed(TransactError::NothingRead);
@@ -229,7 +230,7 @@ impl Runner<'_> {
         self.turn = None;
         let change = changed(&self.store.client, &run.reads, oldest);
         let changed = if let Some(timeout) = self.options.timeout {
-            // For a zero `timeout`, `self.deadline` allows a full call time-out. Cap it, because zero means no waiting.
+            // A zero `timeout` means no waiting, but `self.deadline` is then a full call time-out away, so cap it.
             let deadline = self.deadline.at_most(timeout);
             tokio::select! {
                 changed = change => changed,
@@ -250,7 +251,7 @@ impl Runner<'_> {
     }
 }
 
-/// Builds the outcome for a run whose reads are out of date: skip the commit, and run again after `pause`.
+/// Builds the outcome for a transaction that read stale values: skip the commit, and retry after `pause`.
 fn moved<T, E>(pause: Duration) -> Ended<T, E> {
     Ended::Again(pause, busy("other transactions kept changing variables that this one reads"))
 }

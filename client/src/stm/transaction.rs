@@ -1,7 +1,7 @@
-//! One run of a transaction: the reads and writes of its function.
+//! Records the reads and writes of a *run*, which is one call of a transaction function.
 //!
-//! All reads of a run must be from one revision, but the cluster keeps no old values. So each new read checks that the
-//! variables read earlier are unchanged. If they are, all reads count as made at the newer revision.
+//! All reads of a run must be from one revision, but the cluster keeps no old values. Each new read therefore checks
+//! that the variables read earlier are unchanged. If so, their values are also valid at the new read's revision.
 //!
 //! Invariant: at a serializable level, all values that a run sees are from one revision, even if the run is later
 //! discarded.
@@ -36,8 +36,8 @@ pub enum Isolation {
     ReadCommitted,
 }
 
-/// Why a run of a transaction cannot continue. The transaction function must return this error at once. Its return
-/// value is then ignored, except after [`Interrupt::Codec`], which aborts the transaction like an application error.
+/// Why a transaction function cannot continue. The function must return this error at once. [`Interrupt::Codec`] aborts
+/// the transaction like an application error. After any other interrupt, the function's return value is ignored.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Interrupt {
     /// A variable that was read has changed: the function runs again.
@@ -54,7 +54,7 @@ pub enum Interrupt {
     Codec(#[from] CodecError),
 }
 
-/// One run of a transaction, passed to the transaction's function. Clones refer to the same run.
+/// The handle through which a transaction function reads and writes variables. Clones share these reads and writes.
 #[derive(Debug, Clone)]
 pub struct Transaction {
     client: Client,
@@ -71,19 +71,19 @@ pub(super) struct Run {
     /// The revision of the oldest read.
     pub(super) oldest: Option<u64>,
     pub(super) reads: BTreeMap<Key, Variable>,
-    /// Variables that were prefetched because the previous run used them. A prefetched variable counts as read only
-    /// once this run asks for it.
+    /// Variables that were prefetched because the previous call of the transaction function used them. A prefetched
+    /// variable moves to `reads` only when the current call asks for it.
     beforehand: BTreeMap<Key, Variable>,
     writes: BTreeMap<Key, Option<Content>>,
-    /// Whether this run is the transaction's first and has not read anything yet. Such a run holds no locks.
+    /// Whether the transaction is on its first attempt and has not read anything yet. If so, it holds no locks.
     has_done_nothing: bool,
-    /// The in-process lock on the first variable that the run read; `None` if the run did not queue for that lock.
+    /// The in-process lock on the first variable that was read; `None` if this attempt did not queue for that lock.
     pub(super) turn: Option<Turn>,
     pub(super) interrupt: Option<Interrupt>,
 }
 
 impl Transaction {
-    /// Starts a run. The variables that the previous run accessed (`beforehand`) are prefetched in one call.
+    /// Starts an attempt at the transaction. Prefetches `beforehand`, the previous attempt's variables, in one request.
     pub(super) async fn begin(
         client: Client,
         isolation: Isolation,
@@ -106,10 +106,10 @@ impl Transaction {
         Ok(Transaction { client, isolation, run: Arc::new(Mutex::new(run)) })
     }
 
-    /// Reads a variable: `None` if it does not exist. The read sees the run's own writes.
+    /// Reads a variable; `None` if it does not exist. The read sees this transaction's uncommitted writes.
     ///
     /// # Errors
-    /// [`Interrupt`] if this run cannot continue. The transaction function must propagate that error.
+    /// [`Interrupt`] if this attempt at the transaction cannot continue. The caller must propagate that error.
     pub async fn get_content(&self, key: &Key) -> Result<Option<Content>, Interrupt> {
         {
             let mut run = self.run();
@@ -154,16 +154,16 @@ impl Transaction {
         self.run().writes.insert(key.clone(), None);
     }
 
-    /// Asks for the transaction function to be run again once another transaction changes a variable that this run has
-    /// read. Use this method as `return Err(transaction.retry().into())`.
+    /// Makes the transaction wait until another transaction changes one of the variables read so far. The transaction
+    /// function is then called again. Use this method as `return Err(transaction.retry().into())`.
     #[must_use = "the function is to return with it"]
     pub fn retry(&self) -> Interrupt {
         self.run().interrupt = Some(Interrupt::Blocked);
         Interrupt::Blocked
     }
 
-    /// Waits for the in-process lock on `key`, but only before the transaction's very first read. During a later wait,
-    /// the lock's holder could change the values that this run has already read.
+    /// Waits for the in-process lock on `key` if this is the transaction's very first read. Later reads do not wait,
+    /// because the lock's holder could meanwhile change the values that this transaction has already read.
     async fn wait_in_queue(&self, key: &Key) {
         let is_first = std::mem::take(&mut self.run().has_done_nothing);
         if is_first && self.keeps_reads() {
@@ -182,7 +182,7 @@ impl Transaction {
         matches!(self.isolation, Isolation::SerializableSnapshot | Isolation::Serializable)
     }
 
-    /// Reads variables as the isolation level requires. If the run cannot continue, records the interrupt.
+    /// Reads variables as the isolation level requires. On failure, also stores the error in `Run::interrupt`.
     pub(super) async fn fetch(&self, keys: &[Key]) -> Result<(), Interrupt> {
         let fetched = self.fetch_consistently(keys).await;
         if let Err(interrupt) = &fetched {
@@ -195,7 +195,8 @@ impl Transaction {
         let (revision, found) = self.read(keys).await?;
         {
             let mut run = self.run();
-            // True if provably unchanged since revision `at`. False if absent, as it may have been deleted after `at`.
+            // Whether `found` is unchanged since revision `at`. False for an absent variable, which may have existed
+            // then.
             let was_so = |found: &Variable, at| found.mod_revision > 0 && found.mod_revision <= at;
             let is_consistent = run.snapshot.is_none_or(|at| {
                 revision == at || revision > at && found.iter().all(|found| was_so(found, at))
@@ -209,7 +210,7 @@ impl Transaction {
         self.extend_snapshot(revision, found).await
     }
 
-    /// Adds `found` to the run's reads and moves the run to a newer revision. Fails if any variable read has changed.
+    /// Records `found` as read, and advances the snapshot revision. Fails if a variable has changed since it was read.
     async fn extend_snapshot(&self, read_at: u64, found: Vec<Variable>) -> Result<(), Interrupt> {
         loop {
             let mut all: BTreeSet<Key> = self.run().reads.keys().cloned().collect();
@@ -218,7 +219,7 @@ impl Transaction {
             let read = commit::read_versions(&self.client, &asked).await;
             let (revision, now) = read.map_err(Interrupt::Read)?;
             let mut run = self.run();
-            // Check again if the function read more variables while the versions were being fetched.
+            // The transaction function may have read more variables during the fetch. If so, repeat the check.
             if !run.reads.keys().all(|key| all.contains(key)) {
                 continue;
             }
@@ -246,7 +247,7 @@ impl Transaction {
 }
 
 impl Run {
-    /// If `key` was prefetched, counts it as read by this run.
+    /// If `key` was prefetched, moves its variable from `beforehand` to `reads`.
     fn ask_for(&mut self, key: &Key) {
         if let Some((key, found)) = self.beforehand.remove_entry(key) {
             self.reads.insert(key, found);
@@ -304,7 +305,7 @@ impl Run {
 
 #[cfg(test)]
 mod tests {
-    //! Tests of the plan that a run produces at each isolation level.
+    //! Tests which comparisons and writes a transaction commits at each isolation level.
 
     use super::*;
 
@@ -321,7 +322,7 @@ mod tests {
         Variable { key: key(name), version: mod_revision.min(1), mod_revision, content }
     }
 
-    /// Builds a run that reads x and the absent y, writes x and z, and deletes y.
+    /// Builds a `Run` that has read x and y (which does not exist), has written x and z, and has deleted y.
     fn run(x: u32) -> Run {
         let mut run = Run::default();
         run.note(9, vec![variable("x", 7), variable("y", 0)], true);

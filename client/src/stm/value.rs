@@ -12,7 +12,7 @@ use super::key::Key;
 /// The encoding of a value. The cluster does not interpret the encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Codec {
-    /// Plain bytes, whose meaning is up to the programs.
+    /// Plain bytes, which the application interprets.
     Bytes,
     /// JSON, which programs in all languages can read.
     Json,

@@ -1,7 +1,7 @@
 //! The contract that every object store must satisfy.
 //!
-//! Each check gets a function that opens stores by location. Opening the same location twice gives the same objects, as
-//! two processes would see them. A new location is an empty store.
+//! Each check gets a function that opens the store at a given location. Two stores opened at the same location share
+//! their objects, like the stores of two processes. A store opened at a new location is empty.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

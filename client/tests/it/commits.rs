@@ -72,8 +72,8 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let took = began.elapsed();
     assert!(took >= BUDGET && took < bound(BUDGET + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
-    // The timeout sent to the node must be shorter than the retry budget, because the node may reject the commit only
-    // as that timeout ends. In a past bug, a rejection came 10 ms late, leaving the outcome unknown.
+    // The node may delay its rejection until the request's timeout ends. That timeout must therefore be shorter than
+    // the client's retry budget. In a past bug, a rejection came 10 ms late, leaving the outcome unknown.
     let told = node.seen("commit")[0].timeout;
     assert!(
         told <= BUDGET - Duration::from_millis(20) && (told > BUDGET / 2 || !is_timed()),
@@ -121,7 +121,7 @@ async fn uncertain_commit_is_settled_by_committing_again() -> Result<(), Error> 
     Ok(())
 }
 
-// T3: later changes to the copy are committed after the uncertain commit is resolved.
+// T3: if the copy is edited after an uncertain commit, that commit is resolved before the edits are committed.
 #[tokio::test]
 async fn later_change_is_committed_after_the_uncertain_one() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -166,8 +166,8 @@ async fn commit_is_not_busy_once_an_attempt_was_lost() -> Result<(), Error> {
     Ok(())
 }
 
-// T3: when a session expires, the cluster forgets the outcomes of its commits. The client then rereads the variable: if
-// it is unchanged, the commit was not applied.
+// T3: when a session expires, the cluster forgets whether the session's commits were applied. The client then rereads
+// the variable: if it is unchanged, the commit was not applied.
 #[tokio::test]
 async fn variables_tell_of_a_commit_whose_session_is_gone() -> Result<(), Error> {
     for was_applied in [false, true] {

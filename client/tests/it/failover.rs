@@ -1,4 +1,4 @@
-//! Which node a client asks: the leader if known, and others when a node is down, hung or in another cluster.
+//! Tests which node a client calls. It prefers the leader, and skips nodes that are down, hung or in another cluster.
 
 use std::time::{Duration, Instant};
 

@@ -34,8 +34,8 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     let opened = node.seen("open_lease");
     assert_eq!(opened.len(), 1);
     assert_eq!(in_time(holder.lost()).await, Loss::Expired);
-    // The holder counts the TTL from before it sent the request. The cluster counts from the grant, which comes later
-    // but before `open` returns.
+    // The holder starts the TTL before it sends the request. The cluster starts the TTL later, when it grants the
+    // lease. Both happen before `open` returns.
     let told = begun.elapsed();
     assert!(told >= TTL - TTL / 100 - Duration::from_millis(10), "too early: {told:?}");
     assert!(!holder.is_live() && holder.check().is_err());
@@ -43,7 +43,7 @@ async fn lease_is_lost_in_time_when_renewals_stall() -> Result<(), Error> {
     Ok(())
 }
 
-// M5: the holder counts the TTL from before its request was sent, so it gives up the lease before the cluster does.
+// M5: the holder starts the TTL before sending its request, so the lease ends at the holder first, then at the cluster.
 #[tokio::test]
 async fn count_begins_before_the_first_transmission() -> Result<(), Error> {
     let node = Node::start(1).await;
@@ -89,7 +89,7 @@ async fn late_reply_revives_nothing_and_no_renewal_follows() -> Result<(), Error
     node.await_seen("keep_alive", 1).await;
     assert_eq!(in_time(holder.lost()).await, Loss::Expired);
     let sent = node.seen("keep_alive").len();
-    // Let the node grant the delayed renewal, for an hour. The holder must still treat the lease as lost.
+    // Let the delayed renewal through, which grants another hour. The holder must still treat the lease as lost.
     gate.open();
     let error = holder.claim(3).await.expect_err("lost");
     assert!(matches!(error, Error::LeaseLost { lease: 5, applied: Applied::No }), "{error:?}");

@@ -1,4 +1,4 @@
-//! Tests how the client handles a stream that breaks while it lists the objects of a cluster store. // P2 P6
+//! Tests how the client handles a broken stream during a listing of a cluster store's objects. // P2 P6
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::fake::{Node, Seen, in_time};
 use crate::uploads::{break_streams, cluster, store};
 
 const LIST: &str = "list_stored_objects";
-/// Number of objects to save. The fake node lists them in three responses of up to 1,000, then an empty response.
+/// Number of objects to save. Listing them takes three responses of up to 1,000 objects, and a final empty one.
 const COUNT: usize = 2500;
 
 /// Saves many objects; returns their ids in order.

@@ -117,7 +117,7 @@ async fn copy_of_a_variable_is_of_its_cluster() -> Result<(), Box<dyn std::error
     copy.set(&2)?;
     let error = in_time(copy.commit()).await.expect_err("it was read elsewhere");
     assert!(error.to_string().contains(OTHER), "{error}");
-    // Two things still work on the new cluster: a transaction, which reruns, and a commit without comparisons.
+    // A transaction still works on the new cluster, because it reruns. So does a commit without comparisons.
     let add = async |transaction: holdfast_client::stm::Transaction| {
         let sum = transaction.get::<i64>(&key).await?.unwrap_or(0) + 1;
         transaction.put(&key, &sum)?;

@@ -51,7 +51,7 @@ async fn definite_answers_until_the_deadline_are_not_applied() {
     assert!(seen[1..].iter().all(|attempt| attempt.is_resent()));
 }
 
-// G5: no attempt is sent just before the deadline, because its rejection would arrive too late.
+// G5: the client does not resend just before the deadline, because a rejection of that resend would arrive too late.
 #[tokio::test]
 async fn late_no_is_not_followed_by_another_attempt() {
     let (node, gate) = (Node::start(1).await, Gate::default());
@@ -125,8 +125,8 @@ async fn refusal_waits_for_the_attempts_in_flight() -> Result<(), Error> {
     Ok(())
 }
 
-/// Holds the first attempt at node `one` behind a gate, and takes the action `later` for further attempts. The first
-/// attempt at node `two` hangs.
+/// Scripts two nodes. Node `one` holds its first write until the returned gate opens, and handles further writes with
+/// the action `later`. Node `two` never answers its first write.
 fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     let gate = Gate::default();
     one.on("set_state", [gate.then(Action::Grant), later]);
@@ -134,8 +134,8 @@ fn hedged(one: &Node, two: &Node, later: Action) -> Gate {
     gate
 }
 
-// G4, S3: a node may answer a write's first attempt without recording the outcome in the session. A second attempt in
-// flight could then still be executed, so the client must not rely on the first answer.
+// G4, S3: a node may answer a write's first attempt without recording the write in the session. The cluster could then
+// execute a second attempt as well. So while a second attempt is in flight, the first answer is not final.
 #[tokio::test]
 async fn answer_to_the_first_attempt_is_not_enough_beside_a_second() -> Result<(), Error> {
     let (one, two, three) = (Node::start(1).await, Node::start(2).await, Node::start(3).await);
@@ -203,7 +203,7 @@ async fn dropped_write_is_given_up() -> Result<(), Error> {
     in_time(client.state().set(1, "key", "next")).await?;
     let seen = node.seen("set_state");
     assert_eq!(seen.iter().map(Seen::value).collect::<Vec<_>>(), ["dropped", "next"]);
-    // Any attempt still in flight is now stale. The cluster can learn this only from a write that goes through the log.
+    // The previous write is abandoned. To tell the cluster so, this write must go through the Raft log.
     assert_eq!(seen[1].context.map(|c| (c.seq, c.first_incomplete)), Some((2, 2)));
     assert!(seen[1].is_resent());
     in_time(client.state().set(1, "key", "last")).await?;

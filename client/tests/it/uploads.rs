@@ -36,7 +36,7 @@ fn large(chunks: usize) -> Object {
     Object::new("Large", (0..chunks * CHUNK).map(byte).collect::<Vec<u8>>())
 }
 
-/// Makes the node acknowledge `answers` messages per upload stream, store one more without a reply, and end the stream.
+/// Makes the node end each upload stream after `answers` replies. The next message is stored, but gets no reply.
 fn end_uploads_after(node: &Node, answers: usize) {
     node.script(move |seen| match seen.call {
         "upload" if seen.position == answers => Action::applied_then(Action::Fail(Status::ok(""))),
@@ -179,7 +179,7 @@ async fn upload_that_goes_nowhere_is_given_up() {
     assert!(error.to_string().contains(&node.address), "{error}");
 }
 
-// G5: if the request for new ids has an unknown outcome, no object was sent, so the save is reported as not applied.
+// G5: a save that fails to get ids has sent no object. It counts as not applied, even if ids may have been reserved.
 #[tokio::test(flavor = "multi_thread")]
 async fn save_that_got_no_ids_was_not_carried_out() {
     let node = Node::start(1).await;

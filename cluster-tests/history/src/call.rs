@@ -10,7 +10,7 @@ pub type Value = Arc<[u8]>;
 pub struct Call {
     /// The calling client. All calls of a client share one session, and may run concurrently.
     pub client: usize,
-    /// Identifies the key by its object and name. The caller may format these in any way.
+    /// A label for the key, made of its object and its name. Any format is allowed.
     pub key: Arc<str>,
     /// The time just before the call was first sent, in microseconds on a clock shared by all recorded calls.
     pub invoked_us: u64,

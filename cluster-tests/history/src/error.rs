@@ -28,7 +28,7 @@ impl Error {
         Error::Broken { rule, what: what.into() }
     }
 
-    /// The violated rule, or `None` if the check was undecided.
+    /// The violated rule, or `None` if the check could not decide whether the history is valid.
     #[must_use]
     pub fn rule(&self) -> Option<Rule> {
         match self {
@@ -44,7 +44,7 @@ pub enum Rule {
     /// G2, G4, S3, S4: the calls on a key are linearizable: running them one at a time could give the same answers.
     Linearizable,
     /// G6: an answer's revision is at least as high as every revision seen before the call began. If the call changed
-    /// the key, its revision is strictly higher.
+    /// the key, the answer's revision is strictly higher.
     RealTime,
     /// No two different writes have the same revision: each revision belongs to one key and one value.
     OneWrite,
@@ -52,7 +52,7 @@ pub enum Rule {
     Exclusive,
     /// C5: each time a change source is granted, its fencing token is higher than all its earlier tokens.
     FenceRises,
-    /// M5: no client sees a change source reassigned while the owner is still entitled to rely on its claim.
+    /// M5: as long as an owner may rely on its claim, no client sees that the change source has been reassigned.
     Held,
     /// S8: once a change source has been granted again, no write with an older fencing token is applied.
     Fenced,
@@ -62,7 +62,7 @@ pub enum Rule {
     Complete,
     /// W1: every reported change really happened, and all watchers see the same changes.
     True,
-    /// G2: a read returns the state that results from the watched changes up to the read's revision.
+    /// G2: a read agrees with the watches: replaying their changes up to the read's revision gives the value read.
     ReadsAgree,
 }
 

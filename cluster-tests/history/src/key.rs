@@ -1,15 +1,15 @@
 //! A model of how one key behaves when calls run one at a time (S2–S4).
 //!
 //! # The model
-//! A key is either absent or has a value. The model also keeps the revision and the call that wrote the value. All
-//! answers carry revisions, which rise with every change in the cluster. So revisions never fall along a valid order of
-//! calls, and a change's revision exceeds all earlier revisions. If an unanswered call wrote the value, the value's
-//! revision is unknown until a later answer reveals it.
+//! A key is either absent or has a value. The model also records which call wrote the value, and at which revision.
+//! Answers carry the cluster's revision, which rises with every change. In a valid order of calls, revisions therefore
+//! never fall, and each change has a higher revision than all earlier calls. If the call that wrote the value got no
+//! answer, the value's revision is unknown until a later answer reveals it.
 //!
 //! # What it leaves out
-//! The cluster may reject a `Set` that races with another session's write. The model keeps only the last writer, so it
-//! cannot always identify that write. If the rejected call's own session wrote the current value, the check only
-//! requires that another session's write overlaps the call in time.
+//! The cluster may reject a `Set` that races with another session's write. The model remembers only the last writer. If
+//! that writer is in the same session as the rejected `Set`, the model cannot identify the competing write. The check
+//! then only requires that some write of another session overlaps the `Set` in time.
 
 use crate::call::{Answer, Call, Held, Op, Value};
 
@@ -24,7 +24,7 @@ pub struct Key {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Present {
     value: Value,
-    /// The revision that wrote the value. `None` until an answer reports it; it is then only known to exceed `floor`.
+    /// The revision that wrote the value. `None` means that no answer has reported it yet, but that it exceeds `floor`.
     mod_revision: Option<u64>,
     writer: Writer,
 }
@@ -111,7 +111,7 @@ impl Key {
         }
     }
 
-    /// Checks an answer that reported `held` at `revision`. Returns the updated model, or `None` on a contradiction.
+    /// Checks an answer that says the key had `held` at `revision`. Returns the new state, or `None` if impossible.
     fn holds(&self, held: &Held, revision: u64) -> Option<Key> {
         let present = self.present.as_ref().filter(|present| present.value == held.value)?;
         let is_it = match present.mod_revision {
@@ -149,7 +149,7 @@ impl Key {
         is_change.then_some(Key { present: Some(present), floor: revision })
     }
 
-    /// Assumes the key was last written at `if_revision` (0: absent). Returns that state, or `None` if impossible.
+    /// Returns the state in which the key's revision equals `if_revision` (0: absent), or `None` if that is impossible.
     fn compared(&self, if_revision: u64) -> Option<Key> {
         let Some(present) = &self.present else {
             return (if_revision == 0).then(|| self.clone());

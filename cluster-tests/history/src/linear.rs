@@ -4,12 +4,12 @@
 //! # The model
 //! The algorithm is from Wing and Gong, *Testing and verifying concurrent objects* (1993), with the cache of dead ends
 //! from Lowe, *Testing for linearizability* (2017). Each step *takes* a call, that is, appends it to the order. A call
-//! can be taken only if no remaining call returned before it began. A state that led nowhere is never tried again.
+//! must wait for all calls that returned before it began. A dead end is a state that leads to no valid order.
 //!
-//! An unanswered call may be taken at any time after it began, or never. The search takes such a call only if it is
-//! *needed*, meaning that it changes the result of the next call. No valid order is missed: without an unneeded call,
-//! the search reaches the same state and can still take that call later. This keeps the search cheap even with hundreds
-//! of unanswered calls.
+//! An unanswered call may take effect at any time after it began, or never. The search appends such a call to the order
+//! only if the call is *needed*, meaning that it changes the result of the next call. Skipping an unneeded call loses
+//! no valid order, because the search reaches the same state and can still append the call later. This rule keeps the
+//! search cheap even with hundreds of unanswered calls.
 //!
 //! # Invariants
 //! - If one call ends at the same timestamp at which another begins, the two calls count as concurrent.
@@ -23,11 +23,11 @@ use crate::call::{Answer, Call, Outcome};
 use crate::error::{Error, Rule};
 use crate::key::Key;
 
-/// Step budget for checking one key in a test. Using the whole budget takes a few seconds. A valid history needs about
-/// one step per call.
+/// Maximum number of search steps that a test spends on one key. That many steps take a few seconds. A valid history
+/// needs about one step per call.
 pub const STEPS_MAX: u64 = 5_000_000;
-/// Memory limit for the dead ends of one search (256 MiB). The limit is far more than a valid history needs, and still
-/// affordable on a test machine.
+/// Memory limit for a search's cache of states that lead to no valid order (256 MiB). The limit is far more than a
+/// valid history needs, and still affordable on a test machine.
 const DEAD_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of calls listed in the error for a broken history.
 const NAMED_MAX: usize = 12;
@@ -58,14 +58,14 @@ pub fn check_key(calls: &[&Call], steps_max: u64) -> Result<u64, Error> {
     search.run()
 }
 
-/// The state of a search. Calls are indexed by start time, in separate lists for answered and unanswered calls.
+/// The state of the search for a valid order. Answered and unanswered calls are listed separately, by start time.
 struct Search<'a> {
     answered: Vec<Candidate<'a>>,
     unanswered: Vec<&'a Call>,
     is_taken: Taken,
-    /// Index of the first answered call that the search has not taken yet.
+    /// Index of the first answered call that the search has not yet placed in the order.
     first: usize,
-    /// Number of answered calls that the search has taken.
+    /// Number of answered calls that the search has placed in the order so far.
     taken: usize,
     dead: HashSet<DeadEnd>,
     /// The approximate memory used by the cache `dead`, in bytes.
@@ -97,17 +97,17 @@ enum Step {
 /// One level of the depth-first search.
 struct Frame {
     key: Key,
-    /// If the last call taken was unanswered, the key's state before it. Used to test whether that call is needed.
+    /// The key's state before the last step, if that step added an unanswered call. Shows whether the call matters.
     before: Option<Key>,
     /// The step that led from the parent frame to this frame.
     step: Option<Step>,
     /// The candidate next steps that have not been tried yet. They are popped from the end.
     options: Vec<Step>,
-    /// Whether unanswered calls have been added to the options.
+    /// Whether `options` has already been extended with the unanswered calls.
     is_widened: bool,
 }
 
-/// A search state that leads to no valid order: the calls taken, and the key's state.
+/// A search state that leads to no valid order. It consists of the calls ordered so far and the key's state.
 #[derive(PartialEq, Eq, Hash)]
 struct DeadEnd {
     first: usize,
@@ -117,7 +117,7 @@ struct DeadEnd {
 }
 
 impl DeadEnd {
-    /// The approximate size of this dead end in memory. Values are excluded, because they are shared.
+    /// Estimates the memory that this cache entry uses. The key's value is not counted, because it is shared.
     fn bytes(&self) -> usize {
         let places = self.answered.len() + self.unanswered.len();
         size_of::<DeadEnd>() + places * size_of::<usize>()
@@ -213,8 +213,8 @@ impl<'a> Search<'a> {
         Frame { key, before, step, options, is_widened: false }
     }
 
-    /// Returns the state after a step, or `None` if the step is impossible or redundant. For an unanswered call, also
-    /// returns the previous state, so that the next step can check whether the call was needed.
+    /// Returns the key's state after `step`, or `None` if the step is impossible or redundant. If the step adds an
+    /// unanswered call, also returns the previous state, so that the next step can test whether that call matters.
     fn take(&self, frame: &Frame, step: Step) -> Option<(Key, Option<Key>)> {
         let after = |key: &Key| match step {
             Step::Answered(index) => {
@@ -233,8 +233,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The answered calls that may come next: those that began before the earliest return among the remaining calls.
-    /// The most promising call is last in the list.
+    /// Returns the answered calls that may come next in the order. A call qualifies if no remaining call returned
+    /// before it began. The most promising call is last in the list.
     fn answered_options(&self) -> Vec<usize> {
         let mut options = Vec::new();
         let mut first_return = u64::MAX;
@@ -258,8 +258,8 @@ impl<'a> Search<'a> {
         options
     }
 
-    /// The unanswered calls that may come next. If the last step also took an unanswered call, `before` is the state
-    /// before that step. In that case, only calls that may depend on the last step are returned.
+    /// Returns the unanswered calls that may come next in the order. If the last step also added an unanswered call,
+    /// `before` is the key's state before that step, and only calls that may depend on that step are returned.
     fn unanswered_options(&self, before: Option<&Key>) -> Vec<Step> {
         let left = self.answered[self.first..].iter().zip(&self.is_taken.answered[self.first..]);
         let returns = left.filter(|(_, is_taken)| !**is_taken).map(|(left, _)| left.returned_us);
@@ -314,14 +314,14 @@ impl<'a> Search<'a> {
         let taken = |flags: &[bool], from: usize| {
             (from..flags.len()).filter(|index| flags[*index]).collect::<Vec<usize>>()
         };
-        // Scan only up to `reach`. Later calls began after a remaining call returned, so none of them can be taken yet.
+        // Calls from index `reach` onward began after call `first` returned, so they cannot be in the order yet.
         let reach = self.reach();
         let answered = taken(&self.is_taken.answered[..reach], self.first);
         let unanswered = taken(&self.is_taken.unanswered, 0);
         DeadEnd { first: self.first, answered, unanswered, key }
     }
 
-    /// Returns an index into `answered` from which on no call can have been added to the order yet.
+    /// Returns an upper bound for indexes into `answered`: every call that is already in the order has a lower index.
     fn reach(&self) -> usize {
         let Some(first) = self.answered.get(self.first) else { return self.answered.len() };
         let is_near = |candidate: &Candidate<'_>| candidate.call.invoked_us <= first.returned_us;

@@ -23,8 +23,8 @@ pub fn check_revisions(calls: &[Call]) -> Result<(), Error> {
     check_writes(&answers)
 }
 
-/// Tracks which calls may have written which values. The answer alone does not show this: a `Set` of the value that the
-/// key already has is also reported as written, with the revision of the original write.
+/// Tracks which calls may have written which values. A call's answer alone does not show this. If a `Set` repeats the
+/// key's current value, its answer also says "written", and carries the revision of the original write.
 struct Writers<'a> {
     /// For each key and revision, the number of calls whose answer reported a write at that revision.
     told: BTreeMap<(&'a str, u64), usize>,
@@ -50,7 +50,7 @@ impl<'a> Writers<'a> {
         writers
     }
 
-    /// Whether this call certainly changed its key at the revision of its answer.
+    /// Whether it is certain that this call made the change whose revision its answer reports.
     fn is_change(&self, call: &Call) -> bool {
         let (Some(Answer::Written { mod_revision, revision }), Some(value)) =
             (call.answer(), call.value())

@@ -31,9 +31,9 @@ pub struct Event {
 pub struct Stream {
     /// The number that identifies the watching client.
     pub watcher: usize,
-    /// The start (exclusive) of the revision range for which `events` must contain every change.
+    /// `events` must contain every change after this revision, up to `through`.
     pub after: u64,
-    /// The end (inclusive) of the revision range for which `events` must contain every change.
+    /// `events` must contain every change after `after`, up to and including this revision.
     pub through: u64,
     /// The changes, in order of arrival.
     pub events: Vec<Event>,
@@ -145,8 +145,8 @@ fn check_answers(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that some call wrote each watched value. The call must either be unanswered or have been answered with the
-/// value's revision.
+/// Checks that each value that a watcher saw was written by some call. If that call was answered, its answer must
+/// report the same revision as the watcher.
 fn check_origins(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     let mut acknowledged: BTreeMap<(&str, u64), &[u8]> = BTreeMap::new();
     let mut open: BTreeMap<(&str, &[u8]), usize> = BTreeMap::new();
@@ -207,7 +207,7 @@ fn check_deletes(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that the value read at a revision matches the changes up to that revision.
+/// Checks each read against the watches: replaying their changes up to the read's revision must give the value read.
 fn check_reads(calls: &[Call], changes: &Changes<'_>) -> Result<(), Error> {
     for call in calls {
         let Some((answer, revision)) =
@@ -345,7 +345,7 @@ mod tests {
         assert_eq!(rule(&refused, &[stream(1, &[event(5, "a")])]), Some(Rule::True));
     }
 
-    // W2: a watcher skips revisions if the cluster has compacted them. Such a gap leaves the check undecided.
+    // W2: a watcher skips revisions that the cluster has compacted. With such a gap, the check returns `Undecided`.
     #[test]
     fn revisions_that_nobody_watched_leave_it_undecided() {
         let begin = Stream { through: 6, ..stream(1, &events()[..1]) };

@@ -1,10 +1,10 @@
 //! Checks leases and fences: which client believed that it owned which change source, and when (C4, C5, M5, S8).
 //!
 //! # The model
-//! A *tenure* is one grant as its owner saw it. A tenure starts when the owner receives the grant. A tenure ends just
-//! before the owner sends the release, or when the lease expires by the owner's clock. The owner's expiry time includes
-//! a safety margin (M5). The cluster is correct if owners are never mistaken: tenures of one change source do not
-//! overlap, and no client sees another owner during a tenure.
+//! A *tenure* is the period in which a client believes that it owns a change source. It starts when the client receives
+//! the grant. It ends just before the client sends the release, or when the lease expires by the client's clock, which
+//! includes a safety margin (M5). The cluster is correct if this belief is never wrong: tenures of one change source do
+//! not overlap, and no client sees another owner during a tenure.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::error::{Error, Rule};
 /// A grant of a change source, as its owner saw it. All times are in microseconds on the history's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tenure {
-    /// The number that identifies the client that owned the change source.
+    /// The number of the client that owned the change source.
     pub owner: usize,
     /// The change source.
     pub source: i64,
@@ -36,8 +36,8 @@ pub struct Sighting {
     pub token: Option<u64>,
     /// The revision at which the ownership changed, if reported.
     pub revision: Option<u64>,
-    /// The observed state was current at this time or later, in microseconds on the history's clock. The value is 0 if
-    /// the observed state may be arbitrarily old.
+    /// A lower bound for the time at which the observation was true, in microseconds on the history's clock. The value
+    /// is 0 if the observation may be arbitrarily old.
     pub since_us: u64,
     /// When the client received the observation.
     pub by_us: u64,
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::FenceRises));
         let tenures = [tenure(1, 20, 100, 200), tenure(2, 20, 300, 400)];
         assert_eq!(rule(check_tenures(&tenures)), Some(Rule::FenceRises));
-        // Owner 2 sent its claim before owner 1 learned of its grant, so either may have the lower token.
+        // Owner 2 sent its claim before owner 1's claim was answered, so either may have the lower token.
         let early = Tenure { asked_us: 90, ..tenure(2, 10, 300, 400) };
         assert_eq!(check_tenures(&[tenure(1, 20, 100, 200), early]), Ok(()));
     }
@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(see(freed), Some(Rule::Held));
         let free_before = Sighting { revision: Some(9), ..sighting(None, 0, 199) };
         assert_eq!(see(free_before), None);
-        // A read that began after the grant was known must not see the previous owner.
+        // A read that began after the new owner received its grant must not see the previous owner.
         assert_eq!(see(sighting(Some(9), 101, 120)), Some(Rule::Held));
         assert_eq!(see(sighting(None, 101, 120)), Some(Rule::Held));
         assert_eq!(see(sighting(Some(9), 100, 120)), None);

@@ -109,7 +109,7 @@ pub enum Done {
 pub struct Pairs {
     /// The state's revision.
     pub revision: u64,
-    /// Maps the first id of each pair to the (id, stamp, revision) of each of its objects that was found.
+    /// The objects found in each pair, as (id, stamp, revision). The map's key is the id of the pair's first object.
     pub pairs: BTreeMap<u64, Vec<(u64, String, u64)>>,
 }
 
@@ -124,7 +124,7 @@ pub struct Segment {
     pub after: u64,
     /// All revisions with their events, in order of arrival.
     pub revisions: Vec<(u64, Vec<Event>)>,
-    /// The revision up to which the node reported that it had sent all events.
+    /// The node reported that it had sent all events up to this revision.
     pub through: u64,
 }
 
@@ -148,7 +148,7 @@ pub struct Led {
     pub ready: Option<Duration>,
 }
 
-/// The final state of a run, after all faults had ended.
+/// The state at the end of a simulation, after all injected faults have ended.
 #[derive(Clone, Debug, Default)]
 pub struct Ended {
     /// When the last injected fault (such as a crash or a partition) ended.
@@ -157,7 +157,7 @@ pub struct Ended {
     pub wrote: Option<Duration>,
     /// Each node's applied state, after the nodes had time to catch up.
     pub states: BTreeMap<u64, State>,
-    /// The stored objects' contents that a node's final state refers to, but that could not be read from that node.
+    /// Object bodies that could not be read from a node, although that node's final state refers to them.
     pub bodies_missing: Vec<String>,
     /// The internal errors that stopped a node, as opposed to faults that the simulation injected.
     pub faults: Vec<String>,
@@ -202,13 +202,13 @@ impl History {
         revisions.map(|(number, events)| (*number, events.as_slice())).collect()
     }
 
-    /// Whether any watch delivered the events of a revision range that includes `revision`.
+    /// Whether `revision` is in a range of revisions that some watch covered.
     #[must_use]
     pub fn is_watched(&self, revision: u64) -> bool {
         self.segments.iter().any(|segment| segment.after < revision && revision <= segment.through)
     }
 
-    /// Returns the first member of the group that contains `changesource`, or `changesource` if it is in no group.
+    /// Returns the first member of the group that `changesource` is in. Without a group, returns `changesource` itself.
     #[must_use]
     pub fn head(&self, changesource: i64) -> i64 {
         match self.sources.as_slice() {

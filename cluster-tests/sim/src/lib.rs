@@ -2,15 +2,15 @@
 //! (`holdfast_node::sim`), with clients, faults and invariant checks.
 //!
 //! # The model
-//! A `Plan` describes a run, and the seed determines the plan and everything else. `run` forms a cluster, and runs
-//! `clients` against it while the `nemesis` injects faults. `run` then heals everything and waits for the nodes to
+//! A `Plan` describes one simulation. The seed determines the plan and everything else. `run` forms a cluster and
+//! starts the `clients`, while the `nemesis` injects faults. `run` then ends all faults and waits for the nodes to
 //! catch up. The `History` records what clients and watchers saw. The recorded times come from the simulation's clock,
 //! which no node can read. Each of the `invariants` then checks the history.
 //!
 //! # Invariants
 //! - The same seed gives the same run, event by event.
 //! - A client records only what it knows: a call without an answer is recorded as unanswered.
-//! - Deliberate bugs that test the checks (`Plant`) are compiled only into the simulation, never into shipped code.
+//! - Deliberate bugs (`Plant`) show that the checks work. They are compiled only into the simulation, never shipped.
 #![cfg(feature = "sim")]
 
 pub mod clients;

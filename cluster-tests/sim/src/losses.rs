@@ -38,7 +38,7 @@ impl<'a> Losses<'a> {
         Losses { plan, nemesis, busy: Arc::clone(&shared.busy), copies: BTreeMap::new(), is_whole }
     }
 
-    /// Saves a copy of a node's disk for later, or, if no repair is running, replaces a disk with an old or empty one.
+    /// Either saves a copy of a node's disk, or swaps in an old or empty disk. No disk is swapped during a repair.
     pub(crate) async fn strike(&mut self, random: &mut SmallRng) {
         let mut nodes = self.nemesis.world.ids();
         nodes.shuffle(random);
@@ -96,7 +96,7 @@ impl<'a> Losses<'a> {
             world: Arc::clone(world),
             random: SmallRng::seed_from_u64(random.random()),
         };
-        // In half of the cases with an empty disk, the real disk was just not mounted, and the operator puts it back.
+        // Half of the empty disks simulate a missing mount: the real disk still exists, and the operator puts it back.
         let found_again = (is_wiped && random.random_bool(0.5)).then_some(before);
         self.is_whole.store(false, Ordering::Relaxed);
         self.busy.fetch_add(1, Ordering::Relaxed);
@@ -149,8 +149,8 @@ impl Repair {
             if let Some(leader) = world.leader() {
                 goal = goal.or_else(|| applied(leader));
                 let has_caught_up = !world.is_in_doubt(id) && goal.is_some() && applied(id) >= goal;
-                // Wait until the membership change is complete. Until then the previous voters are still needed, even
-                // if the new node already leads.
+                // Wait until the membership change is complete. Until then, a quorum still needs the old set of voters,
+                // even if the new node is already the leader.
                 if has_caught_up && world.settled_voters(leader).contains(&id) {
                     return true;
                 }
@@ -168,9 +168,9 @@ impl Repair {
         self.world.start(id, false).await;
     }
 
-    /// Restarts a node until the cluster admits it. Admission can fail, for example if the node has a wrong address.
-    /// Returns false if the node's disk lacks data. This can happen even with the original disk, if an earlier data
-    /// loss was not detected before that disk was taken out.
+    /// Keeps restarting a node until the cluster admits it. Admission can fail, for example if the node has a wrong
+    /// address. Returns false if the node's disk has lost data. Even the node's original disk may have lost data, if an
+    /// earlier loss was still undetected when that disk was taken out.
     async fn comes_back(&self, id: u64) -> bool {
         while !self.takes_part(id).await {
             if matches!(self.world.away(id), Some(Away::Forgot(_))) {
@@ -193,7 +193,7 @@ impl Repair {
             }
             sim::sleep(LOOK_EVERY).await;
         }
-        // The node discovers its removal by itself, even if it was down at the time.
+        // The node finds out by itself that it was removed, even if it was down during the removal.
         world.start(id, false).await;
         while world.away(id).is_none() {
             sim::sleep(LOOK_EVERY).await;

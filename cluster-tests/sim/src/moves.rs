@@ -47,8 +47,8 @@ impl<'a> Moves<'a> {
         }
     }
 
-    /// Corrects all addresses. The only node that knew all addresses may be gone, so the nodes may be unable to find
-    /// each other. If so, this function also gives the nodes each other's addresses.
+    /// Corrects all wrong addresses. If no leader knows every node's address, the nodes may be unable to find each
+    /// other, so this function then also tells them each other's addresses.
     pub(crate) fn finish(&mut self, random: &mut SmallRng) {
         let are_in_touch = self.are_in_touch();
         self.correct(random);

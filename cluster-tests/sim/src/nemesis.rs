@@ -13,7 +13,7 @@ use crate::clients::Shared;
 use crate::losses::Losses;
 use crate::moves::Moves;
 
-/// How long to wait for an election before killing the nodes that voted for the winner.
+/// How long `take_voters` waits for the election that it has forced.
 const ELECTION_MAX: Duration = Duration::from_secs(2);
 
 /// Injects faults for the planned duration. On return, processes may still be down and links may still be cut.
@@ -63,7 +63,7 @@ impl Nemesis<'_> {
         match random.random_range(0..112) {
             0..18 => self.crash(victim, random),
             18..25 => self.crash(leader, random),
-            // Simulate a failure of the leader's whole machine. Followers see no connection close, so they notice the
+            // Simulate a failure of the leader's whole machine. Its connections are not closed, so followers notice the
             // failure only through the election timeout.
             25..32 => {
                 self.isolate(leader, lasts);
@@ -103,7 +103,7 @@ impl Nemesis<'_> {
             return;
         }
         self.world.crash(id);
-        // Usually restart soon, because a node's lost state matters most while other nodes still remember that state.
+        // Usually restart soon. If the crash loses state, that matters most while other nodes still remember the state.
         let down_ms = match random.random_range(0..3) {
             0 => random.random_range(1..50),
             1 => random.random_range(50..800),
@@ -140,7 +140,7 @@ impl Nemesis<'_> {
 
     fn later(&self, lasts: Duration, undo: impl FnOnce(&World) + Send + 'static) {
         let world = Arc::clone(self.world);
-        // It does not matter if this task runs too late, because everything is healed at the end of the run.
+        // If this task is late in undoing the fault, no harm is done: the simulation heals all faults at its end.
         sim::spawn(async move {
             sim::sleep(lasts).await;
             undo(&world);

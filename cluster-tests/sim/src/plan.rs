@@ -1,4 +1,4 @@
-//! The parameters of a run. The seed determines all parameters, but a test can override any of them.
+//! The parameters of a simulation. The seed determines all parameters, but a test can override any of them.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use holdfast_node::sim::{Plant, World};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// Runs whose seed is at least this number also inject address changes and disk losses.
+/// If the seed is at least this number, the simulation also injects address changes and disk losses.
 pub const MOVING: u64 = 1_000_000;
 
 /// The parameters of a run.
@@ -18,7 +18,7 @@ pub struct Plan {
     pub nodes: u64,
     /// How long faults are injected, in simulated time.
     pub lasts: Duration,
-    /// Whether every clock is accurate to within half a percent. If false, some clocks run a third too fast or slow.
+    /// Whether every clock is accurate to within 0.5%. If false, clocks run up to 30% too fast or too slow.
     pub clocks_are_good: bool,
     /// Number of entries between two snapshots of a node.
     pub snapshot_every: u64,
@@ -30,7 +30,7 @@ pub struct Plan {
     pub moves: bool,
     /// The probability that a client uses a write timeout shorter than an election.
     pub gives_up: f64,
-    /// The upper limit of the round-trip time that simulates distance between two nodes; zero for no distance.
+    /// The longest round-trip time added between two nodes to simulate distance. Zero adds no delay.
     pub round_trip_max: Duration,
     /// A deliberate bug to switch on in the nodes, to test that the invariants detect it.
     pub plant: Option<Plant>,

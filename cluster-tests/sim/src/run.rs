@@ -19,7 +19,7 @@ use crate::{Plan, Violation, invariants, nemesis};
 const SOURCES: usize = 4;
 /// How long a cluster may take to form without faults.
 const FORM_MAX: Duration = Duration::from_secs(30);
-/// How long clients may take to finish, and nodes to catch up, after everything is healed.
+/// Time limit for the clients to finish and for the nodes to catch up, once all injected faults have ended.
 const QUIET_MAX: Duration = Duration::from_secs(30);
 /// How often the simulation checks which nodes consider themselves the leader.
 pub const LOOK_EVERY: Duration = Duration::from_millis(10);

@@ -1,4 +1,4 @@
-//! Scripted scenarios on a healthy cluster. Each scenario reproduces a bug that a seeded run once found.
+//! Scripted scenarios that start with a healthy cluster. Each reproduces a bug that a random simulation once found.
 
 use std::sync::Arc;
 use std::time::Duration;

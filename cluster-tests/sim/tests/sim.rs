@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use holdfast_sim::scale::{report, scale};
 use holdfast_sim::{Counts, MOVING, Outcome, Plan, Plant, run};
 
-/// How long each seed injects faults, in simulated time.
+/// How long each simulation injects faults, in simulated time.
 const LASTS: Duration = Duration::from_secs(60);
-/// How long faults are injected in runs with address changes and disk losses, which take longer to compute.
+/// How long faults are injected if they include address changes and disk losses. These are slower to simulate.
 const MOVES_LAST: Duration = Duration::from_secs(40);
 /// How many violations of one invariant are printed.
 const NAMED_MAX: usize = 3;
@@ -27,7 +27,7 @@ fn wanted_seed() -> Option<u64> {
     std::env::var("HOLDFAST_SIM_SEED").ok().map(|seed| seed.parse().unwrap())
 }
 
-/// Returns how many seeds to run of each kind: with address changes and disk losses, and without them.
+/// Returns the number of seeds to run with address changes and disk losses. The same number is run without them.
 fn seed_count() -> u64 {
     scale(1000, 5)
 }
@@ -133,8 +133,8 @@ fn same_seed_gives_the_same_run() {
     assert_ne!(traces[0], traces[1], "seeds do not matter");
 }
 
-/// Each deliberate bug, the invariant that must detect it, and the first seed to try. To save time, that is the seed
-/// that last exposed the bug. Some bugs need address changes or disk losses, so their seeds start at `MOVING`.
+/// Lists each deliberate bug, the invariant that must detect it, and the first seed to try. To save time, the search
+/// starts at the seed that last exposed the bug. Bugs that need address changes or disk losses use seeds from `MOVING`.
 const PLANTED: [(Plant, &str, u64); 18] = [
     // This bug loses acknowledged data in a crash. The other nodes detect the loss, and the affected node stops.
     (Plant::AcknowledgeBeforeSync, "nodes_stay_up", 1),
@@ -154,10 +154,10 @@ const PLANTED: [(Plant, &str, u64); 18] = [
     (Plant::LightOvertakes, "locks_are_fair", 1),
     (Plant::LockNotChecked, "locks_have_their_slots", 1),
     (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 6),
-    // Most runs with this bug abort before the final checks, so detect it through stale reads, which occur early.
+    // This bug usually aborts the simulation before the final checks. Stale reads reveal the bug earlier.
     (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 6),
 ];
-/// Each defect must be found within this many seeds.
+/// Maximum number of seeds to try for each deliberate bug. One of them must expose the bug.
 const SEEDS_MAX: u64 = 400;
 /// How long faults are injected in a run with a deliberate bug. Most such bugs are detected within seconds.
 const PLANTED_LAST: Duration = Duration::from_secs(10);
@@ -182,12 +182,12 @@ fn each_planted_defect_is_found() {
     assert!(missed.is_empty(), "{}", missed.join(", "));
 }
 
-/// Returns the first seed in which the invariant finds the defect. If there is no such seed, the error lists the other
-/// invariants that found the defect.
+/// Returns the first seed with which `invariant` detects the deliberate bug `plant`. If there is no such seed, the
+/// error lists the other invariants that detected the bug.
 fn search(plant: Plant, invariant: &str, first: u64) -> Result<u64, BTreeSet<&'static str>> {
     let mut broken = BTreeSet::new();
     for seed in first..first + SEEDS_MAX {
-        // Clients must not give up early, because an abandoned write could hide the defect's effects.
+        // Clients must not give up early, because an abandoned write could hide the effects of the deliberate bug.
         let plan = Plan { plant: Some(plant), gives_up: 0.0, ..Plan::of(seed, PLANTED_LAST) };
         broken.extend(run(&plan).violations.iter().map(|violation| violation.invariant));
         if broken.contains(invariant) {

@@ -1,9 +1,10 @@
 //! Runs an exclusive create in a separate process, so that tests can kill or freeze it midway.
 //!
-//! Usage: `holdfast-creator ENDPOINT,… OBJECT KEY TTL_MS polite|stubborn`. The program prints `creating TOKEN` when it
-//! gets the right to create, and then waits for a line on standard input. If it loses that right while waiting,
-//! `polite` prints `lost` and gives up; `stubborn` goes on. After reading the line, it prints `effect TOKEN`, and
-//! finally `created true|false VALUE` or `failed REASON`. It exits when standard input is closed.
+//! Usage: `holdfast-creator ENDPOINT,… OBJECT KEY TTL_MS polite|stubborn`. Once the program has the exclusive right to
+//! create the value, it prints `creating TOKEN` and waits for a line on standard input. It may lose that right while it
+//! waits. In mode `polite` it then prints `lost` and gives up; in mode `stubborn` it continues. After reading the line,
+//! the program prints `effect TOKEN`, and finally `created true|false VALUE` or `failed REASON`. The program exits when
+//! standard input is closed.
 
 use std::io::BufRead as _;
 use std::time::Duration;

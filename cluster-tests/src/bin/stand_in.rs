@@ -12,7 +12,7 @@ use holdfast_cluster_tests::{
 };
 use tokio::sync::watch;
 
-/// How often the lease's expiry is polled to detect renewals.
+/// How often to read the lease's expiry time. A change of that time shows that the lease was renewed.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 /// Pause between two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(20);
@@ -90,8 +90,8 @@ async fn write_after_loss(
     say(&Event::StaleWrite { result: text_of(written) });
 }
 
-/// Prints an event for each lease renewal. The holder's expiry is the time at which the renewal was first sent, plus
-/// the TTL, minus a safety margin. This function computes the sending time back from that expiry.
+/// Prints an event for each lease renewal, and derives the time at which the renewal was first sent from the lease's
+/// expiry. The holder computes that expiry as the sending time, plus the TTL, minus a safety margin.
 async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     let counted = ttl - ttl / 100 - Duration::from_millis(10);
     let mut last = Duration::ZERO;
@@ -105,8 +105,8 @@ async fn watch_renewals(holder: Arc<LeaseHolder>, ttl: Duration) {
     }
 }
 
-/// Reports when the lease is attached to a node. An attached lease is recognised by its expiry, which is at most
-/// `grace` away and moves forward with every answer from the node.
+/// Reports when the lease has become attached to a node. This shows in the lease's expiry time: once the lease is
+/// attached, the expiry is at most `grace` in the future, and every answer from the node postpones it.
 async fn watch_attachment(holder: &LeaseHolder, grace: Duration) {
     let mut last = None;
     loop {

@@ -22,7 +22,7 @@ use crate::ports::{self, Port};
 use crate::scale::HANG;
 use crate::wait::wait_for;
 
-/// Timeout of each status request when looking for the leader. A paused node would never answer.
+/// Timeout of each status request during the search for the leader. It is needed because a paused node never answers.
 const LOOK_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of attempts to start a cluster. A start is retried if the chosen ports turn out to be taken.
 const STARTS_MAX: usize = 3;
@@ -42,18 +42,18 @@ pub struct Options {
     pub descriptors_max: Option<u64>,
     /// The data directory of each node. By default, the directories are temporary.
     pub data_dirs: Option<Vec<PathBuf>>,
-    /// Nodes advertise closed ports instead of their real ports, so that a client knows only the endpoints it was
-    /// given. Use this option for clients behind a [`Proxy`](crate::Proxy), and for clients that must stay with one
-    /// node.
+    /// Whether nodes advertise closed ports instead of their real ones. A client can then reach only the endpoints that
+    /// it was given. Use this option for clients behind a [`Proxy`](crate::Proxy), and for clients that must stay with
+    /// one node.
     pub hide_endpoints: bool,
     /// The nodes reach each other through a [`Network`] that cuts and delays traffic on command: see
     /// [`Cluster::network`], [`Cluster::partition`] and [`Cluster::heal`].
     pub network: bool,
     /// Whether the cluster uses TLS and credentials. If so, the test's clients get an admin credential.
     pub secured: bool,
-    /// The nodes use [`slow_elections`]. Set this option in tests that kill, pause or isolate a leader, or restart a
-    /// majority. Such a test must expect an election at any time. If the option is false, the nodes use
-    /// [`without_elections`].
+    /// Whether the nodes use the timeouts of [`slow_elections`] instead of [`without_elections`]. Set this option in
+    /// tests that kill, pause or isolate a leader, or restart a majority. Such a test must expect an election at any
+    /// time.
     pub elections: bool,
     /// Whether the nodes always use the production election timeouts, even in quick test runs. For benchmarks.
     pub default_timers: bool,
@@ -66,7 +66,7 @@ impl Options {
         Options { elections: true, ..Options::default() }
     }
 
-    /// Returns these options with a snapshot every `every` entries. The log keeps `keep` entries before the snapshot.
+    /// Makes the nodes take a snapshot after each `every` entries, and keep `keep` log entries from before it.
     #[must_use]
     pub fn with_short_log(mut self, (every, keep): (u64, u64)) -> Options {
         self.args.push(format!("--snapshot-every-entries={every}"));
@@ -81,7 +81,7 @@ impl Options {
 pub struct Cluster {
     options: Options,
     nodes: RwLock<Vec<Arc<Node>>>,
-    /// The credential for the cluster's clients, and the client that asks nodes for their status.
+    /// Two things: the credential that new clients get, and the client used for status requests.
     access: Mutex<(Option<Credential>, Client)>,
     network: Option<Network>,
     dir: Option<TempDir>,
@@ -223,8 +223,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a node has installed a snapshot, and returns the number of snapshots installed. The wait is needed
-    /// because the node updates this counter only some time after the snapshot's state becomes readable.
+    /// Waits until a node has installed a snapshot, and returns how many it has installed. The node updates that count
+    /// only some time after the snapshot's state becomes readable, so reading the count once is not enough.
     ///
     /// # Errors
     /// The same errors as [`Cluster::settled`].
@@ -349,8 +349,8 @@ impl Cluster {
         asked.status(&endpoint).await.with_context(|| format!("status of n{}", index + 1))
     }
 
-    /// Returns the node that claims to lead, if a majority of all nodes agrees in the same term. The leader counts
-    /// towards the majority.
+    /// Returns the leader, if it claims to lead and a majority of all nodes name it as the leader of the same term. The
+    /// leader itself counts towards that majority.
     pub async fn leader_now(&self) -> Option<usize> {
         let size = self.size();
         let ask = async |index| tokio::time::timeout(LOOK_MAX, self.status(index)).await.ok()?.ok();
@@ -409,7 +409,7 @@ impl Cluster {
         self.start_node_with(index, &as_flags(slow_elections()))
     }
 
-    /// Sets the program that node `index` runs from its next start.
+    /// Sets the binary that node `index` will run the next time it starts, and from then on.
     pub fn set_program(&self, index: usize, program: PathBuf) {
         self.node(index).lock().set_program(program);
     }
@@ -503,7 +503,7 @@ impl Cluster {
         let ended = std::process::Command::new(program).env_clear().args(args).output()?;
         let said = String::from_utf8_lossy(&ended.stderr);
         if said.contains("unrecognized subcommand") {
-            // This is the old build of commit ea948bb, which forms a cluster with `serve --form` instead of `form`.
+            // The program is the old build of commit ea948bb, which uses `serve --form` instead of the command `form`.
             let mut args = serve_args(&node, &self.options);
             args.push("--form".to_owned());
             node.lock().set_args(args);
@@ -538,7 +538,8 @@ impl Cluster {
         if let Some(network) = &self.network {
             let listen = peer.address().parse()?;
             network.open(Route { node: id, listen, target: behind_network(id, &peer) })?;
-            // Use a quarter of the round-trip time, because both nodes' delays apply to both the request and the reply.
+            // A round trip has two messages, and each is delayed at both nodes. So each delay is a quarter of the
+            // total.
             let slowed = round_trip().map(|trip| network.change(|rules| rules.slow(id, trip / 4)));
             ensure!(slowed.is_none_or(|slowed| slowed.is_ok()), "the round trip is too long");
         }
@@ -588,7 +589,7 @@ impl Node {
     }
 }
 
-/// Reads from `HOLDFAST_ROUND_TRIP_MS` the round-trip time to simulate between the nodes of every test cluster.
+/// Returns the round-trip time to simulate between the nodes of every test cluster, if `HOLDFAST_ROUND_TRIP_MS` is set.
 fn round_trip() -> Option<Duration> {
     let wanted = std::env::var("HOLDFAST_ROUND_TRIP_MS").ok()?;
     Some(Duration::from_millis(wanted.parse().expect("HOLDFAST_ROUND_TRIP_MS is a number")))

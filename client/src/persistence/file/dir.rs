@@ -11,8 +11,8 @@
 //! # Invariants
 //! - New objects are first written and synced in a staging directory under `aside/`. A single object is then renamed
 //!   into place. Several objects are committed atomically by renaming their staging directory to `commit`.
-//! - A process that takes the lock and finds a leftover `commit` directory first moves those objects into place. So no
-//!   process reads a half-finished commit.
+//! - If a process takes the lock and finds a leftover `commit` directory, it first moves the objects in that directory
+//!   into place. As a result, no process reads a half-finished commit.
 //! - If no process has locked a staging directory, its writer has abandoned it, and a later sweep deletes it.
 //! - Acknowledged writes survive a power cut: files are synced before the rename, and the directory is synced
 //!   afterwards.
@@ -59,7 +59,7 @@ pub(super) struct Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // The directory is already gone after a commit. If removal fails, a later sweep cleans up.
+        // After a commit, the staging directory is already gone. If the removal fails, a later sweep deletes it.
         let _left = fs::remove_dir_all(&self.path);
     }
 }
@@ -297,7 +297,7 @@ fn ids_in(path: &Path) -> Result<Vec<Id>, Error> {
     Ok(ids)
 }
 
-/// Creates a directory and any missing parents, so that they survive a power cut.
+/// Creates a directory and any missing parents. The new directories survive a power cut.
 fn make_dirs(path: &Path) -> Result<(), Error> {
     let missing: Vec<&Path> =
         path.ancestors().take_while(|dir| *dir != Path::new("") && !dir.exists()).collect();

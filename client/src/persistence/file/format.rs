@@ -55,7 +55,7 @@ impl From<io::Error> for ReadError {
     }
 }
 
-/// Encodes everything in the file before the body.
+/// Encodes the part of an object's file that precedes the body.
 pub(super) fn encode_head(id: Id, record: &Record) -> Vec<u8> {
     let Record { class_name, metadata, body } = record;
     let mut head = Vec::new();
@@ -77,7 +77,7 @@ pub(super) fn encode_head(id: Id, record: &Record) -> Vec<u8> {
     frame
 }
 
-/// Reads an object's file up to the body.
+/// Reads the part of an object's file that precedes the body.
 pub(super) fn read_head(file: &mut impl Read, id: Id) -> Result<Head, ReadError> {
     let mut frame = [0; FRAME];
     file.read_exact(&mut frame)?;

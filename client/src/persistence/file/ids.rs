@@ -1,10 +1,10 @@
 //! Id allocation for an object directory.
 //!
-//! The file `next-id` holds the first id that has not been issued. Ids are taken in blocks under the directory's lock,
-//! and the file is synced before a block is used. The wall clock prevents duplicate ids if the file is lost or an older
-//! copy of the directory is restored. Blocks never start below a floor that rises with wall-clock time, much faster
-//! than ids are issued. After a restore, the ids that were issued since the copy was made are therefore below the
-//! floor.
+//! The file `next-id` holds the first id that has not been issued. A process reserves a block of ids under the
+//! directory's lock, and syncs the file before it uses the block. If the file is lost, or an older copy of the
+//! directory is restored, the wall clock prevents duplicate ids. A block never starts below a floor that is computed
+//! from the clock. This floor rises much faster than ids are issued, so after a restore it is above the ids that were
+//! issued since the copy was made.
 
 use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -141,7 +141,7 @@ impl Store for FilesystemStore {
 
     fn remove(&self, id: Id) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.blocking(move |inner| {
-            // Do not create a missing directory just to remove an object.
+            // `write` would create a missing directory, so check first that the directory exists.
             let is_there = inner.dir.read()?.is_some();
             if is_there { inner.dir.write()?.remove(id).map(drop) } else { Ok(()) }
         }))

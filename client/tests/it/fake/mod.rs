@@ -30,7 +30,7 @@ use crate::scale::HANG;
 pub(crate) const CLUSTER: &str = "0192f0c1-2c5e-7000-8000-000000000001";
 /// The object id that the fake node returns for every `get_object_id` call.
 pub(crate) const OBJECT: i64 = 7;
-/// The timeout for a call that is expected to time out.
+/// A short timeout, used when a test expects its call to time out.
 pub(crate) const SHORT: Duration = Duration::from_secs(1);
 
 /// What a script does with a request.
@@ -47,9 +47,9 @@ pub(crate) enum Action {
     Cut,
     /// Sends this many messages of a streamed response, and then breaks the stream.
     BreakAfter(usize),
-    /// Executes the call, and then takes the inner action instead of answering.
+    /// Executes the call, and then performs the boxed `Action` instead of answering.
     Applied(Box<Action>),
-    /// Waits for the gate to open, and then takes the inner action.
+    /// Waits for the gate to open, and then performs the boxed `Action`.
     Wait(Gate, Box<Action>),
 }
 
@@ -231,7 +231,7 @@ impl Shared {
     }
 }
 
-/// Builds a gRPC error as a real node would. It marks the request as not applied, unless `fields` override that.
+/// Builds a gRPC error like a real node's. Unless `fields` overrides it, the error says that nothing was applied.
 pub(crate) fn status(
     header: &v1::ResponseHeader,
     code: Code,
@@ -268,7 +268,7 @@ pub(crate) fn hedging_client(nodes: &[&Node]) -> Client {
 }
 
 fn patient(endpoints: Vec<String>) -> ClientConfig {
-    // A client resends after at most a quarter of `call_timeout`, so `4 * HANG` lets the first attempt wait for `HANG`.
+    // A client resends after at most a quarter of `call_timeout`. Use `4 * HANG`, so that it waits a full `HANG`.
     ClientConfig {
         endpoints,
         call_timeout: 4 * HANG,

@@ -37,7 +37,7 @@ pub(crate) struct Upload {
 }
 
 impl Objects {
-    /// Executes a call and returns its encoded responses. A write raises the revision in `node`, the response header.
+    /// Executes a call and returns its encoded responses. `node` is the response header; a write raises its revision.
     pub(super) fn grant(
         &mut self,
         node: &mut v1::ResponseHeader,

@@ -110,9 +110,9 @@ fn set_loses_to_a_racing_write_of_another_session_only() {
     good(&[first.clone(), by(2, set("b", (10, 30), lost("a", 5, 5)))]);
     // The first `Set` was acknowledged before the second began, so no race justifies rejecting the second.
     bad(&[first.clone(), by(2, set("b", (21, 30), lost("a", 5, 5)))]);
-    // Both calls are from one session, and a `Set` is rejected only in a race with another session.
+    // Invalid: a `Set` is rejected only in a race with another session, but both calls are from the same session.
     bad(&[first.clone(), set("b", (10, 30), lost("a", 5, 5))]);
-    // A rejected `Set` may report its own session's value as current, if another session wrote concurrently.
+    // A race with another session justifies the rejection, even if the current value is from the caller's session.
     let other = by(2, set("b", (5, 15), written(4)));
     good(&[other, first.clone(), set("c", (6, 30), lost("a", 5, 5))]);
     // A `Set` may be rejected because it raced with a write whose client never got an answer.

@@ -7,7 +7,7 @@ use holdfast_node::sim;
 
 use super::{Client, NAMESPACE};
 
-/// How often the clients race for a new item.
+/// The length of a round. In each round, the clients race to create a new item.
 const ROUND: Duration = Duration::from_millis(400);
 
 pub(super) async fn race(mut client: Client) {
@@ -21,7 +21,7 @@ pub(super) async fn race(mut client: Client) {
             fence: None,
             token: None,
         };
-        // The result can be ignored here, because `write` records it for the checks after the run.
+        // The result can be ignored here: `write` records it, and it is checked when the simulation ends.
         let _ = client.write(Command::State(command)).await;
         client.pause(ROUND / 3).await;
     }

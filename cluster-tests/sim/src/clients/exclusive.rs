@@ -11,7 +11,7 @@ use super::{Client, NAMESPACE};
 
 /// How often a new value is created.
 const ROUND: Duration = Duration::from_millis(1500);
-/// How long a client waits for the right to create.
+/// How long a client waits for the exclusive right to create a value.
 const WAIT_MS: u64 = 4000;
 /// How often a waiting client polls its status.
 const ASK_EVERY: Duration = Duration::from_millis(100);

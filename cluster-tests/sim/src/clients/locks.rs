@@ -1,5 +1,5 @@
-//! Clients that take locks (single-slot, multi-slot and weighted) and write under them. Most clients behave correctly,
-//! but some stall and then write anyway (L1, L2, L4).
+//! Clients that take locks (single-slot, multi-slot and weighted) and write while they hold them. Most clients behave
+//! correctly, but some stall until their lease may have expired, and then write anyway (L1, L2, L4).
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ const SHARED: (&str, u64) = ("shared", 3);
 pub(super) async fn hold(mut client: Client) {
     while client.goes_on() {
         let (name, slots) = LOCKS[client.random.random_range(0..LOCKS.len())];
-        // A client that has lost its lock, or is unsure, starts over.
+        // If the client has lost its lock, or does not know whether it holds the lock, it starts over.
         let _ = take(&mut client, name, Want::Slots(Slots::Count(slots))).await;
         client.pause(Duration::from_millis(200)).await;
     }
 }
 
-/// Repeatedly takes the weighted lock: either some of its units, or all of it without stating its capacity.
+/// Repeatedly takes the weighted lock, in part or whole. A request for the whole lock does not state the capacity.
 pub(super) async fn share(mut client: Client) {
     let (name, capacity) = SHARED;
     while client.goes_on() {
@@ -47,7 +47,7 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
     let open = Command::Locks(locks::Command::OpenLease { namespace, ttl_ms, grace_ms: 0 });
     let opened = client.write(open).await?;
     let Ok(Reply::Locks(locks::Reply::Lease { lease })) = opened else { return None };
-    // Never give up, so that starvation shows up as a run that does not finish.
+    // Wait without a limit. If this client starves, the simulation does not finish, which reveals the bug.
     let token = loop {
         let acquire = acquire(client, name, want.clone(), lease);
         match client.write(Command::Locks(acquire)).await?.ok()? {
@@ -58,7 +58,7 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
     };
     for _ in 0..client.random.random_range(1..5) {
         if client.random.random_bool(0.1) {
-            // Stall for longer than the lease lasts, then continue as if nothing had happened.
+            // Stall, usually until the lease has expired, then continue as if nothing had happened.
             sim::sleep(ttl.mul_f64(client.random.random_range(0.9..2.0))).await;
         } else {
             client.pause(ttl / 5).await;
@@ -87,8 +87,8 @@ async fn take(client: &mut Client, name: &str, want: Want) -> Option<()> {
     Some(())
 }
 
-/// Builds a command that acquires a lock. Half of the requests for a slot use the older command format, which a node
-/// sends if it has not yet seen the latest feature level upgrade.
+/// Builds a command that acquires a lock. Half of the requests for a slot use the older command format. A node still
+/// sends that format until it learns that the cluster's feature level has been raised.
 fn acquire(client: &mut Client, name: &str, want: Want, lease: u64) -> locks::Command {
     let (namespace, name) = (NAMESPACE.to_owned(), name.to_owned());
     let (waits, first_lease, requester) = (client.random.random_bool(0.8), 0, None);

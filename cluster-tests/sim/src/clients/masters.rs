@@ -94,7 +94,7 @@ async fn step(client: &mut Client, holder: &mut Holder) -> Option<()> {
             Some(())
         }
         90..95 => {
-            // Stall for longer than the lease lasts, then continue as if nothing had happened.
+            // Stall, usually until the lease has expired, then continue as if nothing had happened.
             sim::sleep(ttl.mul_f64(client.random.random_range(0.9..2.0))).await;
             if client.random.random_bool(0.5) {
                 release(client, holder).await?;

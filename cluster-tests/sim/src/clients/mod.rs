@@ -28,7 +28,7 @@ pub(crate) const NAMESPACE: &str = "default";
 const CALL_MAX: Duration = Duration::from_secs(6);
 /// Pause before another node is tried.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Idle timeout of a session, long enough that no session expires during a run.
+/// Idle timeout of a session, long enough that no session expires during a simulation.
 const IDLE_MS: u64 = 600_000;
 
 /// What all clients share.
@@ -88,8 +88,8 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
     for number in 1..=2 {
         shared.start(40 + number, random, readers::read);
         shared.start(50 + number, random, exclusive::create);
-        // Skip the upload clients if the deliberate bug `RevisionPerEntry` is on. Two uploads could get the same id,
-        // and the resulting node fault would end the run before another check could detect the bug.
+        // With the deliberate bug `RevisionPerEntry`, two uploads could get the same id. A node would then fail and end
+        // the simulation before another check could detect the bug. So start no upload clients in that case.
         if !plant::is(Plant::RevisionPerEntry) {
             shared.start(70 + number, random, stored::keep);
         }

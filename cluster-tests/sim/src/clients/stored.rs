@@ -50,7 +50,7 @@ fn record(id: u64, pair: u64, stamp: &str) -> Record {
     Record { id, class_name: "Simulated".to_owned(), metadata }
 }
 
-/// Returns two body chunks: the stamp, and a constant that all uploads share. A plain save uses only the first.
+/// Returns two body chunks: the text `stamp`, and a constant text. An upload uses both, a plain save only the first.
 fn chunks(stamp: &str) -> [Bytes; 2] {
     [stamp.as_bytes().into(), b"shared by all".as_slice().into()]
 }

@@ -51,7 +51,7 @@ pub(super) async fn share(mut client: Client) {
                     true => transfer(&mut client, &state, &values),
                     false => go_on_or_off_call(&mut client, &state, &values),
                 };
-                // The result can be ignored here, because `write` records it for the checks after the run.
+                // The result can be ignored here: `write` records it, and it is checked when the simulation ends.
                 let _ = client.write(command).await;
             }
         }

@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn watch(mut client: Client) {
     let mut cursor = 0;
-    // After the run is told to stop, keep watching until this watcher has reached the nodes' revision.
+    // When the clients are told to stop, keep watching until this watcher has caught up with the nodes.
     while client.goes_on() || client.is_behind(cursor) {
         let node = client.any_node();
         let Ok(mut watching) = client.shared.world.watch(node, cursor).await else {

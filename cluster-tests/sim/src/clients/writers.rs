@@ -29,10 +29,9 @@ pub(super) async fn write(mut client: Client) {
             fence: None,
             noted_revision: None,
         };
-        // The result can be ignored here, because `write` records it for the checks after the run.
+        // The result can be ignored here: `write` records it, and it is checked when the simulation ends.
         let _ = client.write(Command::State(command)).await;
-        // The next write tells the cluster that earlier writes are finished. Sometimes delay that write with a long
-        // pause.
+        // Sometimes pause for long. This delays the next write, which tells the cluster that earlier writes are done.
         let pause = if client.random.random_bool(0.15) { 30 * PAUSE } else { PAUSE };
         client.pause(pause).await;
     }

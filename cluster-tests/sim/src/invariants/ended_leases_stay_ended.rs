@@ -7,7 +7,7 @@ use holdfast_machine::{Command, Event, Refusal, Reply, masters};
 use crate::{Answer, History};
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // Maps each lease id to a revision at which the lease is known to have ended.
+    // Maps each lease id to a revision by which the lease had certainly ended.
     let mut over: BTreeMap<u64, u64> = BTreeMap::new();
     let mut present: BTreeMap<i64, u64> = BTreeMap::new();
     for (revision, events) in history.events() {

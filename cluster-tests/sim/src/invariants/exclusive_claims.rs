@@ -1,7 +1,7 @@
 //! C4, M5: a change source has one owner at a time, even if each owner judges its lease's expiry by its own clock.
 //!
-//! An owner relies on its grant until its lease expires by its own clock. The owner measures the TTL from just before
-//! it sent the last renewal, and subtracts a margin of 1% and 10 ms. That margin suffices only if clocks are accurate
+//! An owner relies on its claim until the owner's clock says that the lease has expired. The owner starts the TTL just
+//! before it sends a renewal, and subtracts a margin of 1% plus 10 ms. That margin suffices only if clocks are accurate
 //! to within 1%. With worse clocks, the check covers only the cluster's ownership events, not what owners believed.
 
 use std::collections::BTreeMap;
@@ -66,8 +66,8 @@ fn by_the_owners(history: &History) -> Vec<String> {
     broken.flatten().collect()
 }
 
-/// The time at which a client began to release a grant or end its lease. Opening another lease counts as a release,
-/// because a client opens a new lease only after it has stopped relying on its grants.
+/// Returns when `client` began to release the claim `token` or to close `lease`. A client opens a new lease only after
+/// it has stopped relying on its old claims, so opening a lease also counts as a release.
 fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duration {
     let opened = history.replies().find(|(_, reply, _)| {
         matches!(reply, Reply::Masters(masters::Reply::Lease { lease: opened, .. })

@@ -12,7 +12,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let mut last = 0;
     for (revision, events) in history.events() {
         if !(last + 1..=revision).all(|between| history.is_watched(between)) {
-            // Some revisions since the last event were not watched, so the recorded owners may be out of date.
+            // No watch covered some of the revisions since the last event. The owners may have changed, so forget them.
             members.clear();
         }
         last = revision;

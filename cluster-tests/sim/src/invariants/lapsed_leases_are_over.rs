@@ -1,7 +1,7 @@
 //! M4: a lease counts as expired once its deadline has passed, even if its row has not been deleted yet.
 //!
-//! The check covers only periods with one stable, ready leader, when the cluster clock is sure to advance. There, a
-//! renewal must be refused if it is sent more than one TTL after the answer to the previous renewal.
+//! The cluster clock is sure to advance only while one ready leader stays in office, so only such periods are checked.
+//! If a client sends a renewal more than one TTL after its previous renewal was answered, the cluster must refuse it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! L1, L4: no waiter starves. A lease never gets a lock ahead of a waiter that was already queued when the lease was
-//! opened.
+//! L1, L4: no waiter starves. If lease A is already waiting for a lock when lease B is opened, B never gets the lock
+//! before A.
 //!
-//! This invariant does not check that the first waiter ever gets the lock. That failure shows up anyway: the waiting
-//! client never gives up, so the run does not finish.
+//! This invariant does not check that the first waiter ever gets the lock. Such a bug is detected anyway, because the
+//! client would wait forever and the simulation would not finish.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use holdfast_machine::{Reply, locks};
 use crate::History;
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // For each (lock, lease), the revisions during which it waited. A lease never leaves a queue or gets two grants.
+    // The revisions during which each lease waited for its lock. No lease gives up waiting or is granted a lock twice.
     let mut waits: BTreeMap<(&str, u64), Range<u64>> = BTreeMap::new();
     let mut tokens: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     for (call, reply, revision) in history.replies() {
@@ -26,7 +26,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
     }
     let mut broken = Vec::new();
     for (&(name, waiter), waited) in &waits {
-        // A lease's id is the revision that opened it, so this range has the leases opened after the wait began.
+        // Select the leases opened after the wait began. This works because a lease's id is the revision that opened
+        // it.
         for ((_, later), token) in tokens.range((name, waited.start + 1)..=(name, u64::MAX)) {
             if waited.contains(token) {
                 broken.push(format!(

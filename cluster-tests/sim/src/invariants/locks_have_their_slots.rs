@@ -41,7 +41,7 @@ fn slots(history: &History) -> Vec<String> {
     broken
 }
 
-/// When a client began to release a slot or end its lease.
+/// Returns when `client` began to release the lock slot `token` or to close `lease`.
 fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duration {
     let gives_up = |call: &&Call| match &call.command {
         Command::Locks(locks::Command::Release { token: given, .. }) => *given == token,
@@ -52,9 +52,9 @@ fn given_up(history: &History, client: usize, token: u64, lease: u64) -> Duratio
     calls.filter(gives_up).map(|call| call.began).min().unwrap_or(Duration::MAX)
 }
 
-/// Checks that no write took effect after its grant had ended.
+/// Checks that no write took effect after its writer had released or lost the lock.
 fn writes(history: &History) -> Vec<String> {
-    // `slots` has the current token of each (lock, slot). `over` maps each token to the revision that ended it.
+    // `slots` maps each (lock, slot) to its current token. `over` maps a token to the revision that ended its grant.
     let mut slots: BTreeMap<(&str, u64), u64> = BTreeMap::new();
     let mut over: BTreeMap<u64, u64> = BTreeMap::new();
     for (revision, events) in history.events() {

@@ -15,7 +15,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let (mut broken, mut last) = (Vec::new(), 0);
     for (revision, events) in history.events() {
         if !(last + 1..revision).all(|between| history.is_watched(between)) {
-            // No watch saw some of the revisions since the last event. Holders may have left then, so forget them.
+            // No watch covered some revisions since the last event. A release may have been missed, so clear `held`.
             held.clear();
         }
         last = revision;

@@ -1,8 +1,8 @@
-//! The invariants that must hold in every run. Each has its own file, which begins with the tag of the rule that it
-//! checks (such as G1). The module `tenure` is not an invariant, but code that invariants share.
+//! The invariants that must hold in every simulation. Each has its own file, which begins with the tag of the rule that
+//! it checks (such as G1). The module `tenure` is not an invariant; it contains shared helper code.
 //!
-//! An invariant sees only the [`History`]: what clients and watchers saw, and how the run ended. The invariant returns
-//! the violations that it finds.
+//! An invariant's only input is the [`History`], which holds what clients and watchers saw, and the final state of the
+//! nodes. The invariant returns the violations that it finds.
 
 mod acknowledged_writes_survive;
 mod committed_by_a_majority;
@@ -33,7 +33,7 @@ use std::fmt;
 
 use crate::History;
 
-/// A property that must hold in every run.
+/// A property that must hold in every simulation.
 #[derive(Clone, Copy)]
 pub struct Invariant {
     /// The name of the invariant's file.

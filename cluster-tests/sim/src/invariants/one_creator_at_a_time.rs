@@ -1,5 +1,5 @@
-//! S5: only one caller at a time has the right to create a value, even when each caller uses its own clock. A caller
-//! measures the right's duration from just before its last request, and subtracts a margin of 1% and 10 ms.
+//! S5: only one caller at a time has the right to create a value, even if each judges the expiry by its own clock. A
+//! caller starts the TTL just before it sends its latest request, and subtracts a margin of 1% plus 10 ms.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken.flatten().collect()
 }
 
-/// When the holder of this token began to write the value or to give up the right.
+/// Returns when the holder of `token` began either to create the value or to abandon its creation.
 fn given_up(history: &History, token: u64) -> Duration {
     let ends = history.calls.iter().filter(|call| match &call.command {
         Command::Creators(creators::Command::Abandon { token: given, .. })

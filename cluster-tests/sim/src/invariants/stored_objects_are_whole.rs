@@ -39,7 +39,7 @@ fn leases(history: &History) -> Vec<String> {
     broken
 }
 
-/// Reports partial writes: two objects were saved together, but one is missing or comes from a different save.
+/// Reports partial writes: cases in which one object of a pair is missing, or the two come from different saves.
 fn parts(seen: &Pairs) -> Vec<String> {
     let is_whole = |members: &[(u64, String, u64)]| match members {
         [(_, one, at), (_, other, also_at)] => one == other && at == also_at,

@@ -16,8 +16,8 @@ pub(super) struct Tenure {
     pub(super) until: Duration,
 }
 
-/// Reports periods of ownership of one resource that overlap although their tokens differ. `right` and `holders` name
-/// the resource and its holders in the messages.
+/// Reports each case in which one resource was held under two different tokens at the same time. The messages call the
+/// resource `right` and its holders `holders`.
 pub(super) fn overlaps(right: &str, holders: &str, tenures: &[Tenure]) -> Vec<String> {
     let mut broken = Vec::new();
     for (at, one) in tenures.iter().enumerate() {
@@ -37,7 +37,7 @@ impl std::fmt::Display for Tenure {
     }
 }
 
-/// An answer to opening or renewing a lease.
+/// The result of a successful call that opened or renewed a lease.
 pub(super) struct Renewal {
     known: Duration,
     /// When the lease expires by its holder's clock, unless it is renewed again.
@@ -70,8 +70,8 @@ pub(super) fn renewals(history: &History) -> BTreeMap<u64, Vec<Renewal>> {
     renewals
 }
 
-/// The time until which a holder relied on its lease, after getting a grant at `from`. Each renewal extends this time,
-/// provided that the renewal's answer arrived before the expiry.
+/// Returns when a holder stopped relying on its lease, given that it got a claim or lock at time `from`. A renewal
+/// postpones that moment only if the renewal's answer arrived before the lease expired.
 pub(super) fn relied_on(renewals: &[Renewal], from: Duration) -> Duration {
     let before = renewals.iter().filter(|renewal| renewal.known <= from);
     let mut until = before.map(|renewal| renewal.over).max().unwrap_or_default();

@@ -59,8 +59,8 @@ fn versions(history: &History) -> Vec<String> {
     broken
 }
 
-/// Checks that each variable's final version counts all successful commits. The version may also count commits with an
-/// unknown outcome.
+/// Checks that each variable's final version is at least the number of successful commits that wrote the variable. Each
+/// commit with an unknown outcome may add one more.
 fn counts(history: &History) -> Vec<String> {
     let mut commits: BTreeMap<&[u8], (u64, u64)> = BTreeMap::new();
     for call in &history.calls {

@@ -99,7 +99,7 @@ fn a_moved_disk_may_be_older_than_the_leader() {
             let leader = world.leader().unwrap_or(1);
             world.move_lead(leader).await;
         }
-        // Regression: n3's disk is from before the leader n4 joined, so n3 used to wait until n1 or n2 became leader.
+        // Regression: n3's disk predates n4, the current leader. n3 used to wait until n1 or n2 became leader.
         world.start(3, false).await;
         until("n3 takes part", || !world.is_in_doubt(3) && are_together(world, &[1, 2, 3, 4]))
             .await;

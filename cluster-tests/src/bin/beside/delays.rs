@@ -13,7 +13,7 @@ const KEY: &str = "key";
 const LOCK: &str = "lock";
 /// How often the other nodes are asked whether they have replaced a frozen leader.
 const ASK_EVERY: Duration = Duration::from_millis(5);
-/// How long to leave the cluster alone after it has recovered, before its leader is frozen again.
+/// Pause between the cluster's recovery and the next time that its leader is frozen with SIGSTOP.
 const REST: Duration = Duration::from_secs(2);
 
 /// Makes several consecutive writes at the leader. Measures the time from the start of the last write until a follower

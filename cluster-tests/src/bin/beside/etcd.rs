@@ -23,8 +23,8 @@ use messages::{
 };
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How long a put waits for one node before trying the next node. etcd's own client never resends a write, so this
-/// program does the resending. The value is the default `attempt_timeout` of Holdfast's client.
+/// How long a put waits for one node before trying the next node. This time equals the default `attempt_timeout` of
+/// Holdfast's client. etcd's own client never resends a write, so this program does the resending.
 const ATTEMPT_MAX: Duration = Duration::from_secs(1);
 /// Pause after a refused attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -257,7 +257,7 @@ impl Client {
         }
     }
 
-    /// Makes a conditional write. If the condition fails, returns what `otherwise` read.
+    /// Writes `put` if `condition` holds. If not, runs the read request `otherwise` and returns its result.
     async fn write_if(
         &mut self,
         condition: Compare,

@@ -10,7 +10,7 @@ use crate::system::System;
 
 /// Time for the nodes to finish starting.
 const SETTLE: Duration = Duration::from_secs(2);
-/// The idle measurement runs this many times as long as the others, because CPU time has a resolution of only 10 ms.
+/// Factor by which the idle benchmark runs longer than the others. CPU time is counted in coarse steps of 10 ms.
 const LONGER: u32 = 3;
 
 /// Measures the memory and CPU time that the idle nodes use, summed over all nodes.

@@ -3,8 +3,8 @@
 //! docs/benchmarks.md has the method.
 //!
 //! Each table row gets two new clusters with default settings. A round measures first one cluster and then the other,
-//! with the same code (`system`). The table shows medians over the rounds: of each figure, and of the ratio between the
-//! clusters. Other load on the machine slows both clusters, so it affects a ratio less than a single figure.
+//! with the same code (`system`). The table shows each cluster's median over the rounds, and the median ratio between
+//! the clusters. Other load on the machine slows both clusters, so the ratio is steadier than either cluster's result.
 
 mod delays;
 mod etcd;
@@ -175,7 +175,7 @@ async fn measure(
     }
 }
 
-/// Prints a line for each figure of a row.
+/// Prints one table line for each number that a benchmark measured.
 fn print(title: &str, ours: &[Vec<Figure>], theirs: &[Vec<Figure>]) {
     for (index, Figure { name, unit, .. }) in ours[0].iter().enumerate() {
         let values = |rounds: &[Vec<Figure>]| -> Vec<f64> {

@@ -90,7 +90,7 @@ async fn open_watches(
     Ok(watching)
 }
 
-/// Has each client make calls back to back, and counts the calls that are answered within `duration`.
+/// Runs clients that make calls without a pause, and counts the calls that are answered within `duration`.
 async fn measure(
     system: &System,
     workload: Workload,

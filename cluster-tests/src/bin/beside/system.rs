@@ -88,7 +88,7 @@ impl System {
         }
     }
 
-    /// Creates a client whose first call goes to `node`. A client from `caller` could open a watch at any node.
+    /// Creates a client whose first call goes to `node`, even if it is a watch. `System::caller` does not ensure that.
     pub(crate) fn caller_only(&self, node: usize) -> Caller {
         match self {
             System::Holdfast { cluster, object } => {
@@ -138,7 +138,7 @@ impl Caller {
         }
     }
 
-    /// Makes a put, and tries another node if the first node does not answer. Holdfast's client does so for every put.
+    /// Writes a key, and tries another node if the first does not answer. Holdfast's client always retries this way.
     pub(crate) async fn put_at_any_node(
         &mut self,
         key: &str,
