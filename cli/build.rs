@@ -1,6 +1,6 @@
 //! Embeds the git commit for `holdfast version`.
 //!
-//! A build outside a git checkout can set the commit in `HOLDFAST_COMMIT`. Otherwise no commit is recorded.
+//! Outside a git checkout, the build takes the commit from `HOLDFAST_COMMIT`, and records none if that is unset.
 
 use std::path::Path;
 use std::process::Command;

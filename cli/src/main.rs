@@ -7,7 +7,7 @@
 //!
 //! 1. `args`: the list of commands, parsing, help and completions
 //! 2. `commands`: the flags and the code of each subcommand
-//! 3. `serve`, `playground`: one node with its settings and its log; the local cluster, the benchmark and the demo
+//! 3. `serve`: runs one node, with its settings and log. `playground`: the local cluster, the benchmark and the demo
 //! 4. `cluster`: finding a cluster, calling it and judging its health, and the related flags
 //! 5. `files`: files that the user names, and the export format
 //! 6. `system`: signals, environment variables and processes
@@ -61,9 +61,9 @@ fn main() -> ExitCode {
     ExitCode::from(exit.number())
 }
 
-/// Makes new files owner-only for the commands that write the cluster's data and CA key to disk. This has to use the
-/// umask, because sled creates its files itself. Other commands keep the caller's umask, which then applies to exports
-/// and to the programs that those commands run.
+/// Restricts new files to their owner if `command` writes the cluster's data and CA key to disk. sled creates its files
+/// itself, so this function has to set the umask. Other commands keep the caller's umask, so that umask applies to
+/// their exports and to the programs that they run.
 fn keep_data_private(command: &Command) {
     use Command::{Backup, Form, Join, Recover, Restore, Serve};
     if matches!(command, Serve(_) | Join(_) | Form(_) | Backup(_) | Restore(_) | Recover(_)) {

@@ -1,13 +1,13 @@
 //! A proxy network between the nodes of a local practice cluster. It cuts and delays links on command, without root.
 //!
 //! # The model
-//! Each node has its own loopback address ([`host_of`]), on which it listens for peers and from which it dials them. A
-//! [`Network`] listens on the nodes' *advertised* addresses and relays each connection. It thus knows both ends of all
-//! traffic, and [`Rules`] decide what happens to the bytes from one node to another.
+//! Each node has its own loopback address ([`host_of`]). The node listens on that address and dials its peers from it.
+//! A [`Network`] listens on the nodes' *advertised* addresses and relays each connection. The network thus knows the
+//! sender and receiver of all traffic, and [`Rules`] decide what happens to the bytes from one node to another.
 //!
-//! Cutting a link does not drop data or reset connections. The proxy holds back bytes, closes and new connections, and
-//! delivers them when the link is restored, unless one end has given up. If the cut lasts for [`PATIENCE`], the proxy
-//! closes the connection, as a TCP retransmission timeout would.
+//! Cutting a link does not drop data or reset connections. The proxy holds back all traffic, including the opening and
+//! closing of connections. It delivers the traffic when the link is restored, unless one end has given up. If the cut
+//! lasts for [`PATIENCE`], the proxy closes the connection, as a TCP retransmission timeout would.
 //!
 //! # Parts
 //! [`rules`] defines cuts and delays, [`relay`] forwards bytes, and [`Network`] manages listeners and connections.

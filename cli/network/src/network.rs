@@ -55,7 +55,7 @@ pub struct Network {
 enum Order {
     Open(Route, StdListener),
     Close(u64),
-    /// Asks the network's thread to reply on this channel once its socket writes in progress have finished.
+    /// Asks the network's thread to finish the socket writes that it has begun, and then to reply on this channel.
     Settle(std::sync::mpsc::Sender<()>),
     End,
 }
@@ -203,7 +203,7 @@ impl Door {
         }
     }
 
-    /// Returns a `Lane` for each direction of a connection from `source`. If that is not a node, no rules apply.
+    /// Returns a `Lane` for each direction of a connection from node `source`. If `source` is `None`, no rules apply.
     fn lanes(&self, source: Option<u64>) -> (Lane<Rules>, Lane<Rules>) {
         let node = self.route.node;
         let lane = |flow: Box<dyn Fn(&Rules) -> Flow + Send + Sync>| Lane {

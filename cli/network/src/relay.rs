@@ -52,7 +52,7 @@ impl<T> std::fmt::Debug for Lane<T> {
     }
 }
 
-/// The error that ends a connection: one direction stalled for too long, or the sender of its rules was dropped.
+/// The error that ends a connection: a direction stalled for too long, or the `watch` sender of the rules was dropped.
 #[derive(Debug)]
 pub struct Over;
 
@@ -194,7 +194,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// Waits until the rules let a new connection through. They stall or delay it like a byte that is sent now.
+    /// Waits until the rules let a new connection through. The connection waits as long as a byte sent now would.
     pub(crate) async fn wait_to_open(&mut self) -> Result<(), Over> {
         self.wait_to_pass(Instant::now()).await
     }

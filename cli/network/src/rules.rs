@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::relay::Flow;
 
-/// The longest delay that can be set for a node. More would make the node unreachable; for that, cut its links.
+/// The longest delay allowed for a node. A longer delay would make the node unreachable; cut its links instead.
 pub const DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The current cuts and delays. By default all traffic passes.

@@ -21,7 +21,7 @@ use crate::system::program;
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     let done = |()| Exit::Done;
     match command {
-        // These commands do not go through `wait`: a node creates its own async runtime.
+        // A node creates its own async runtime, so these commands do not use the runtime that `wait` creates.
         Command::Serve(args) => serve::run(args, output),
         Command::Join(args) => join::run(args),
         Command::Form(args) => form::run(args, output),

@@ -1,8 +1,8 @@
 //! Options given before the command: `holdfast --endpoints a:1 state list`.
 //!
 //! The commands that talk to a cluster define `--endpoints`, `--name`, `--timeout` and `--namespace`. Other programs
-//! accept such options before the command, so Holdfast does too. These early options are moved after the command before
-//! clap parses the arguments. A command that does not define the option rejects it as usual.
+//! accept such options before the command, so Holdfast does too. This module moves these "early" options behind the
+//! command name, and then clap parses the result. A command that does not define the option rejects it as usual.
 
 use std::ffi::{OsStr, OsString};
 
@@ -13,12 +13,12 @@ use super::Args;
 /// The clap definition of the command line, including the early options. Used for parsing, help and completions.
 pub(crate) fn command() -> Command {
     let command = Args::command();
-    // Copy the definitions from `state`, which has all of the early options.
+    // The `state` subcommand defines all of the early options, so copy their definitions from it.
     let state = command.find_subcommand("state").expect("state is a command");
     let early: Vec<Arg> = state
         .get_arguments()
         .filter(|arg| arg.is_global_set())
-        // Strip the environment variable and the default from the copy. The subcommand's own option applies them.
+        // The copy needs no environment variable or default, because the subcommand's original option has them.
         .map(|arg| arg.clone().global(false).env(None::<&str>).default_value(None::<&str>))
         .map(|arg| arg.help_heading("Options of commands that talk to a cluster"))
         .collect();
@@ -35,7 +35,7 @@ pub(crate) fn parse(words: Vec<OsString>) -> Result<(Args, ArgMatches), clap::Er
 fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     let (words, mut command) = (in_order(words), command());
     if words.iter().any(|word| word == "--") {
-        // Make the subcommands unmatchable, so that `lock release -- make` runs `make` under a lock named "release".
+        // Rename the subcommands so that no word matches them. `lock release -- make` then takes the lock "release".
         let unspeakable = |verb: Command| {
             let name = format!("\0{}", verb.get_name());
             verb.name(name).alias(None).hide(true)
@@ -45,7 +45,7 @@ fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     command.try_get_matches_from(words)
 }
 
-/// Moves options written before the command to after it: `--name x state` becomes `state --name x`.
+/// Reorders the words so that the command precedes its options: `--name x state` becomes `state --name x`.
 pub(crate) fn in_order(words: Vec<OsString>) -> Vec<OsString> {
     let (root, with_early) = (Args::command(), command());
     let mut words = words.into_iter();
@@ -78,7 +78,7 @@ fn option<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Arg> {
     command.get_arguments().filter(|_| word.len() > 1).find(is_it)
 }
 
-/// Whether the value of an option is in the same word: `--output=json`, `-ojson`.
+/// Returns true if `word` contains both an option and its value, as in `--output=json` or `-ojson`.
 fn has_value(word: &OsStr) -> bool {
     let word = word.to_string_lossy();
     if word.starts_with("--") { word.contains('=') } else { word.len() > 2 }

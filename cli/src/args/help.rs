@@ -54,7 +54,7 @@ fn unknown_topic(words: &[String]) -> Failure {
     }
 }
 
-/// Returns a command without its hidden parts. Clap omits hidden parts from help, but not from completions.
+/// Copies a command without its hidden flags and subcommands. Clap omits those from help, but not from completions.
 fn visible(command: &Command) -> Command {
     Command::new(command.get_name().to_owned())
         .about(command.get_about().cloned().unwrap_or_default())
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn completions_offer_what_people_use() {
         for shell in [Shell::Bash, Shell::Elvish, Shell::Fish, Shell::PowerShell, Shell::Zsh] {
-            // The scripts join command names with this separator.
+            // Completion scripts put `__subcmd__` between the names of a command and its subcommand.
             let script = completion_script(shell).replace("__subcmd__", " ");
             for hidden in ["__master", "__network", "unsafe-no-sync", "own-session"] {
                 assert!(!script.contains(hidden), "{shell} completes {hidden}");

@@ -1,7 +1,7 @@
 //! The top-level command line. Parsing, help and completions all come from this one definition.
 //!
-//! The flags of a command are defined beside its code. Durations have a unit. A node is `n2`, `2` or, where that makes
-//! sense, `leader`. An object is `name` or `class/name`.
+//! Each command defines its flags beside its code. In arguments, a duration needs a unit. A node is written as `n2`,
+//! `2` or, where that makes sense, `leader`. An object is written as `name` or `class/name`.
 
 pub(crate) mod dispatch;
 mod early;

@@ -16,7 +16,7 @@ use crate::output::{Code, Failure, Outcome, Output, Progress};
 
 /// Timeout for closing a session. A session that is not closed expires anyway.
 const CLOSE_WITHIN: Duration = Duration::from_millis(500);
-/// How long a command's session may be idle before it expires. Twice the call timeout is used if that is longer.
+/// A command's session expires after it has been idle for this long or for twice the call timeout, whichever is longer.
 const SESSION_IDLE: Duration = Duration::from_secs(60);
 
 /// The client through which one `holdfast` command calls the cluster.
@@ -51,7 +51,7 @@ impl Connection {
         Self { client, endpoints, output: None }
     }
 
-    /// Returns a clone to read with. With `local`, a node answers from its own state, even without a quorum.
+    /// Clones the connection for reads. If `local` is true, a node answers from its own state, even without a quorum.
     pub(crate) fn reading(&self, local: bool) -> Self {
         let connection = self.clone();
         match local {
@@ -80,7 +80,7 @@ impl Connection {
     pub(crate) fn endpoints_of(&self, members: &Members) -> Vec<String> {
         let recorded: Vec<String> =
             members.members.iter().map(|member| member.client_endpoint.clone()).collect();
-        // A node restored from a backup has no recorded address just after its start. Use the client's endpoints then.
+        // Right after a restore from a backup, a node has no recorded address yet. Fall back to the client's endpoints.
         if recorded.contains(&String::new()) { self.endpoints.clone() } else { recorded }
     }
 
@@ -90,7 +90,7 @@ impl Connection {
     }
 
     /// Converts a client error to a user-facing error. If the cluster seems unavailable, asks the nodes for their
-    /// status, and reports that as the cause when it explains more than the error does.
+    /// status. If the status explains more than the error does, it is reported as the cause.
     pub(crate) async fn explain(&self, error: &Error) -> Failure {
         let failure = failure(error);
         if !matches!(failure.code, Code::NoQuorum | Code::Unreachable | Code::OutcomeUnknown) {
@@ -107,7 +107,7 @@ impl Connection {
 
 /// Ends a client's session, with a timeout.
 pub(crate) async fn close(client: &Client) {
-    // Failure is harmless, because an idle session expires.
+    // A failure to close the session is harmless, because an idle session expires.
     let _lapses = tokio::time::timeout(CLOSE_WITHIN, client.close()).await;
 }
 

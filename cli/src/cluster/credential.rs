@@ -34,8 +34,8 @@ pub(crate) fn choose(flag: Option<&Path>) -> Outcome<Option<&'static Credential>
     Ok(Some(CHOSEN.get_or_init(|| credential)))
 }
 
-/// Copies a credential from a stream into an in-memory file that lasts as long as this process. Clients need a file
-/// because they reread it for each connection. A program that `holdfast lock` runs reads the file too.
+/// Copies a credential from a stream into an in-memory file that lasts as long as this process. A file is needed
+/// because clients reread the credential for each connection. A program started by `holdfast lock` reads it too.
 fn from_stream(from: &Path) -> Outcome<Credential> {
     let name =
         if input::is_dash(from) { "on stdin".to_owned() } else { from.display().to_string() };

@@ -1,8 +1,8 @@
 //! Finds the endpoints of the cluster.
 //!
-//! The first of these that is set wins: `--endpoints`, the local cluster named by `--name`, `HOLDFAST_ENDPOINTS`, the
-//! credential file, the local cluster named by `HOLDFAST_NAME` (or the one named `default`, if it exists), and
-//! 127.0.0.1:7480.
+//! The endpoints come from the first available source, in this order: `--endpoints`, the local cluster named by
+//! `--name`, `HOLDFAST_ENDPOINTS`, the credential file, the local cluster named by `HOLDFAST_NAME` (or the local
+//! cluster named `default`, if it exists), and finally 127.0.0.1:7480.
 
 use std::net::Ipv6Addr;
 
@@ -59,7 +59,7 @@ pub(crate) fn local(args: &ClusterArgs) -> Outcome<Option<(Places, LocalCluster)
         })?;
         return required(&name).map(Some);
     }
-    // Local clusters are recorded under the home directory. If that is unknown, no local cluster can exist.
+    // Local clusters keep their files in the home directory, so without a known home there is no local cluster.
     let Ok(places) = Places::of(&LocalName::default_name()) else { return Ok(None) };
     Ok(LocalCluster::load(&places)?.map(|cluster| (places, cluster)))
 }
@@ -70,7 +70,7 @@ fn required(name: &LocalName) -> Outcome<(Places, LocalCluster)> {
     Ok((places, cluster))
 }
 
-/// Splits lists of endpoints that are separated by commas or spaces.
+/// Splits each string at commas and whitespace, and returns all the endpoints as one list.
 pub(crate) fn split(lists: &[String]) -> Vec<String> {
     let words = lists.iter().flat_map(|list| list.split([',', ' ', '\t', '\n']));
     words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
@@ -108,7 +108,7 @@ fn is_endpoint(text: &str) -> bool {
 fn meant(wrong: &str) -> Option<String> {
     let address = wrong.split_once("://").map_or(wrong, |(_, rest)| rest);
     let address = address.split('/').next().unwrap_or_default();
-    // Without brackets, the last part of an IPv6 address might be a port.
+    // An IPv6 address without brackets is ambiguous: the user may have meant its last part as a port.
     let with_port = address.rsplit_once(':').filter(|(host, _)| host.parse::<Ipv6Addr>().is_ok());
     let meant = match with_port {
         Some((host, port)) => format!("[{host}]:{port}"),
@@ -121,7 +121,7 @@ fn meant(wrong: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    //! Tests that anything but host:port is refused before anything is sent.
+    //! Tests that an endpoint must have the form host:port, and that this is checked before any request is sent.
     use super::*;
 
     #[test]

@@ -1,10 +1,10 @@
 //! Asks individual nodes for their own view of themselves and their cluster.
 //!
-//! A probe never waits for a quorum and has a time limit, so a probe works even when other calls fail. `status` uses
-//! probes, and so does every command that waits for a local cluster.
+//! A probe has a time limit, and it never waits for a quorum. It therefore works even when other calls fail. `status`
+//! uses probes, and so does every command that waits for a local cluster.
 //!
-//! A probe's timeouts adapt to latency. Each timeout grows by three times the time that the first answer took, and by
-//! three times the longest round trip that the nodes report. On a low-latency network the timeouts do not grow.
+//! A probe's timeouts adapt to two latencies: how long the first answer took, and the longest round trip that the nodes
+//! report. Three times each latency is added to every timeout. On a low-latency network nothing is added.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -26,9 +26,9 @@ pub(crate) const NODE_WITHIN: Duration = Duration::from_millis(700);
 const FAR_WITHIN: Duration = Duration::from_secs(2);
 /// Upper limit on all timeouts, however slow the answers were.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The latency that the base timeouts already allow for. Only higher latency extends them.
+/// Latency up to this value is covered by the base timeouts. Only higher latency extends the timeouts.
 const NEAR: Duration = Duration::from_millis(100);
-/// A first call takes three round trips: TCP, TLS, and the call.
+/// The first call to a node takes three round trips: the TCP handshake, the TLS handshake, and the call itself.
 const ROUND_TRIPS: u32 = 3;
 /// Minimum interval between two requests to a node.
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ pub(crate) struct Probe {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// One client for each list of endpoints, because a client keeps connections only to its own endpoints.
+    /// A client keeps connections only to the endpoints it was created with, so each list of endpoints needs a client.
     clients: Mutex<BTreeMap<Vec<String>, Client>>,
     refusal: OnceLock<Error>,
     first_answer_took: OnceLock<Duration>,
@@ -89,7 +89,7 @@ impl Probe {
         self.shared.refusal.get()
     }
 
-    /// How long a node may take to answer, based on the latency of the first answer.
+    /// Returns how long a node may take to answer. The limit grows with the latency of the probe's first answer.
     pub(crate) fn patience(&self) -> Duration {
         (NODE_WITHIN + self.distance()).min(WAIT_MAX)
     }
@@ -116,8 +116,8 @@ impl Probe {
         self.until(within, |_, has_all| has_all).await
     }
 
-    /// Polls all nodes until `is_settled` returns true. Its arguments are the latest answers, and a flag that is true
-    /// once every node has answered or failed at least once. A slow node does not delay the others.
+    /// Polls all nodes until `is_settled` returns true. `is_settled` receives the latest answers, and a flag that is
+    /// true once every node has answered or failed at least once. A slow node does not delay the others.
     pub(crate) async fn until(
         &self,
         within: Duration,
@@ -232,7 +232,7 @@ fn wait(
     distance: Duration,
 ) -> Duration {
     let is_unmeasured = match answers.seen.values().any(Result::is_ok) {
-        // Only health replies carry the latency between nodes, so it is unknown until the first one arrives.
+        // The latency between nodes is unknown until a health reply arrives, because no other reply reports it.
         true => answers.health.is_empty() && open.iter().any(|(q, _)| *q == Question::Health),
         false => !open.is_empty(),
     };
@@ -244,8 +244,8 @@ fn wait(
     (least + (distance + apart).saturating_sub(NEAR)).min(WAIT_MAX)
 }
 
-/// Finds the leader among the nodes that answered: the node that claims to lead in the latest term. A newly elected
-/// node briefly reports its predecessor as the leader, and is ignored until it reports itself as leader.
+/// Returns the node in `seen` that claims to lead in the latest term. Just after its election, a node briefly still
+/// reports the previous leader's id. Such a node is ignored until it reports its own id as the leader's.
 pub(crate) fn leader(seen: &[NodeStatus]) -> Option<&NodeStatus> {
     let leads = |s: &&NodeStatus| s.role == Role::Leader && s.header.leader_id == s.header.node_id;
     seen.iter().filter(leads).max_by_key(|s| s.header.term)

@@ -1,9 +1,9 @@
 //! Fails fast if nothing listens at the cluster's endpoints.
 //!
 //! The client library retries for the whole call timeout, to ride out an election or a node restart. But if nothing
-//! listens, usually no node is running, and the user should not wait 10 s to learn that. A restart closes the port only
-//! briefly: a graceful one takes about 30 ms, and a starting node listens before it does anything slow. So the cluster
-//! counts as down if all endpoints refuse connections for [`REFUSED_MAX`].
+//! listens, usually no node is running, and the user should not wait 10 s to learn that. A node's port is closed only
+//! briefly during a restart: a graceful restart takes about 30 ms, and the node listens before it does anything slow.
+//! So the cluster counts as down if all endpoints refuse connections for [`REFUSED_MAX`].
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -21,8 +21,8 @@ const REFUSED_MAX: Duration = Duration::from_millis(500);
 /// Pause between two attempts to connect to the endpoints.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Fails if all endpoints keep refusing connections. Succeeds if any endpoint accepts one, or does not respond at all.
-/// Waiting for an unresponsive endpoint is left to the client call that follows.
+/// Fails if all endpoints keep refusing connections. Succeeds if any endpoint accepts a connection. Also succeeds if an
+/// endpoint does not respond at all, because the client call that follows will wait for that endpoint.
 pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
     let begin = Instant::now();
     // Limit each attempt: a machine that is off never responds, and the kernel would retry for two minutes.
@@ -38,7 +38,7 @@ pub(crate) async fn check(endpoints: &[String]) -> Outcome<()> {
     Ok(())
 }
 
-/// Whether every endpoint refuses connections, or has a name that does not exist.
+/// Returns true if each endpoint either refuses connections or has a host name that does not resolve.
 async fn is_refused(endpoints: &[String]) -> bool {
     let mut tries: JoinSet<_> = endpoints.iter().cloned().map(TcpStream::connect).collect();
     while let Some(tried) = tries.join_next().await {
@@ -78,7 +78,7 @@ mod tests {
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(1).unwrap();
         let silent = listener.local_addr().unwrap();
-        // A listener that never accepts drops new connections once its backlog is full (listen(2)).
+        // Fill the listener's backlog by never accepting. The kernel then drops new connections (listen(2)).
         let mut connected = Vec::new();
         while let Ok(more) = timeout(PAUSE * 5, TcpStream::connect(silent)).await {
             connected.push(more.unwrap());

@@ -58,7 +58,7 @@ enum Origin {
     Environment(String),
     /// The path of the file.
     File(String),
-    /// This address takes its host from another setting, whose key is given here.
+    /// The setting is an address whose host is copied from another setting. The field is that other setting's key.
     Follows(&'static str),
     Default,
 }
@@ -66,7 +66,7 @@ enum Origin {
 #[derive(Debug, PartialEq, Eq)]
 struct Shown {
     key: &'static str,
-    /// `None` if it is not set and has no default.
+    /// The setting's value, or `None` if the setting is not set and has no default.
     value: Option<String>,
     origin: Origin,
 }

@@ -1,6 +1,6 @@
 //! `holdfast init`: asks nodes that were started with a seed file to form their cluster. Retries until the timeout.
 //!
-//! The node that gets the request coordinates the others (decision 26), because the caller may be unable to reach them.
+//! The caller may not reach every node, so the node that gets the request coordinates the other nodes (decision 26).
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::cluster::{ClusterArgs, connect, credential, endpoints};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Progress};
 use crate::words::{counted, human, parse_duration};
 
-/// Timeout of one attempt. A node waits 5 s for an unresponsive peer.
+/// Timeout of one init request. It is longer than the 5 s for which a node waits for an unresponsive peer.
 const ATTEMPT_MAX: Duration = Duration::from_secs(12);
 /// Pause between attempts, and between polls of the member list.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -130,7 +130,7 @@ async fn await_voters(
 ) -> Outcome<()> {
     let (client, mut missing) = (credential::client(ClientConfig::new(endpoints)), names.to_vec());
     loop {
-        // This call fails until the node that receives it has joined.
+        // `members` fails as long as the answering node has not joined the cluster.
         if let Ok(list) = client.cluster().members().await {
             missing.retain(|name| {
                 !list.members.iter().any(|it| it.voter && it.client_endpoint == *name)

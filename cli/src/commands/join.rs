@@ -41,7 +41,7 @@ pub(crate) fn run(args: &JoinArgs) -> Outcome<Exit> {
             .cause(error.to_string())
             .help("give it to holdfast join - on standard input"));
     }
-    // Read only the first non-blank line, so that pasted input needs no end of file.
+    // Read only the first non-blank line, so that a user who pastes the join line does not have to close stdin.
     let first = Lines::new(BufReader::new(Input::stdin()?.file.take(TEXT_BYTES_MAX))).next();
     let first = first.map_err(|error| bad("cannot read the join line").cause(error.what))?;
     let text = first.ok_or_else(|| bad("stdin has no join line"))?.text;

@@ -37,7 +37,7 @@ pub(crate) struct StatusArgs {
     pub(crate) namespace: String,
 }
 
-/// Prints the verdict, once or until it is interrupted.
+/// Prints the verdict once. With `--watch`, keeps printing the verdict until the user interrupts the command.
 pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     let endpoints = endpoints::resolve(&args.cluster)?;
     let probe = Probe::new(&endpoints);
@@ -58,7 +58,8 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
                 None => {
                     let report = plugin_report(&probe, &assessment, &args.namespace);
                     let (report, backup) = tokio::join!(report, last_backup(&probe, &assessment));
-                    // Ignore a failure to read the last backup's time, which has no effect on the health verdict.
+                    // The time of the last backup does not affect the health verdict, so ignore a failure to read that
+                    // time.
                     (report, backup.unwrap_or_default())
                 }
             };
@@ -105,7 +106,7 @@ fn with_security(mut json: Value, security: Security) -> Value {
     json
 }
 
-/// Reads the Buildbot masters' reports; `None` on timeout. They never affect the cluster's health or the exit code.
+/// Reads the Buildbot masters' reports, or returns `None` on timeout. Reports never affect the verdict or exit code.
 async fn plugin_report(probe: &Probe, assessment: &Assessment, namespace: &str) -> Option<Report> {
     // Ask only the nodes that have answered, so that we do not wait for the others a second time.
     let client = probe.client(&assessment.answering).with_namespace(namespace).with_local_reads();
@@ -136,7 +137,7 @@ async fn network_rules(args: &StatusArgs) -> Option<Rules> {
     network::rules(&places, &cluster).await
 }
 
-/// Adds the local network's cuts and delays, if any, to the error, and suggests `holdfast local heal` as the remedy.
+/// If the local network has cut or delayed links, lists them in the error and suggests `holdfast local heal`.
 fn with_condition(failure: Failure, condition: Option<String>) -> Failure {
     let Some(condition) = condition else { return failure };
     failure

@@ -1,11 +1,11 @@
 //! `holdfast watch` and `holdfast state watch`: print one line for each change, until interrupted.
 //!
 //! Every change has a path: `state/CLASS/OBJECT/KEY`, `changesource/NAME`, `master/NAME`, `stm/KEY` or `object/ID`. A
-//! watch shows the changes whose paths start with a prefix. The cluster filters only by the first segment. This module
-//! matches the rest of the path, because events identify objects by id, not by name.
+//! watch shows the changes whose paths start with a prefix. The cluster's events identify objects by id, not by name.
+//! So the cluster filters only by the path's first segment, and this module matches the rest.
 //!
-//! Locks, `lock/NAME`, are shown only if the prefix asks for them, because scripts that read all changes may not expect
-//! such lines.
+//! Changes to locks have the path `lock/NAME`. Scripts that read all changes may not expect such lines, so locks are
+//! shown only if the prefix explicitly selects them.
 
 use std::collections::HashMap;
 
@@ -73,7 +73,7 @@ pub(crate) async fn follow(
     output: Output,
 ) -> Outcome<Exit> {
     let mut watch = connection.call(connection.client.watch(options)).await?;
-    // List the objects after the watch has started, so that none created in between is missed.
+    // List the objects only now that the watch runs. In the other order, we would miss an object created in between.
     let objects = connection.call(connection.client.state().list_objects()).await?;
     let mut names: HashMap<i64, ObjectName> = objects
         .into_iter()

@@ -117,7 +117,7 @@ impl Destination {
         draft.finish()
     }
 
-    /// Appends directly to the destination, without a temporary file. Writes `header` first if it is empty.
+    /// Appends `content` in place, without a temporary file. If the destination is empty, writes `header` first.
     pub(crate) fn append(&self, header: &str, content: &str) -> Outcome<()> {
         let append = || {
             let mut file = match &self.to {
@@ -137,7 +137,7 @@ impl Destination {
         )
     }
 
-    /// Renames the file `prepared` to the destination, or copies it if that is a stream. The caller has synced it.
+    /// Renames `prepared` to the destination file, or copies it to a stream. The caller must have synced `prepared`.
     pub(crate) fn deliver(&self, prepared: &Path) -> Outcome<()> {
         let deliver = || match &self.to {
             To::File(file) => {
@@ -179,7 +179,7 @@ impl Destination {
 
 /// An unfinished write to a destination. If it is dropped unfinished, a regular file keeps its old content.
 pub(crate) struct Draft<'a> {
-    // Declared first, so that the file is closed before its directory is removed.
+    // Fields are dropped in order. `file` comes first, so that it is closed before its directory is removed.
     file: File,
     aside: Option<(PathBuf, Scratch)>,
     destination: &'a Destination,
@@ -320,8 +320,8 @@ mod tests {
         destination.write(b"a").unwrap();
         assert_eq!(io::Read::read(&mut reader, &mut [0; 9])?, 1);
         drop(reader);
-        // A child forked by another test may briefly hold the read end open. Overfill the pipe so the write still
-        // fails.
+        // A child process forked by another test may briefly keep the pipe's read end open. Write more than the pipe
+        // can buffer, so that the write fails even then.
         let failure = destination.write(&vec![0; 2 << 20]).unwrap_err();
         assert!(failure.help.unwrap().contains("incomplete"));
         assert!(pipe.metadata()?.file_type().is_fifo());

@@ -1,8 +1,8 @@
 //! Expands `~` in the paths of data directories.
 //!
-//! A shell expands `~` only at the start of a word. So `~` arrives unexpanded from configuration files, unit files and
-//! `--data-dir=~/x`, but still means the home directory. Older releases created a directory literally named `~`. Such a
-//! directory stays in use if it holds a node's data.
+//! A shell expands `~` only at the start of a word. Paths from configuration files, unit files and `--data-dir=~/x`
+//! therefore still contain `~`, although the user means the home directory. Older releases created a directory
+//! literally named `~`. Such a directory stays in use if it holds a node's data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ pub(crate) fn data_dir(dir: &Path) -> Outcome<PathBuf> {
     data_dir_of(dir, environment::absolute_path("HOME"))
 }
 
-/// Refuses `-` as a directory. A user who passes `-` expects standard output, and would unknowingly leave secrets on
-/// disk.
+/// Refuses `-` as a directory name. A user who passes `-` expects standard output. Creating a directory named `-` would
+/// leave secrets on disk without the user's knowledge.
 pub(crate) fn refuse_dash(dir: &Path) -> Outcome<()> {
     match input::is_dash(dir) && !dir.is_dir() {
         true => {

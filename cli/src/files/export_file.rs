@@ -271,7 +271,7 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Adds a line to the checksum with an LF ending, as the export wrote it, even if an editor changed the ending.
+    /// Adds a line and an LF to the checksum. The export wrote LF, even if an editor has since changed the line ending.
     fn add_to_crc(&mut self, line: &TextLine) {
         self.crc.update(line.text.as_bytes());
         self.crc.update(b"\n");
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn a_file_cut_anywhere_is_refused_at_its_last_line() {
         let file = file();
-        // Truncate at every length, except the one that removes only the final newline, which is optional.
+        // Truncate the file at every position. The final newline is optional, so always cut off more than that.
         for len in 0..file.len() - 1 {
             let lines = file[..len].iter().filter(|byte| **byte == b'\n').count() as u64;
             let bad = read(&file[..len]).unwrap_err();

@@ -19,7 +19,7 @@ pub(crate) const STDIN: &str = "stdin";
 
 static IS_STDIN_TAKEN: AtomicBool = AtomicBool::new(false);
 
-/// Whether a path stands for standard input or output. `./-` is a file.
+/// Returns true if the path is `-`, which means standard input or output. A file named `-` is written `./-`.
 pub(crate) fn is_dash(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
@@ -110,8 +110,8 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
     }
 }
 
-/// An input that can be rewound. A pipe is copied to a temporary file as it is read, not in advance. The caller can
-/// therefore reject a bad line before the rest of the input has arrived.
+/// An input that can be rewound. Data from a pipe is copied to a temporary file while the caller reads, rather than in
+/// advance. The caller can therefore reject a bad line before the rest of the input has arrived.
 #[derive(Debug)]
 pub(crate) struct Replay {
     known: File,

@@ -7,8 +7,8 @@ use std::io::BufRead;
 
 use holdfast_proto::text::decode;
 
-/// Maximum line length in bytes. Large enough for the largest value, with every byte escaped as `\u0000`, plus the
-/// names in the same row.
+/// Maximum line length in bytes. It fits a row with its names and the largest possible value, even if every byte of
+/// that value is escaped as `\u0000`.
 const LINE_BYTES_MAX: usize = 8 << 20;
 
 /// The whitespace allowed around a line of JSON (RFC 8259, section 2).
@@ -27,7 +27,7 @@ pub(crate) struct Lines<R> {
     input: R,
     /// The number of the last line that was read.
     line: u64,
-    /// Whether the last line ended with CR. An LF directly after that CR does not end another line.
+    /// Whether the previous line ended with CR. If an LF comes next, the two count as one line ending.
     is_behind_cr: bool,
 }
 
@@ -68,7 +68,7 @@ impl<R: BufRead> Lines<R> {
         Bad { line: self.line, what: what.into() }
     }
 
-    /// Reads a line including its CR or LF. After a CR it does not wait for a possible LF, as that could block.
+    /// Reads a line including its CR or LF. Returns right after a CR, because waiting for a possible LF could block.
     fn read_line(&mut self) -> Result<Vec<u8>, Bad> {
         let mut bytes = Vec::new();
         while !bytes.last().is_some_and(is_end) {
@@ -100,7 +100,7 @@ impl Line {
     pub(crate) fn bad(&self, error: &serde_json::Error) -> Bad {
         let what = match self.is_ended || !error.is_eof() {
             true => {
-                // Drop serde's line number: it parsed this line alone, so it always says line 1.
+                // serde saw only this line, so its error always says "line 1". Remove that wrong line number.
                 error.to_string().replace(" at line 1 column ", ", at character ")
             }
             false => "it ends in the middle: the file was cut short".to_owned(),

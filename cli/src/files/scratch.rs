@@ -1,7 +1,7 @@
-//! A private temporary directory for files in progress. If its process is killed, a later command removes it.
+//! A private temporary directory for unfinished files. A later command removes the directory if its creator is killed.
 //!
-//! The owning process locks a file in the directory, so an unlocked directory is abandoned. Creating a scratch
-//! directory removes all abandoned ones under the same parent.
+//! The owning process holds a lock on a file in the directory. If that file is not locked, the directory is abandoned.
+//! Creating a scratch directory removes all abandoned scratch directories under the same parent.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -44,8 +44,8 @@ impl Scratch {
         let private = Permissions::from_mode(0o700);
         let dir =
             tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
-        // Rename the lock file to its final name only once it is locked. On a file system without locks, other
-        // processes then find no lock file and never remove the directory.
+        // Give the lock file its final name only if locking it succeeds. On a file system without locks, the file thus
+        // never gets that name, and other processes never take the directory for abandoned.
         let unnamed = dir.path().join("unlocked");
         let owner = File::create(&unnamed)?;
         if owner.try_lock().is_ok() {

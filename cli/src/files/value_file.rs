@@ -4,8 +4,8 @@
 //! {"object": "demo", "key": "greeting", "json": "hello"}
 //! ```
 //!
-//! Unlike an export, such a file has no ids, counts or checksum, so truncation is not detected. The first line
-//! distinguishes the two formats.
+//! Unlike an export, a value file has no ids, counts or checksum, so truncation is not detected. A file's first line
+//! shows whether it is an export or a value file.
 
 use std::io::BufRead;
 
@@ -48,7 +48,7 @@ pub(crate) fn is_one(file: impl BufRead) -> bool {
     let Ok(Some(first)) = Lines::new(file).next() else { return false };
     match serde_json::from_str::<Begin>(&first.text) {
         Ok(begin) => begin.object.is_some() && begin.kind.is_none(),
-        // Invalid JSON may be a value line with a typo, so look for the field names of such a line.
+        // The line is not valid JSON, but this may be a value file with a typo. Look for that format's field names.
         Err(_) => first.text.contains("\"object\"") && first.text.contains("\"key\""),
     }
 }

@@ -5,7 +5,7 @@
 //! - Each code has exactly one exit code, from the table in `holdfast help`.
 //! - [`Code::ALL`] holds every code, and the runbook has a section for each (tested).
 //!
-//! Error messages are not defined here, but where each error is reported.
+//! Each error's message is defined at the place that reports the error.
 
 /// The exit status of the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) enum Exit {
     Unreachable,
     /// Nodes answer, but the cluster cannot write.
     CannotWrite,
-    /// The cluster refused the call: for example, a fence is stale, a limit is exceeded, or a member cannot be spared.
+    /// The cluster refused the call, e.g. because of a stale fence, an exceeded limit, or a member that it still needs.
     Refused,
     /// The cluster is not healthy, but writes work.
     Degraded,
@@ -36,7 +36,7 @@ pub(crate) enum Exit {
     Interrupted,
     /// Ended by SIGTERM.
     Terminated,
-    /// The exit code of the user's program that `holdfast` ran, for example under a lock.
+    /// `holdfast` ran a program for the user, for example under a lock, and passes on that program's exit code.
     OfCommand(u8),
 }
 
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(Code::from_name("no-such-code"), None);
     }
 
-    /// Every error code of the node must also be a `Code`. No type lists them, so this searches the node's sources.
+    /// Every error code of the node must also be a `Code`. The node has no list of its codes, so scan its sources.
     #[test]
     fn every_code_of_the_node_is_ours_too() {
         let node = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/src");

@@ -93,7 +93,7 @@ impl Failure {
         self
     }
 
-    /// Builds the error for a failed operation on a local file or directory. `verb` names it, as in "create".
+    /// Builds the error for a failed operation on a local file or directory. `verb` is the operation, e.g. "create".
     pub(crate) fn file(verb: &str, path: &Path, error: &io::Error) -> Self {
         use io::ErrorKind::{BrokenPipe, QuotaExceeded, StorageFull};
         let help = if error.kind() == BrokenPipe {
@@ -146,7 +146,7 @@ impl Failure {
     /// Parses the last error that a Holdfast process printed as text, for example into a node's log. Returns `None` if
     /// there is no error with a known code.
     pub(crate) fn parse_last(text: &str) -> Option<Self> {
-        // Strip colour codes, which even a log file contains if the user forced coloured output.
+        // If the user forced coloured output, even a log file contains colour codes. Strip them.
         let text = anstream::adapter::strip_str(text).to_string();
         let lines: Vec<&str> = text.lines().collect();
         let start = lines.iter().rposition(|line| line.starts_with("error["))?;

@@ -1,8 +1,8 @@
 //! Escapes untrusted text so that it is safe to display.
 //!
-//! `output` applies these rules to everything it prints, so commands rarely call this module. Human-readable text is
-//! always escaped, because logs and pagers end up on terminals too. Stored bytes and JSON are escaped only on a
-//! terminal, and reach programs unchanged.
+//! `output` escapes everything it prints, so commands rarely call this module. Human-readable text is always escaped,
+//! because text in a log or pager reaches a terminal too. Stored bytes and JSON are escaped only when they are printed
+//! to a terminal; a program receives them unchanged.
 
 use std::borrow::Cow;
 use std::io::IsTerminal;
@@ -16,7 +16,7 @@ pub(crate) fn one_line(text: &str) -> String {
     line
 }
 
-/// Escapes the control characters that JSON allows unescaped inside strings. The text still parses to the same value.
+/// JSON strings may contain some raw control characters. Escapes those too, without changing the parsed value.
 pub(crate) fn json(text: &str) -> String {
     let mut json = String::with_capacity(text.len());
     for c in text.chars() {

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Stdout carries only the command's result. A closed pipe, as with `| head`, is not an error.
 //! - A JSON answer is one object with a `schema`. With `-o jsonl` it is one line, and a list has one line per item.
-//! - 64-bit numbers are strings, because JavaScript and jq round them. Counts and milliseconds are numbers.
+//! - JavaScript and jq round 64-bit numbers, so these are JSON strings. Counts and milliseconds are JSON numbers.
 //! - Bytes that are not text are `{"base64": …}`.
 //!
 //! Callers need not escape names. This module prints each string as one line, with control characters and newlines
@@ -100,7 +100,7 @@ impl Output {
         let _gone = writeln!(io::stderr(), "{text}");
     }
 
-    /// Prints a result that scripts may read in text format. It is escaped only if stdout is a terminal.
+    /// Prints a result whose text form scripts may read. The text is escaped only if stdout is a terminal.
     pub(crate) fn answer_verbatim(self, text: impl AsRef<[u8]>, json: impl FnOnce() -> Value) {
         match self.format {
             Format::Text => self.bytes(&[text.as_ref(), b"\n"].concat()),
@@ -143,7 +143,7 @@ impl Output {
             return self.note_styled(&hide(&failure.to_text()));
         }
         let json = self.render(Audience::of(&io::stderr()), [""], || failure.to_json());
-        // If stderr is closed, there is nowhere to report that.
+        // Ignore a write error: with stderr closed, there is nowhere to report the error.
         let _gone = writeln!(io::stderr(), "{}", hide(&json));
     }
 
@@ -224,7 +224,8 @@ fn write(bytes: &[u8]) {
     leave_if_unwritten(stdout.write_all(bytes).and_then(|()| stdout.flush()));
 }
 
-/// Exits if writing to stdout failed, silently for a closed pipe (`| head`). A node logs a warning and keeps running.
+/// Exits if writing to stdout failed. If the cause is a closed pipe (`| head`), prints no error. A process that runs a
+/// node does not exit, and logs a warning instead.
 fn leave_if_unwritten(written: io::Result<()>) {
     let Err(error) = written else { return };
     if is_node() {

@@ -1,5 +1,5 @@
-//! Builds commands for the user to copy. Every name is quoted so that a POSIX shell passes it as one word. The commands
-//! also ensure that `holdfast` does not mistake a name for an option.
+//! Builds command lines for the user to copy. Every name is quoted so that a POSIX shell passes it as one word. A name
+//! that starts with a dash is placed so that `holdfast` does not mistake it for an option.
 
 use holdfast_proto::secrets::JoinLine;
 
@@ -13,7 +13,7 @@ pub(crate) fn option(name: &str, value: &str) -> String {
 
 /// Builds a `holdfast` command line. The operands are quoted here, but the options must already be quoted.
 ///
-/// Do not use this for `holdfast lock`: it may put `--` before the operands, which `lock` would then run as a program.
+/// Do not use this function for `holdfast lock`. The line may contain `--`, and `lock` runs what follows as a program.
 pub(crate) fn command(verb: &str, operands: &[&str], options: &[&str]) -> String {
     let words: Vec<String> = operands.iter().map(|operand| word(operand)).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();

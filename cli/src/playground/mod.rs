@@ -1,4 +1,4 @@
-//! Clusters on this machine: to try and break (`local`), to measure (`bench`) and to show (`demo`).
+//! Commands that run a cluster on this machine: `local` for experiments, `bench` for measurements, and `demo`.
 
 pub(crate) mod bench;
 pub(crate) mod demo;

@@ -1,10 +1,10 @@
 //! Derives a node's listen and advertised addresses from its settings.
 //!
-//! A node must be reachable by other nodes wherever it is reachable by clients. So by default the peer port uses the
-//! client port's host, and the advertised peer address uses the advertised client host.
+//! A node must be reachable by other nodes wherever it is reachable by clients. So by default the node listens for
+//! peers on the same host as for clients, and also advertises the same host to both.
 //!
-//! Nodes that start from a seed file all have identical settings. So each of them derives its addresses by finding its
-//! own host name in the list of `host:port` names to join.
+//! Nodes that start from a seed file all have identical settings, including a list of `host:port` names to join. Each
+//! node finds its own host name in that list, and derives its addresses from the matching entry.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -42,8 +42,8 @@ pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
     }
 }
 
-/// Returns the entry of `names` (`host:port`) whose host is `host`, if exactly one matches. Otherwise tries again,
-/// comparing only the first DNS label of each.
+/// Returns the entry of `names` (`host:port`) whose host is `host`, if exactly one entry matches. Otherwise repeats the
+/// search, comparing host names only up to their first dot.
 fn name_of<'a>(host: &str, names: &'a [String]) -> Option<&'a String> {
     [&[':'][..], &[':', '.']].into_iter().find_map(|ends| {
         let front = |text: &str| text.split(ends).next().map(str::to_ascii_lowercase);
@@ -64,7 +64,7 @@ fn listener(name: &str) -> Option<SocketAddr> {
     })
 }
 
-/// Returns the setting from which `key` takes its host by default.
+/// Returns the name of the setting that supplies the default host for the address setting `key`.
 pub(crate) fn followed(key: &str) -> Option<&'static str> {
     match key {
         "peer_addr" => Some("client_addr"),
@@ -73,7 +73,7 @@ pub(crate) fn followed(key: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the client address with its port replaced by the peer port. Returns `None` if the ports would collide.
+/// Returns the client address with its port replaced by `PEER_PORT`, or `None` if clients already use that port.
 fn beside(mut client: SocketAddr) -> Option<SocketAddr> {
     let is_free = client.port() != PEER_PORT;
     client.set_port(PEER_PORT);

@@ -17,8 +17,8 @@ pub(crate) fn quota_bytes() -> Option<u64> {
     Some((limit.saturating_sub(BESIDE_BYTES) / BYTES_PER_STATE_BYTE).max(QUOTA_BYTES_MIN))
 }
 
-/// Returns the lowest memory limit among a process's cgroups and their ancestors, for cgroups(7) v1 or v2. The root is
-/// checked too, because a container sees its own cgroup there.
+/// Returns the lowest memory limit among a process's cgroups and their ancestors, for cgroups(7) v1 or v2. The root
+/// cgroup is checked too, because a container sees its own cgroup as the root.
 fn limit(root: &Path, own: &str) -> Option<u64> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

@@ -52,7 +52,7 @@ impl ConfigFile {
     }
 }
 
-/// Reads a configuration file. If no path is given, nothing is set.
+/// Reads a configuration file. If `path` is `None`, returns a `ConfigFile` with no key set.
 pub(crate) fn of(path: Option<&Path>) -> Outcome<ConfigFile> {
     let Some(path) = path else { return Ok(ConfigFile::default()) };
     let unusable = |failure: Failure| {

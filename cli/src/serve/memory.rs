@@ -5,9 +5,9 @@
 //! use jemalloc: it shares free memory between threads, and its background thread returns unused pages to the system
 //! (jemalloc(3), `dirty_decay_ms`, `background_thread`).
 //!
-//! The background thread runs ten times a second, and an upload frees tens of MiB between two runs. So buffers of 256
-//! KiB or more are returned to the system at once. Small writes never need buffers that large. This
-//! `oversize_threshold` is set in .cargo/config.toml, because jemalloc reads the setting before the program runs.
+//! The background thread wakes ten times a second, and in between an upload frees tens of MiB. So buffers of 256 KiB or
+//! more are returned to the system at once. Small writes never need buffers that large. This size is jemalloc's
+//! `oversize_threshold`. It is set in .cargo/config.toml, because jemalloc reads it before the program runs.
 
 use tikv_jemalloc_ctl::{Access as _, AsName as _, Result, background_thread};
 
@@ -21,7 +21,7 @@ const KEEP_MS: isize = 50;
 /// The jemalloc options that are set to `KEEP_MS`: one for the initial arena, and one for all arenas created later.
 const DECAYS: [&[u8]; 2] = [b"arena.0.dirty_decay_ms\0", b"arenas.dirty_decay_ms\0"];
 
-/// Starts returning freed memory to the system in the background, so that allocations do not wait for that work.
+/// Starts a background thread that returns freed memory to the system, so that allocations need not wait for that work.
 ///
 /// Call this function once, before other threads are started.
 pub(crate) fn give_back() -> Result<()> {

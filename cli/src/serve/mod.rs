@@ -33,7 +33,7 @@ pub(crate) use settle::settle;
 
 /// How long to wait for blocked threads after the node has stopped.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(1);
-/// The node warns if it may open fewer files than this, because a few hundred clients could then use them up.
+/// The node warns if its limit of open files is below this number, because a few hundred clients could exhaust it.
 const DESCRIPTORS_FEW: u64 = 2048;
 
 /// Set by the first SIGTERM or SIGINT.
@@ -48,8 +48,8 @@ pub(crate) fn run(args: &ServeArgs, output: Output) -> Outcome<Exit> {
     } else if args.insecure_network {
         access.protection = Protection::Insecure;
     }
-    // Join lines are secret, so print them only with `--form`. If the cluster was formed by `holdfast form` instead,
-    // this node may be a service whose output goes to a log.
+    // Print the secret join lines only with `--form`. If the cluster was formed by `holdfast form` instead, this node
+    // may be a service, and the secrets would end up in its log.
     if args.form {
         access.on_formed = Some(Box::new(move |admin, lines| {
             let (admin, lines) = (admin.to_owned(), lines.to_vec());
@@ -131,7 +131,7 @@ fn raise_descriptor_limit() {
 }
 
 /// Returns whether a log event is an openraft error during shutdown. Once stopped, openraft reports an error for each
-/// append that arrives. Hiding these is safe, because the node logs real disk failures itself.
+/// append request that arrives. Hiding these errors is safe, because the node logs real disk failures itself.
 fn is_part_of_stopping(event: &Metadata<'_>) -> bool {
     IS_STOPPING.load(Ordering::Relaxed)
         && *event.level() == Level::ERROR

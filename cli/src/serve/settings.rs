@@ -102,8 +102,8 @@ impl Setting {
     }
 }
 
-/// A commented configuration file that gives every setting's meaning, unit, default and constraints. The file sets
-/// nothing. Each line shows the default, or an example if there is no default.
+/// Returns an example configuration file that gives every setting's meaning, unit, default and constraints. All
+/// settings are commented out. Each shows its default, or an example value if it has no default.
 pub(crate) fn example() -> String {
     let defaults = Config::new("");
     let mut text = "# Settings of a Holdfast node: holdfast serve --config FILE.\n\

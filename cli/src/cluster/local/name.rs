@@ -19,7 +19,7 @@ pub(crate) struct LocalNameArgs {
 pub(crate) struct LocalName(String);
 
 impl LocalName {
-    /// Longest name, in bytes; a directory name must stay well below 255.
+    /// Maximum length of a cluster name. It is used as a directory name, so it must stay well below 255 bytes.
     const BYTES_MAX: usize = 64;
 
     /// The name of the default cluster.

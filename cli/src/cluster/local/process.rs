@@ -28,7 +28,7 @@ pub(crate) struct ProcessId {
     pub(crate) pid: i32,
     /// When the process started, in clock ticks since boot (proc_pid_stat(5), field 22).
     pub(crate) start_ticks: String,
-    /// The id of the boot in which the process started.
+    /// The kernel's boot id at the time when the process started. The boot id changes with every reboot.
     pub(crate) boot_id: String,
 }
 
@@ -87,7 +87,7 @@ impl ProcessId {
             Err(rustix::io::Errno::SRCH) => return Ok(false),
             Err(error) => return Err(error.into()),
         };
-        // Check the identity only after opening the pidfd, because the pid could be reused up to that moment.
+        // Until the pidfd is open, another process could reuse the pid. So check the process's identity only now.
         if self.state() == ProcessState::Stopped {
             return Ok(false);
         }

@@ -4,7 +4,7 @@
 //! - The file is replaced atomically: a temporary file is written, synced and renamed, and then the directory is
 //!   synced.
 //! - The file is changed only under the [`Lock`].
-//! - A recorded process may have exited, so readers also check whether the process is still running.
+//! - A process listed in the file may have exited, so commands also check whether the process is still running.
 //! - Only `down --purge` deletes data.
 
 use std::fs::{self, File, TryLockError};
@@ -35,7 +35,7 @@ pub(crate) struct LocalCluster {
     pub(crate) data_dir: PathBuf,
     /// How the nodes reach each other.
     pub(crate) links: Links,
-    /// The proxy process that relays traffic between the nodes, if any. `None` after a command has stopped it.
+    /// The proxy process that relays traffic between the nodes. `None` if there is no proxy or a command stopped it.
     pub(crate) network: Option<ProcessId>,
     /// The id of the next node to join. Ids are never reused.
     pub(crate) next_node: u64,
@@ -69,8 +69,8 @@ pub(crate) struct LocalNode {
     /// Whether Holdfast created the data directory. A directory that already had content is never deleted.
     pub(crate) made_here: bool,
     pub(crate) log: PathBuf,
-    /// Whether the node has ever been a voter. If so, it is started without the flags that form or join a cluster, so
-    /// that it reports a wiped data directory instead of initialising the directory again.
+    /// Whether the node has ever been a voter. Such a node is started without the flags that form or join a cluster. If
+    /// its data directory was wiped, the node therefore reports the loss instead of initialising the directory again.
     pub(crate) joined: bool,
     /// The node's most recently started process. `None` after a command has stopped the process.
     pub(crate) process: Option<ProcessId>,
@@ -189,7 +189,7 @@ impl LocalCluster {
     }
 }
 
-/// The lock for changing a local cluster. It is held briefly, and never while waiting for a node.
+/// The lock that a command takes to change a local cluster. Commands hold it briefly, never while they wait for a node.
 #[derive(Debug)]
 pub(crate) struct Lock {
     _file: File,
@@ -220,7 +220,7 @@ impl Lock {
     }
 }
 
-/// Tries to lock the file. Returns `None` if another process has it locked, or deleted it just after we opened it.
+/// Tries to lock the file. Returns `None` if another process holds the lock, or deleted the file after we opened it.
 fn try_lock(path: &Path) -> io::Result<Option<File>> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir)?;

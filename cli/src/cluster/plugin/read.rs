@@ -1,8 +1,9 @@
 //! Reads the plug-in's records from the cluster.
 //!
-//! Records are looked up by name, many at a time. But when masters share a database, the name of a change source that
-//! no master lists is unknown, for example after its master gave it up because a poll hangs. To find its record we scan
-//! all objects, since they cannot be listed by class. The scan stops after a fixed number of pages.
+//! Records are looked up by name, many at a time. But when masters share a database, we know only the names of the
+//! change sources that some master lists. A change source may be in no list, for example because a poll hung and its
+//! master released it. Objects cannot be listed by class, so we scan all objects to find the record of such a change
+//! source. The scan stops after a fixed number of pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,18 +17,18 @@ use tokio::time::timeout;
 
 use super::{MasterReport, Report, SourceReport};
 
-/// Maximum number of objects read concurrently. Most sites have no more objects than this limit, and a node allows far
-/// more pending calls.
+/// Maximum number of objects read concurrently. The limit is high enough for most sites to read all objects at once,
+/// and far below the number of pending calls that a node allows.
 const READS_MAX: usize = 128;
-/// Maximum number of pages, of 1,000 objects each, that `status` scans for poll records. This adds to the two round
-/// trips that read the change sources known by name. Only masters with a shared database need the scan. They keep their
-/// state in that database, so their namespace rarely fills one page.
+/// Maximum number of pages, of 1,000 objects each, that `status` scans for poll records. The scan comes on top of the
+/// two round trips that look up change sources by name. Only masters with a shared database need the scan. Those
+/// masters keep their state in the database, so their namespace rarely fills one page.
 const QUICK_PAGES_MAX: usize = 2;
-/// Maximum number of pages that `changesource list` scans for poll records. It may take longer than `status`.
+/// Maximum number of pages that `changesource list` scans for poll records. It can afford more time than `status`.
 const THOROUGH_PAGES_MAX: usize = 20;
 
-/// Reads the plug-in's report for `status`. Returns `None` if the masters cannot be read. Reading the masters and
-/// reading the poll records may each take `within`, so the masters are shown even if the second step times out.
+/// Reads the plug-in's report for `status`: first the masters, then the poll records. Each step has its own timeout of
+/// `within`. Returns `None` if the masters cannot be read. If only the second step times out, still reports them.
 pub(crate) async fn report(client: &Client, within: Duration) -> Option<Report> {
     let (cluster_masters, cluster_sources) = (client.masters(), client.change_sources());
     let reading = async { masters(client, &cluster_masters.list().await?).await };
@@ -64,8 +65,8 @@ pub(crate) async fn masters(
     Ok(masters.iter().map(describe).collect())
 }
 
-/// Reads a report on each change source, whether its master has its own database or a shared one. `recorded` lists all
-/// change sources that the cluster knows.
+/// Reads a report on each change source. This works both for masters with their own database and for masters that share
+/// one. `recorded` lists all change sources that the cluster knows.
 pub(crate) async fn sources(
     client: &Client,
     recorded: &[ChangeSource],
@@ -113,7 +114,7 @@ async fn search_polls(client: &Client, pages_max: usize) -> Result<Vec<String>, 
     Ok(names)
 }
 
-/// Inserts the poll record of each name into `polls` as it arrives, so a caller that times out keeps partial results.
+/// Reads the poll records for `names`. Adds each to `polls` at once, so a caller that times out keeps partial results.
 async fn read_polls(
     client: &Client,
     names: BTreeSet<String>,

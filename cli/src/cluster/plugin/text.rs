@@ -1,4 +1,4 @@
-//! Formats the Buildbot plug-in's reports as text. To keep it short, tables show counts and long lists are truncated.
+//! Formats the Buildbot plug-in's reports as short text: tables show counts, and long lists are truncated.
 //!
 //! Names read from the cluster are printed only through a table or [`one_line`], which sanitise them for the terminal.
 //! `now` is this machine's wall clock, as the time since 1970. Stored times come from the masters' wall clocks.
@@ -17,7 +17,7 @@ pub(crate) use holdfast_node::plugin::text::owns;
 
 /// Maximum number of masters that `status` lists. The largest known Buildbot site has 14.
 const MASTERS_MAX: usize = 20;
-/// Maximum number of change sources in `status`, and of names in one line. Small enough to read at a glance.
+/// How many change sources `status` lists at most, and how many names one line lists. Few enough to read at a glance.
 const SHOWN_MAX: usize = 10;
 
 /// The column headers for the cells that [`master_cells`] returns.
@@ -148,7 +148,7 @@ fn takeover_text(takeover: &Takeover, now: Duration) -> String {
     format!("{} of {}, {}", takeover.what, takeover.from, ago(takeover.at_unix_ms, now))
 }
 
-/// Joins names, as in "a, b". A long list is shortened to its first names and a count.
+/// Joins names, as in "a, b". For a long list, shows only the first few names and a count.
 fn names_text(names: &[String]) -> String {
     match names.len() {
         0 => "none".to_owned(),

@@ -2,8 +2,8 @@
 //!
 //! Invariant: an error's help text mentions lost disks and `holdfast recover` in only two cases:
 //! - Nodes that were started with `--moved` are waiting for the other voters.
-//! - A majority of voters answers neither the caller nor the node that gave the verdict. In addition, the caller
-//!   reaches that node at the node's own address.
+//! - Neither the caller nor the node that gave the verdict gets an answer from a majority of the voters. In addition,
+//!   the caller reaches the node that gave the verdict at that node's own address.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub(crate) const UNREACHABLE_HELP: &str =
     "start a local cluster with holdfast up, or say where the cluster is: --endpoints host:port";
 
 impl Assessment {
-    /// Returns the error for this verdict, if any.
+    /// Returns the error that a command reports for this assessment, or `None` if there is no error to report.
     pub(crate) fn failure(&self) -> Option<Failure> {
         if !self.strangers.is_empty() {
             return Some(self.two_clusters());
@@ -71,7 +71,7 @@ impl Assessment {
         Failure::new(Code::NoQuorum, outage.what).cause(outage.cause).help(outage.help)
     }
 
-    /// Explains why the voters that the caller cannot reach may still have a quorum. `None` if nothing suggests that.
+    /// Returns a reason to think that the unreachable voters may still have a quorum, or `None` if there is no reason.
     fn doubt(&self) -> Option<String> {
         let known = self.reference.as_ref()?;
         let (id, leader) = (known.header.node_id, known.header.leader_id);

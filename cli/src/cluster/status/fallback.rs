@@ -1,5 +1,5 @@
-//! Computes the health verdict when the leader runs a release before 0.3, which gives none. The input is the status of
-//! each node that answers. This fallback cannot tell whether a node is down or merely unreachable from the caller.
+//! Computes the health verdict from the statuses of the nodes that answer. This is needed because a leader older than
+//! release 0.3 gives no verdict. This fallback cannot tell whether a node is down or just unreachable from the caller.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use super::{Assessment, NodeView, State, Verdict};
 use crate::cluster::probe::{self, NodeStatus};
 
 /// A voter counts as alive if the leader has heard from it within this time, even if the voter does not answer the
-/// caller. The command polls the nodes for longer than this, so by the end, a voter that died before polling began no
-/// longer counts as alive.
+/// caller. This time is shorter than the timeout for polling the nodes. So if a voter died before polling began, it no
+/// longer counts as alive when polling times out.
 const HEARD_WITHIN: Duration = Duration::from_millis(700);
 
 /// Fills in the verdict, the leader, each member's state, and how many voters can still fail.
@@ -21,8 +21,8 @@ pub(super) fn judge(assessment: &mut Assessment) {
             let is_alive = |v: &&NodeView| v.runs() || v.silent.is_some_and(|s| s < HEARD_WITHIN);
             (assessment.voters().filter(is_alive).count() >= assessment.quorum()).then_some(leader)
         }
-        // The caller cannot reach the leader, but other nodes are sure who leads. If a node answers and does not claim
-        // to lead, it is not the leader, even if other nodes say so.
+        // No node that answered claims to lead, so use the leader that those nodes name. Skip a named leader that
+        // answered the caller itself, because it did not claim to lead.
         None => (ready.iter().map(|status| status.header.leader_id))
             .find(|id| *id != 0 && !assessment.node(*id).is_some_and(NodeView::runs))
             .filter(|_| assessment.voters_answering() >= assessment.quorum()),
@@ -108,7 +108,7 @@ mod tests {
     fn a_leader_that_claims_to_be_ready_alone_is_not_believed() {
         let mut answers = cluster(&[1], 1);
         assert_eq!(assess(&answers).verdict, Verdict::NoQuorum);
-        // If the leader hears from the other nodes, only the caller is unable to reach those nodes.
+        // Now the leader hears from the other nodes. So they are up, and it is only the caller that cannot reach them.
         for member in &mut status_of(&mut answers, 1).members[1..] {
             member.silent = Some(Duration::from_millis(40));
         }

@@ -54,7 +54,7 @@ pub(crate) enum Verdict {
 /// A member of the cluster, or an endpoint that does not answer.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeView {
-    /// The node id, or `None` if it is unknown which node should answer at this endpoint.
+    /// The node's id, or `None` if we do not know which node belongs to this endpoint.
     pub(crate) id: Option<u64>,
     /// The endpoint at which the node was asked.
     pub(crate) endpoint: String,
@@ -69,9 +69,9 @@ pub(crate) struct NodeView {
     pub(crate) state: State,
     /// The cause of the node's state, if the nodes report one.
     pub(crate) problem: Option<String>,
-    /// How long the cluster has not heard from this node, if known.
+    /// The time since the cluster last heard from this node, if known.
     pub(crate) silent: Option<Duration>,
-    /// The member's latest health report about itself. Any node may have passed it on to the caller.
+    /// The member's latest health report about itself. The caller may have received the report through another node.
     pub(crate) report: Option<NodeReport>,
 }
 
@@ -93,11 +93,11 @@ pub(crate) struct Assessment {
     pub(crate) can_lose: usize,
     /// Active alarms, as (node, text).
     pub(crate) alarms: Vec<(u64, String)>,
-    /// Failing connections between two nodes that the leader can both reach.
+    /// The connections that fail between two nodes although the leader can reach both nodes.
     pub(crate) broken_links: Vec<BrokenLink>,
     /// Nodes of other clusters that answered, as (endpoint, cluster).
     pub(crate) strangers: Vec<(String, String)>,
-    /// The endpoints at which this cluster's nodes answered. Behind a proxy, these are not the members' own endpoints.
+    /// The endpoints at which this cluster's nodes answered. With a proxy, they differ from those in the member list.
     pub(crate) answering: Vec<String>,
 }
 
@@ -121,7 +121,8 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
     }
     fallback::judge(&mut assessment);
     let best = best(&verdicts);
-    // A leader of an older release gives no verdict, so a partitioned node's "no quorum" must not win by default.
+    // A leader of an older release gives no verdict. Detect such a leader, because otherwise the only verdict might be
+    // the "no quorum" of a partitioned node.
     let is_old = |(judge, health): &(u64, &ClusterHealth)| {
         Some(*judge) == assessment.leader && !judges(health)
     };
@@ -140,7 +141,7 @@ pub(crate) fn assess(answers: &Answers) -> Assessment {
 /// then the highest term.
 fn best<'a>(verdicts: &[(u64, &'a ClusterHealth)]) -> Option<(u64, &'a ClusterHealth)> {
     let given = || verdicts.iter().copied().filter(|(_, health)| judges(health));
-    // Prefer a leader's own verdict to its followers', because the leader notices a lost majority first.
+    // A leader notices the loss of its majority before its followers do, so prefer the leader's verdict to theirs.
     let is_hearsay = |(judge, health): &(u64, &ClusterHealth)| {
         let leader = given().find(|(id, _)| *id == health.leader_id && id != judge);
         leader.is_some_and(|(_, own)| own.term >= health.term)
@@ -223,7 +224,7 @@ impl Assessment {
         self.failure().map_or(self.verdict.exit(), |failure| failure.code.exit())
     }
 
-    /// Converts this assessment to the `Cluster` from which the `diagnosis` module words its messages.
+    /// Converts this assessment to a `Cluster`, which the `diagnosis` module uses to build its messages.
     pub(crate) fn cluster(&self) -> Cluster {
         Cluster {
             verdict: match self.verdict {
@@ -263,7 +264,7 @@ impl Assessment {
         self.voters().filter(|node| node.state == State::Sound).count()
     }
 
-    /// Returns every node-to-node link in the reports, each with the id of the node at which it starts.
+    /// Returns every node-to-node link in the reports, each paired with the id of the link's source node.
     pub(crate) fn links(&self) -> impl Iterator<Item = (u64, &Link)> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         reports.flat_map(|report| report.links.iter().map(|link| (report.node_id, link)))
@@ -305,8 +306,8 @@ impl Assessment {
             // Prefer the report on which the verdict was based, so that the alarms shown match the verdict.
             node.report = member.report.clone().or(node.report.take());
         }
-        // A voter with a slow disk reduces `can_lose`. The judging node missed those that sent no report, so count
-        // them.
+        // A voter with a slow disk reduces `can_lose`. Node `judge` could not count the slow voters for which it has no
+        // report, so subtract those voters here.
         let is_unknown = |v: &&NodeView| v.report.is_none() && v.state == State::Sound;
         let slow = self.voters().filter(is_unknown).filter(|v| v.has_slow_disk()).count();
         self.can_lose = (health.can_lose as usize).saturating_sub(slow);
@@ -322,7 +323,7 @@ impl Assessment {
 
     /// Whether the verdict is final, so that polling again is unlikely to improve it.
     fn is_settled(&self) -> bool {
-        // Keep polling while a link fails: its target may be dead, which the leader notices only at its next heartbeat.
+        // A failing link may lead to a dead node. The leader notices that only at its next heartbeat, so keep polling.
         let fails = |node: &NodeView| {
             self.links().any(|(_, link)| link.failing && Some(link.node_id) == node.id)
         };
@@ -361,7 +362,7 @@ impl NodeView {
         self.status.as_ref().map(|status| &*status.version).or(reported)
     }
 
-    /// Converts this view to the `Member` from which the `diagnosis` module words its messages.
+    /// Converts this view to a `Member`, which the `diagnosis` module uses to build its messages.
     pub(crate) fn member(&self) -> diagnosis::Member {
         diagnosis::Member {
             id: self.id,

@@ -58,7 +58,7 @@ impl Scene {
         Self { health, reached: vec![1, 2, 3] }
     }
 
-    /// Makes node `id` unreachable from the other nodes for the last 45 s.
+    /// Marks node `id` as a node that the other nodes have been unable to reach for 45 s.
     pub(crate) fn silence(&mut self, id: u64) {
         self.set(id, MemberState::Silent, "connection refused");
         (self.member(id).silent_ms, self.member(id).report) = (45_000, None);

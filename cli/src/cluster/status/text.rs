@@ -8,7 +8,7 @@ use super::{Assessment, NodeView};
 use crate::output::{Table, one_line, or_dash};
 use crate::words::{clock_time, counted, fine, human, listed, node_name};
 
-/// The verdict, a summary, and a line for everything that is wrong.
+/// Formats the verdict, a summary line, and one line for each problem.
 pub(crate) fn text(assessment: &Assessment) -> String {
     let cluster = assessment.cluster();
     let mut lines = vec![cluster.headline(), summary(assessment)];
@@ -92,7 +92,8 @@ fn summary(assessment: &Assessment) -> String {
     parts.join(" · ")
 }
 
-/// Lists the higher of the two round-trip times that each pair of nodes measured: "round trips n1-n2 0.3 ms · …".
+/// Lists the round-trip time of each pair of nodes, as in "round trips n1-n2 0.3 ms · …". Both nodes of a pair measure
+/// the time, and the higher value is shown.
 fn link_line(assessment: &Assessment) -> Option<String> {
     let mut pairs = std::collections::BTreeMap::new();
     for (from, link) in assessment.links() {

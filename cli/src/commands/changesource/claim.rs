@@ -1,7 +1,7 @@
 //! `holdfast changesource claim` and `release`, and how the owner of a change source is shown.
 //!
-//! The command exits at once, so nothing could renew a lease. Its claim therefore has no lease unless `--ttl` asks for
-//! one. A claim without a lease lasts until it is released or moved, or until its master is expired.
+//! `claim` exits at once, so no process remains to renew a lease. The claim therefore gets a lease only if `--ttl` is
+//! given. A claim without a lease lasts until it is released or moved, or until its master is expired.
 
 use std::time::Duration;
 

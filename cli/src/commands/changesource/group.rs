@@ -1,6 +1,6 @@
 //! `holdfast changesource group`: manages groups. All change sources in a group are owned by the same master.
 //!
-//! A group exists as long as it contains a change source. Its members can change only while no master owns it.
+//! A group exists as long as it contains a change source. Its members can change only while no master owns the group.
 
 use std::collections::BTreeMap;
 
@@ -119,7 +119,8 @@ fn say(output: Output, text: &str, name: &str, group: Option<&str>, changed: boo
     });
 }
 
-/// If the call failed because a master owns the change source or group, and still does, names that master in the error.
+/// If a call failed because a master owns the change source or group, adds that master's name to the error. Adds
+/// nothing if there is no longer an owner.
 async fn with_owner(
     connection: &Connection,
     name: &str,

@@ -6,9 +6,9 @@
 //!
 //! Invariants:
 //! - Nothing changes unless the target master is queued for the change source and has a live lease. One exception: if
-//!   the owner claimed it by hand (without a lease) and the queue is empty, any known master can be the target.
-//! - The claim is released only if its fence has not changed since it was read. So a master that got the claim in the
-//!   meantime keeps the claim.
+//!   the current claim was made by hand (without a lease) and the queue is empty, the target can be any known master.
+//! - The command releases the claim only if the claim still has the fence that the command read. So a master that got
+//!   the claim in the meantime keeps the claim.
 //!
 //! Requeueing a master takes two calls, so the master is out of the queue for about a millisecond. If this command is
 //! killed in that window, the master is not queued again until its lease or its watch restarts.
@@ -36,8 +36,7 @@ pub(super) async fn run(
     let mut has_moved = false;
     let mut source = find(connection, name).await?;
     loop {
-        // Read the queue first. In the other order, a master granted the claim between the reads would appear in
-        // neither.
+        // Read the queue before the owner. Otherwise both reads would miss a master that gets the claim between them.
         let queue = queue(connection, source.id).await?;
         source = find(connection, name).await?;
         let owner = source.claimant.as_ref();

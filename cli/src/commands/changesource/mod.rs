@@ -18,8 +18,8 @@ use crate::words::parse_duration;
 use claim::{claim, owner_cells, release, source_json};
 use group::GroupVerb;
 
-/// The JSON key under which `list` puts the change sources of masters that share a database. They are kept out of the
-/// `changesources` array because they lack the id and fence that scripts expect in each of its rows.
+/// The JSON key under which `list` puts the change sources of masters that share a database. These sources have no id
+/// or fence, so they cannot go in the `changesources` array, where scripts expect both fields in every row.
 const SHARED_MEMBER: &str = "shared_changesources";
 
 #[derive(Debug, Args)]
@@ -166,7 +166,7 @@ async fn list(connection: &Connection, filter: Filter<'_>, output: Output) -> Ou
 /// The table of `list`, and the warnings about its rows.
 fn list_text(found: &[Recorded<'_>], shared: &[&SourceReport]) -> (Table, Vec<String>) {
     let mut listed = Vec::new();
-    // Skip sources now managed through a shared Buildbot database. Their old, unowned record remains in the cluster.
+    // A source that moved to a shared Buildbot database leaves an old, unowned record in the cluster. Skip it.
     for (source, report) in found.iter().filter(|(_, r)| !r.is_some_and(|r| r.is_shared)) {
         let [owner, fence, left] = owner_cells(source.claimant.as_ref());
         let group = or_dash(source.group.as_ref());

@@ -47,7 +47,8 @@ impl CredentialFormat {
         format!("{}.{extension}", name.replace('/', "_")).into()
     }
 
-    /// Writes a credential to `path`, and the CA next to it. For a stream, the CA goes in the working directory.
+    /// Writes a credential to `path`, and the CA file beside it. If `path` is a stream, the CA file is written to the
+    /// working directory.
     pub(super) fn write(
         self,
         file: &CredentialFile,
@@ -89,7 +90,7 @@ impl Written {
         if input::is_dash(path) { "stdout".to_owned() } else { shell::path(path) }
     }
 
-    /// Removes the new files after `failure`. Keeps them if the outcome is unknown, as the credential may be valid.
+    /// Removes the new files after a request failed. Keeps them if the request may have made the credential valid.
     pub(super) fn take_back(&self, failure: Failure) -> Failure {
         if failure.code == Code::OutcomeUnknown {
             return failure.help(match self.format {
@@ -126,7 +127,7 @@ impl Written {
         vec![String::new(), format!("  CA      {ca}"), next]
     }
 
-    /// Prints the answer of the command. Its JSON also names the files.
+    /// Prints the command's result. Adds the paths of the written files to the JSON form of the result.
     pub(super) fn answer(&self, output: Output, lines: Vec<String>, mut json: Value) {
         json["file"] = json!(self.destination.path().to_string_lossy());
         if let Some(ca) = &self.ca {
@@ -151,7 +152,7 @@ pub(crate) fn refuse_existing(path: &Path) -> Outcome<()> {
 
 pub(super) fn remove(paths: &[impl AsRef<Path>]) {
     for path in paths {
-        // Ignore a failure: the leftover file grants no access, and the next attempt will report it.
+        // Ignore a failure to remove the file. The file grants no access, and the next attempt reports that it exists.
         let _useless = std::fs::remove_file(path);
     }
 }

@@ -262,7 +262,8 @@ pub(super) fn file_of(
     file
 }
 
-/// Returns the caller's credential. Without one, fails with "not secured": a secured cluster would not have answered.
+/// Returns the caller's credential. A secured cluster would not have answered a caller without a credential, so in that
+/// case the error says that the cluster is not secured.
 pub(super) fn own() -> Outcome<&'static CredentialFile> {
     credential::chosen().map(|chosen| chosen.file()).ok_or_else(|| {
         Failure::new(Code::Refused, "this cluster is not secured, so it has no credentials")

@@ -1,5 +1,5 @@
-//! Computes the findings of `holdfast doctor` as a pure function of the collected `Facts`. They are the findings that
-//! the web status page shows, plus those about the caller's own access to the cluster.
+//! Computes the findings of `holdfast doctor` as a pure function of the collected `Facts`. `doctor` reports the same
+//! findings as the web status page, and adds findings about the caller's own access to the cluster.
 
 use holdfast_node::diagnosis::{self, Finding, Level};
 

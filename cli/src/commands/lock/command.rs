@@ -1,4 +1,4 @@
-//! Starts the guard process (`guard.rs`), which runs the user's command, and keeps telling it when the lock expires.
+//! Starts the guard process (`guard.rs`), which runs the user's command. Keeps telling the guard when the lock expires.
 
 use std::io;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::processes::{self, Descendants};
 use super::signals::Signals;
 use crate::cluster::credential;
 
-/// The command gets 1/N of the lease's grace period, or of its ttl if it has none, between SIGTERM and SIGKILL.
+/// Divisor for the time between SIGTERM and SIGKILL. It divides the grace period if one is set, and otherwise the ttl.
 const NOTICE_PART: u32 = 5;
-/// As a safety margin, the lock is assumed to expire 1/N of the grace period early. A grace period is at least 500 ms,
-/// so this is always more than the margin that the lease itself uses (1 % plus 10 ms).
+/// The grace period divided by this number is a safety margin: we assume that the lock expires that much earlier. A
+/// grace period is at least 500 ms, so this margin always exceeds the lease's own margin (1 % plus 10 ms).
 const GRACE_MARGIN_PART: u32 = 20;
 
 /// A command that is about to run under a lock.
@@ -58,7 +58,7 @@ fn notice(args: &LockArgs) -> Duration {
 }
 
 impl Job<'_> {
-    /// Runs the command until it exits. After an error, the command may still be running.
+    /// Runs the command until it exits. If this function returns an error, the command may still be running.
     pub(super) async fn run(&self, signals: &mut Signals) -> io::Result<Ended> {
         let group = processes::group_for_command();
         let descendants = match Descendants::adopt(group) {
@@ -84,7 +84,7 @@ impl Job<'_> {
                 status = guard.wait() => Some(status?),
                 () = sleep(TICK) => None,
             };
-            // Work out whether the guard is already stopping the command, from the deadline that we last sent it.
+            // The last deadline that we sent to the guard tells us whether the guard is already stopping the command.
             is_ending |= Phase::now(until, notice(self.args)) != Phase::Run;
             if let Some(status) = status {
                 return Ok(match status.code().and_then(|code| u8::try_from(code).ok()) {
@@ -115,8 +115,8 @@ impl Job<'_> {
     fn held_until(&self) -> Duration {
         let now = BootTime::now().since_boot();
         let lost_at = self.held.lease().lost_at().since_boot();
-        // A lease that is tied to its connection ends one grace period after this process dies. Any other lease lasts
-        // its full ttl, but may become tied at any moment. So always assume the earlier end.
+        // A lease that is tied to its connection ends one grace period after this process dies. An untied lease lasts
+        // its full ttl, but may become tied at any moment. So always use the earlier of the two end times.
         let graced = self.args.grace().map(|grace| now + grace - grace / GRACE_MARGIN_PART);
         graced.map_or(lost_at, |graced| graced.min(lost_at))
     }
@@ -131,7 +131,7 @@ impl Job<'_> {
             .args(["--notice-ms", &notice(self.args).as_millis().to_string()])
             .args(["--group", &group.to_string(), "--"])
             .args(&self.args.command)
-            // Tell the command which cluster and namespace the lock is in, because its fence is valid only there.
+            // The lock's fence is valid only in this cluster and namespace, so pass both on to the command.
             .env("HOLDFAST_ENDPOINTS", self.endpoints)
             .env("HOLDFAST_CREDENTIAL", credential)
             .env("HOLDFAST_NAMESPACE", credential::namespace(&self.args.call.namespace))

@@ -11,7 +11,8 @@
 //!   holder's group, so that it behaves like any other command.
 //! - If the guard is killed, the kernel kills the command, and the holder kills the command's descendants.
 //!
-//! When a frozen machine resumes, the command may run briefly after its lock has expired. Only fencing makes that safe.
+//! When a frozen machine resumes, the command may run briefly after its lock has expired. Such a command is harmless
+//! only if its writes are checked against the lock's fence.
 
 use std::ffi::OsString;
 use std::io;
@@ -31,8 +32,8 @@ use crate::output::{Code, Exit, Failure, Outcome};
 
 /// Longest sleep between two checks of the clock. One long timer would fire late after the machine was suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
-/// The command is killed this long before the lock expires by this machine's clock. The cluster reassigns the lock no
-/// sooner than 1 % of the ttl plus 10 ms after that expiry.
+/// How long before the lock's expiry the command is killed, measured on this machine's clock. After that expiry, at
+/// least 1 % of the ttl plus 10 ms passes before the cluster reassigns the lock.
 const KILL_BEFORE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
@@ -87,7 +88,7 @@ pub(crate) async fn run(args: &GuardArgs) -> Outcome<Exit> {
 
 async fn watch(args: &GuardArgs) -> io::Result<Exit> {
     let descendants = Descendants::adopt(args.group)?;
-    // Catch signals: a service manager signals all of a unit's processes, but the guard must outlive the command.
+    // The guard must outlive the command, but a service manager signals all of a service's processes. So catch signals.
     let _survived = Signals::catch()?;
     let mut children = signal(SignalKind::child())?;
     let (mut news, stdin) = Receiver::open()?;
@@ -151,8 +152,8 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
     }
 }
 
-/// `holdfast __guarded`: executes the command, after asking the kernel to kill it when the guard exits
-/// (PR_SET_PDEATHSIG, prctl(2)).
+/// Implements `holdfast __guarded`. Asks the kernel to kill this process when the guard exits (PR_SET_PDEATHSIG,
+/// prctl(2)), and then replaces this process with the user's command.
 pub(crate) fn become_command(args: &GuardedArgs) -> Outcome<Exit> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(|errno| processes::failure(errno.into()))?;

@@ -71,11 +71,11 @@ impl Holder<'_> {
         Ok(exit)
     }
 
-    /// Acquires the lock. With `--once-per`, also records in the cluster that the command has a run in this period.
+    /// Acquires the lock. With `--once-per`, also marks the current period in the cluster as used by this invocation.
     async fn acquire(&self, signals: &mut Signals) -> Result<HeldLock, Skip> {
         let Some(period) = &self.period else { return self.hold(signals).await?.ok_or(Skip::Busy) };
         let record = signals.unless(Record::open(self.connection, self.name, period)).await??;
-        // Check before queueing for the lock: if a run has started in this period, skip now instead of waiting for it.
+        // If the command was already started in this period, skip it now instead of queueing for the lock first.
         if let Some(run) = signals.unless(record.find(self.connection)).await?? {
             return Err(Skip::AlreadyRun(run));
         }
@@ -152,8 +152,8 @@ impl Holder<'_> {
     /// Waits until the deadline `until`, if one is given. Returns early if interrupted.
     async fn wait(&self, until: Option<Instant>, interrupted: &Notify) {
         let mut is_noted = self.args.quiet;
-        // Check the clock first, so that a deadline in the past returns at once; even an expired timer would yield.
-        // Otherwise a caller that does not want to wait would join the lock's queue.
+        // If the deadline has passed, return without awaiting, because even an expired timer yields. A yield would put
+        // the caller in the lock's queue although the caller does not want to wait.
         while until.is_none_or(|until| Instant::now() < until) {
             tokio::select! {
                 () = interrupted.notified() => return,
@@ -229,7 +229,7 @@ impl Holder<'_> {
         };
         match self.output.format {
             _ if self.args.quiet => {}
-            // Avoid standard output, which may be redirected to the file that the command would have written.
+            // Print to stderr, because stdout may be redirected to a file meant for the skipped command's output.
             Format::Text => self.output.note(&format!("skipped: {text}")),
             Format::Json | Format::Jsonl => self.output.answer(&text, || {
                 let schema = "holdfast.lock-skipped/v1";

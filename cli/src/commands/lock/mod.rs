@@ -47,7 +47,7 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
 
 /// Returns the `holdfast lock show` command line for this lock, to suggest to the user.
 pub(crate) fn show_line(name: &str) -> String {
-    // Pass a name that starts with `-` through `--lock`. The usual `--` would make it the command to run.
+    // A name that starts with `-` needs `--lock`. After the usual `--`, the name would be taken for the command to run.
     let name =
         if name.starts_with('-') { shell::option("--lock", name) } else { shell::word(name) };
     format!("holdfast lock show {name}")

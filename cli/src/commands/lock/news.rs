@@ -1,8 +1,8 @@
 //! Messages from the process that holds a lock to its guard, the child process that supervises the user's command.
 //!
-//! The guard gets the socket as its standard input, so that the command inherits no extra file descriptor. The command
-//! still needs the user's real standard input, so the first message carries that descriptor (SCM_RIGHTS, unix(7)).
-//! Further messages are lines of text.
+//! Messages travel over a Unix socket. The socket is the guard's standard input, so that the command inherits no extra
+//! file descriptor. The command still needs the user's real standard input, so the first message carries that
+//! descriptor (SCM_RIGHTS, unix(7)). Further messages are lines of text.
 
 use std::io::{self, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;

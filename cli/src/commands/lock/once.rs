@@ -5,10 +5,10 @@
 //! write carries the lock's fence.
 //!
 //! Invariants:
-//! - The key is created before the command starts, so a period never has two runs.
+//! - The key is created before the command starts, so the command never runs twice in one period.
 //! - Only one caller creates a key, even if several hold the lock at the same time.
-//! - Periods are never ordered by their dates: they are compared only for equality, and evicted in write order. So a
-//!   far-future key from a host with a wrong clock blocks no other period, and is evicted like any other.
+//! - Periods are never ordered by date. They are compared only for equality, and evicted in write order. A host with a
+//!   wrong clock may write a far-future key, but that key blocks no other period and is evicted like any other key.
 //! - Periods of different lengths do not affect each other.
 
 use std::cmp::Reverse;
@@ -24,13 +24,13 @@ use crate::cluster::{Connection, connect};
 use crate::output::{Code, Failure, Outcome};
 
 const CLASS: &str = "once-per";
-/// Number of recorded periods kept for each period length. If a host's clock lags by more periods than this, it finds
-/// no record and runs them again. If a host's clock is ahead by fewer periods than this, it runs them early, and the
-/// other hosts then skip them.
+/// Number of recorded periods kept for each period length. A host whose clock lags by more periods than this finds no
+/// record, and runs the command for those periods again. A host whose clock is ahead by fewer periods than this runs
+/// the command early, and the other hosts later skip those periods.
 const PERIODS_MAX: usize = 16;
 /// Pause before the cluster is asked again.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Maximum number of pauses while waiting for the holder of a busy lock to record the period.
+/// How many times a caller that finds the lock busy pauses to let the lock's holder record the period.
 const LOOKS_MAX: u32 = 10;
 
 /// One interval of `--once-per`, such as a particular hour, according to this machine's clock.
@@ -40,7 +40,7 @@ pub(super) struct Period {
     length: PeriodLength,
 }
 
-/// A lock's record of past runs, together with the current period.
+/// The cluster's record of the periods in which a lock's command was started, together with the current period.
 pub(super) struct Record<'a> {
     state: State,
     object: i64,
@@ -66,7 +66,7 @@ impl Period {
         Period { key: format!("{start}/{length}"), length }
     }
 
-    /// Builds the error for when the period may already be recorded as run, but the command was not started.
+    /// Builds the error for a command that was not started, although the cluster may have recorded its period as used.
     pub(super) fn wasted(&self, code: Code, what: &str) -> Failure {
         Failure::new(code, format!("the command was not started, and {what}"))
             .help("other callers skip a recorded period; to run the command now, leave out --once-per")
@@ -102,8 +102,8 @@ impl<'a> Record<'a> {
         Ok(None)
     }
 
-    /// Records this caller as the one that runs the command in this period. If another caller was first, returns that
-    /// caller's run instead. Retries a failed write as long as the lock is held.
+    /// Records this caller as the one that runs the command in this period. If another caller recorded the period
+    /// first, returns that caller's `Run`. Retries a failed write as long as the lock is held.
     pub(super) async fn claim(&self, held: &HeldLock) -> Outcome<Option<Run>> {
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let run = Run {
@@ -121,7 +121,7 @@ impl<'a> Record<'a> {
                 created.inspect_err(|error| is_in_doubt |= error.applied() == Applied::Unknown)
             };
             let error = match created.await {
-                // `run` contains our unique fence. So an equal value is ours, even if an earlier attempt stored it.
+                // `run` has our unique fence, so if the stored value equals `run`, one of our own attempts wrote it.
                 Ok(created) => return Ok((created.value != run).then(|| Run::read(&created.value))),
                 Err(error) => error,
             };

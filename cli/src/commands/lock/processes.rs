@@ -1,8 +1,8 @@
 //! How a lock's holder and its guard start, find and end the command's processes.
 //!
 //! Invariants:
-//! - A descendant that existed before the command started (a *stranger*) is never signalled, nor are its descendants.
-//!   For example, `holdfast lock … 2> >(logger)` in a shell makes `logger` such a child.
+//! - A *stranger* is a descendant of this process that existed before the command started. Strangers and their
+//!   descendants are never signalled. For example, `holdfast lock … 2> >(logger)` makes `logger` a stranger.
 //! - A process group is signalled only if it is not the caller's, and all its members belong to the command.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +33,8 @@ pub(super) struct Descendants {
     callers_group: i32,
     /// The pid and start time of each process that existed before the command.
     strangers: BTreeSet<(i32, u64)>,
-    /// A process group that contains only processes from before the command. If this process later adopts orphans of
-    /// theirs, the group id shows that they are not the command's.
+    /// A process group that contains only processes older than the command. This process may later adopt their orphaned
+    /// children. The group id then shows that those children do not belong to the command.
     strangers_group: Option<i32>,
 }
 
@@ -68,7 +68,8 @@ impl Descendants {
     pub(super) async fn kill(&self) -> io::Result<()> {
         while reap(|_, _| ())? {
             self.chase();
-            // Stop when only pre-existing children remain. If there were none, wait on: /proc may hide one of ours.
+            // Children remain. If the scan finds none of the command's, assume that they are strangers, and stop. But
+            // if there never were strangers, keep waiting, because /proc may hide a process of the command.
             if !self.send(Signal::KILL)? && !self.strangers.is_empty() {
                 break;
             }
@@ -97,9 +98,9 @@ impl Descendants {
 
     /// Kills the command's newest processes repeatedly, until no new process appears.
     ///
-    /// This catches a chain of processes that each fork and exit, which outruns a scan of /proc. Signalling the chain's
-    /// process group would also stop it. But that is not possible if the chain shares the caller's group, or if each
-    /// process starts a new group.
+    /// A scan of /proc is too slow to catch a chain of processes that each fork and exit at once. This function catches
+    /// such a chain. Signalling the chain's process group would also work, but is impossible if the chain shares the
+    /// caller's group, or if each process starts a new group.
     fn chase(&self) {
         let mut checked = 0;
         for _ in 0..CHASE_ROUNDS_MAX {
@@ -173,10 +174,10 @@ fn own_group() -> Option<i32> {
 /// Returns the process group for the command. If there is a terminal, the result is this process's group. Otherwise the
 /// result is 0, which means a new group.
 ///
-/// Without a terminal, as under cron or a service manager, sharing the group could get this process a SIGHUP. There the
-/// group is orphaned in the POSIX sense. It would cease to be so while the command, a child of the guard, is in it.
-/// When the command exits, the group becomes orphaned again, and the kernel then sends it SIGHUP if any member is
-/// stopped (_exit(2)).
+/// Without a terminal, as under cron or a service manager, this process could get a SIGHUP if the command shared its
+/// group. In that setting the group is orphaned in the POSIX sense. The command is a child of the guard, so the group
+/// would stop being orphaned while the command is a member. When the command exits, the group would become orphaned
+/// again. The kernel sends SIGHUP to a newly orphaned group if any member is stopped (_exit(2)).
 pub(super) fn group_for_command() -> i32 {
     fs::File::open("/dev/tty").ok().and_then(|_| own_group()).unwrap_or(0)
 }
@@ -228,8 +229,8 @@ mod tests {
     //! Tests of what counts as a process.
     use super::*;
 
-    // L3: regression test. At a terminal, an unrelated logger was killed because its newest thread passed for a
-    // process.
+    // L3: regression test. At a terminal, a new thread of an unrelated logger was mistaken for a process, and the
+    // signal sent to that thread killed the logger.
     #[test]
     fn a_thread_is_not_a_process() {
         let thread = std::thread::spawn(|| {

@@ -82,7 +82,7 @@ fn user_text(lock: &LockUse, user: &LockUser) -> String {
     [Some(who), share(lock, user), since].into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-/// For a lock with a capacity, describes how many units this user holds or is waiting for.
+/// For a lock with a capacity, describes how many units a holder has or a waiter asks for.
 fn share(lock: &LockUse, user: &LockUser) -> Option<String> {
     Some(match (user.weight?, lock.capacity?) {
         (weight, capacity) if weight == capacity => "exclusive".to_owned(),

@@ -30,14 +30,16 @@ pub(super) struct Caught {
 }
 
 impl Signals {
-    /// Starts catching the signals. A signal that is ignored, as under `nohup`, stays ignored here and in the command.
+    /// Starts catching the signals. A signal that was already ignored at startup, as under `nohup`, stays ignored in
+    /// this process and in the command.
     pub(super) fn catch() -> io::Result<Signals> {
         let status = fs::read_to_string("/proc/self/status")?;
         let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
         let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
         let all = ENDING.into_iter().chain(OTHERS).map(Signal::as_raw);
         let caught = all.filter(|number| ignored & (1 << (number - 1)) == 0);
-        // Handlers run in registration order. Register this one first, so it records a signal before the task wakes.
+        // Handlers run in registration order. Register `arrived` before Tokio's streams, so that a signal is recorded
+        // before the waiting task wakes.
         let arrived = SignalsInfo::new(caught.clone())?;
         let streams = caught.map(|number| unix::signal(SignalKind::from_raw(number)));
         Ok(Signals {

@@ -13,7 +13,7 @@ use crate::words::{clock_time, human};
 /// The longest time for which a join line is valid.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(3600);
 
-/// Returns the shell command that makes a new node join. In a secured cluster, also issues and returns its invitation.
+/// Returns the shell command that makes a new node join. In a secured cluster, also issues and returns an invitation.
 pub(super) async fn command(
     connection: &Connection,
     ttl: Duration,
@@ -78,7 +78,7 @@ pub(super) async fn revoke(connection: &Connection, id: u64, output: Output) -> 
     Ok(())
 }
 
-/// Allows nodes with these names to join with the seed file, or with `revoke` forbids it. Prints all allowed names.
+/// Allows the named nodes to join with the seed file. `revoke` withdraws that permission. Prints all allowed names.
 pub(super) async fn admit(
     connection: &Connection,
     names: &[String],

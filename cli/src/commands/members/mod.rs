@@ -127,7 +127,7 @@ async fn list(connection: &Connection, local: bool, output: Output) -> Outcome<(
     Ok(())
 }
 
-/// Returns a member's Raft role. The leader is the member that the answering node believes to lead.
+/// Returns a member's Raft role, as seen by the node that sent the member list.
 fn role(members: &Members, member: &Member) -> &'static str {
     let leads = member.leader || member.node_id == members.header.leader_id;
     member_role(leads, member.voter)
@@ -165,7 +165,7 @@ struct Removed {
 }
 
 impl Removed {
-    /// Reports that the member was removed. For a local cluster's node, adds that it was stopped and where its data is.
+    /// Reports the member's removal. In a local cluster, also says that the node was stopped and where its data is.
     fn print(&self, retired: Option<PathBuf>, output: Output) {
         let left = counted(self.voters_left, "voter");
         let then = match &retired {

@@ -1,8 +1,8 @@
 //! `holdfast backup`: writes a backup of a running cluster, or of a stopped node's data directory.
 //!
-//! Invariant: a backup gets its final name only after it is on disk and has been read back. Only then are older backups
-//! deleted, and only those whose names this command generated for the same cluster. A backup to a pipe also goes to
-//! disk and is read back first, because a download may have to restart.
+//! Invariant: a backup gets its final name only after it is on disk and has been read back. Older backups are deleted
+//! only after that. A file is deleted only if this command generated its name for the same cluster. A download may have
+//! to restart, so even a backup for a pipe is first written to disk and read back.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -182,7 +182,7 @@ async fn of_cluster(args: &BackupArgs, path: &Path, output: Output) -> Outcome<C
     }
 }
 
-/// Downloads a backup. The inner error means that the stream failed after it began.
+/// Downloads a backup. An error inside the `Ok` result means that the download began and then broke off.
 async fn download(
     connection: &Connection,
     path: &Path,
@@ -197,7 +197,7 @@ async fn download(
             Ok(None) => return sink.file.sync_all().map(Ok).map_err(failed),
             Err(error) => return Ok(Err(error)),
         };
-        // Use another thread, because this one must answer the node's pings while a slow disk syncs.
+        // A disk sync may be slow, and this thread must keep answering the node's pings. So write on another thread.
         let appending = tokio::task::spawn_blocking(move || {
             sink.append(&part.data, part.done_bytes, part.total_bytes).map(|()| sink)
         });
@@ -216,8 +216,8 @@ async fn other_node(args: &BackupArgs, cluster_id: &str, tried: &[u64]) -> Outco
     }))
 }
 
-/// Builds the error for a failed write of the temporary backup file. It names the directory that holds the scratch
-/// directory, and not the destination, which may be a stream.
+/// Builds the error for a failed write of the temporary backup file. The backup's destination may be a stream, so the
+/// message names the parent of the scratch directory instead.
 fn unwritten(unnamed: &Path, error: &io::Error) -> Failure {
     Failure::file("write the backup in", unnamed.ancestors().nth(2).unwrap_or(unnamed), error)
 }
@@ -252,8 +252,8 @@ impl Sink {
     }
 }
 
-/// Returns the backup's file name. Its timestamp is that of the data, which may be old if the node has been down. A
-/// `--local` backup has data of unknown age, so it gets a different prefix and sorts apart from other backups.
+/// Returns the backup's file name. The timestamp in it dates the data, which may be old if the node has been down. The
+/// age of a `--local` backup's data is unknown, so its name has another prefix and sorts apart from other backups.
 fn name(args: &BackupArgs, head: &Head) -> String {
     let kind = if args.local { "local" } else { "holdfast" };
     let time = Timestamp::from_millisecond(head.unix_ms.cast_signed()).unwrap_or_default();
@@ -265,7 +265,7 @@ fn ending(head: &Head) -> String {
     format!("-{:08x}.backup", crc32fast::hash(head.cluster_id.as_bytes()))
 }
 
-/// Deletes the oldest backups, but never the new one, even if the clock was set back.
+/// Deletes the oldest backups. Never deletes `new`, even if it looks older because the clock was set back.
 fn prune(dir: &Path, head: &Head, new: &Path, keep: NonZeroUsize) -> io::Result<Vec<PathBuf>> {
     let (mut older, ending) = (Vec::new(), ending(head));
     for entry in fs::read_dir(dir)? {

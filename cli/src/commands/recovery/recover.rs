@@ -40,8 +40,8 @@ pub(crate) struct RecoverArgs {
 
 pub(crate) async fn run(args: &RecoverArgs, output: Output) -> Outcome<Exit> {
     match credential::choose(args.credential.as_deref()) {
-        // Tolerate an unusable HOLDFAST_CREDENTIAL: it often names a file in the directory that was just moved aside.
-        // We need a credential only to query a node that still runs, and `check_lost` then asks the user for one.
+        // Tolerate an unusable HOLDFAST_CREDENTIAL: it often names a file in the directory that was just moved aside. A
+        // credential is needed only if a node is still running. In that case `check_lost` asks for a credential.
         Err(unusable) if args.credential.is_none() => {
             output.note(&format!("going on without HOLDFAST_CREDENTIAL: {}", unusable.what));
         }
@@ -180,7 +180,7 @@ async fn check_lost(best: &Survey) -> Outcome<()> {
     let leader = match leader(&answers) {
         Some(leader) => Some(leader.header.node_id),
         None if answers.is_empty() => None,
-        // A ready follower may have a leader that this machine cannot reach, so ask the nodes whether one exists.
+        // A ready follower may have a leader that this machine cannot reach, so ask the nodes who leads.
         None => status::look(&probe).await.leader,
     };
     let Some(leader) = leader else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! Code that `backup`, `restore` and `recover` share: a command-line flag, running blocking work, and printing results.
+//! Shared by `backup`, `restore` and `recover`: a command-line flag, and helpers to run blocking work and print
+//! results.
 
 use clap::Args;
 use holdfast_node::ServeError;

@@ -145,7 +145,7 @@ missing objects are created:
   {\"object\": \"demo\", \"key\": \"greeting\", \"json\": \"hello\"}
   {\"object\": \"poller/git-main\", \"key\": \"seen\", \"json\": [\"f00\", 7]}";
 
-/// A claim of a change source or a lock: its name and the fence that was granted with it.
+/// Identifies a claim on a change source or lock, by the name of that source or lock and by the claim's fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FenceRef {
     /// The name of the change source or lock. It may contain colons.

@@ -1,9 +1,9 @@
 //! `holdfast state import --from-buildbot-sql URL` and `holdfast state export --to-buildbot-sql URL`: copies rows from
 //! and to a Buildbot master's SQL database.
 //!
-//! Our Python package accesses the database, because SQLAlchemy is installed wherever Buildbot is. `python -m
-//! holdfast.buildbot.sql` converts between a database and an export file. Importing a database therefore uses the same
-//! code and checks as importing a file.
+//! SQLAlchemy is installed wherever Buildbot is, so this command leaves the database access to our Python package. It
+//! runs `python -m holdfast.buildbot.sql`, which converts between a database and an export file. Importing a database
+//! therefore uses the same code and checks as importing a file.
 
 use std::env;
 use std::ffi::OsString;

@@ -1,9 +1,9 @@
-//! `holdfast state create --exclusive --exec CMD`: creates a value with a command that only one caller in the cluster
-//! runs at a time.
+//! `holdfast state create --exclusive --exec CMD`: creates a value from the output of `CMD`. Only one caller in the
+//! cluster runs `CMD` at a time.
 //!
 //! The cluster grants one caller the right to create the value. That caller runs the command with `sh`, and the
-//! standard output becomes the value. `HOLDFAST_TOKEN` holds the grant's fencing token. If the caller loses the right,
-//! the command gets SIGTERM, and is killed if it does not exit.
+//! command's standard output becomes the value. The command finds the grant's fencing token in `HOLDFAST_TOKEN`. If the
+//! caller loses the right, the command gets SIGTERM, and is killed if it does not exit.
 
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) struct ExclusiveArgs {
 enum Unmade {
     /// The error to show to the user.
     Failed(Failure),
-    /// This caller lost its exclusive right to create the value while the command ran.
+    /// While the command was running, this caller lost its exclusive right to create the value.
     Lost,
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn create(
         Err(ExclusiveError::Call(error)) if error.reason() == Some("CREATION_LOST") => Some(error),
         Err(ExclusiveError::Call(error)) => return Err(connection.explain(&error).await),
     };
-    // The right to create was lost, usually because another client wrote the value.
+    // This caller lost the right to create the value, usually because another client wrote the value.
     if let Some(value) = connection.call(state.get(object, key)).await? {
         let (value, mod_revision, revision) = (value.bytes, value.mod_revision, value.revision);
         return Ok(Created { created: false, value, mod_revision, revision });
@@ -129,7 +129,7 @@ async fn run(child: &mut Child) -> std::io::Result<Option<(Vec<u8>, ExitStatus)>
 async fn end(child: &mut Child) {
     let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     if let Some(pid) = pid {
-        // The child has not been reaped, so its pid is still valid. An error means that it has exited.
+        // The child has not been reaped, so its pid is still valid. If the signal fails, the child has exited.
         let _ = kill_process(pid, Signal::TERM);
     }
     if tokio::time::timeout(END_WITHIN, child.wait()).await.is_err() {

@@ -21,7 +21,7 @@ use crate::words::ObjectName;
 
 /// Maximum number of rows in one import call.
 const ROWS_MAX: usize = 1000;
-/// A batch is sent once its names and values total this many bytes. The cluster's limit for a batch is twice this.
+/// A batch is sent once its names and values total this many bytes, which is half of what the cluster allows.
 const BYTES_MAX: usize = 1 << 20;
 /// The hint for an import that ended early.
 const GO_ON: &str = "earlier lines may have been imported; run the command again to continue";
@@ -177,7 +177,7 @@ struct Batches<'a> {
     connection: &'a Connection,
     state: State,
     name: &'a str,
-    /// The rows of the next call, and their line numbers.
+    /// The rows to send in the next import call. `lines` holds their line numbers in the file.
     rows: Vec<Row>,
     lines: Vec<u64>,
     bytes: usize,

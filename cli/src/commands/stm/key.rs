@@ -6,9 +6,9 @@ use crate::output::{Code, Failure};
 
 /// Parses a variable's key as a Python literal. A word that is not a literal is taken as a plain string.
 ///
-/// A word that looks like a number is accepted only in the number's canonical form. `7` and `1.5` are numbers. `007`,
-/// `1.10` and `12e4567` are refused: they may be meant as names, and as numbers they would collide with other keys.
-/// This rule also applies inside a tuple.
+/// A word that looks like a number is accepted only in the number's canonical form, such as `7` or `1.5`. `007`, `1.10`
+/// and `12e4567` are refused. The user may mean them as names, but read as numbers they would equal other keys (`007`
+/// would be `7`). This rule also applies inside a tuple.
 pub(super) fn parse_key(word: &str) -> Result<Key, String> {
     let key = word.parse().map_err(|error: KeyError| error.to_string())?;
     check_numbers(word).map(|()| key)

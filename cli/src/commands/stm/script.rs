@@ -30,7 +30,7 @@ pub(super) fn plan<'a>(steps: impl Iterator<Item = &'a str>) -> Outcome<Plan> {
     Ok(plan)
 }
 
-/// Strips comments. A comment ends with its line, even in a multi-line argument.
+/// Strips the leading `#` comments from a step. Each comment ends at a line break, even inside one shell argument.
 fn without_comments(step: &str) -> &str {
     let mut step = step.trim();
     while step.starts_with('#') {

@@ -1,7 +1,7 @@
 //! `holdfast trust`: secures a cluster, and replaces its CA.
 //!
 //! During both operations the node closes the caller's connection, so the reply may be lost. The command therefore
-//! writes the new credential files first, and reports success once the cluster accepts one of them.
+//! writes the new credential files before it calls the node, and reports success once a new credential is accepted.
 
 pub(super) mod seed;
 
@@ -93,7 +93,7 @@ async fn renew(args: &TrustArgs, dir: &Path, wants_seed: bool, output: Output) -
     let trust = connection.client.trust();
     let all = connection.call(trust.list()).await?.credentials;
     if wants_seed {
-        // Make this call first: if some nodes run an older release, it fails before anything has changed.
+        // This call fails if some nodes run an older release, so make it before changing anything.
         connection.call(trust.change_seed(None, &change.members, &[])).await?;
     }
     let stored = seed::stored(&connection).await?;
@@ -162,8 +162,8 @@ impl Change {
         std::fs::rename(&next, path).map_err(|error| Failure::file("rename", &next, &error))
     }
 
-    /// Secures the cluster, and writes the admin credential to a stream at the very end. Until then the credential is
-    /// kept in a temporary directory, which is left in place on failure so that the user is not locked out.
+    /// Secures the cluster, and writes the admin credential to a stream as the last step. Until then the credential is
+    /// kept in a temporary directory. If a step fails, the credential stays there, so that the user is not locked out.
     async fn secure_to_stream(&self, client: &Client, destination: &Destination) -> Outcome<()> {
         let private = std::fs::Permissions::from_mode(0o700);
         let dir =
@@ -182,7 +182,7 @@ impl Change {
         std::fs::remove_dir_all(&dir).map_err(|error| Failure::file("remove", &dir, &error))
     }
 
-    /// Replaces the CA. Also creates a new seed, if given a path for it.
+    /// Replaces the CA. If the caller passes a path for a seed file, also creates a new seed there.
     async fn renew(
         &self,
         client: &Client,
@@ -226,7 +226,8 @@ impl Change {
         Ok(())
     }
 
-    /// Runs `call`, then waits until the running nodes accept the credential at `path`. Returns a client that uses it.
+    /// Runs `call`, and waits until the running nodes accept the credential at `path`. Returns a client that
+    /// authenticates with that credential.
     async fn carry_out(
         &self,
         call: impl Future<Output = Result<(), Error>>,

@@ -50,7 +50,7 @@ pub(super) fn new(dir: &Path, named: &[String], output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// Returns what the cluster stores about its seed, or an empty default if it cannot have one (as when not secured).
+/// Returns the cluster's record of its seed. The result is empty if the cluster cannot have a seed, e.g. if unsecured.
 pub(crate) async fn stored(connection: &Connection) -> Outcome<v1::GetSeedResponse> {
     if credential::chosen().is_none() {
         return Ok(Default::default());

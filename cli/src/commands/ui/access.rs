@@ -5,8 +5,8 @@
 //! (RFC 6265, section 8.5), so an unrestricted cookie would reach every server on this host. The cookie is therefore
 //! restricted to the secret path, which the other servers do not know.
 //!
-//! Invariant: a link that is passed to a browser as an argument expires after [`ARGUMENT_LIFE`], because other users
-//! can read a process's arguments.
+//! Invariant: a login link on a browser's command line expires after [`ARGUMENT_LIFE`]. The life is short because other
+//! users can read a process's arguments.
 
 use std::time::{Duration, Instant};
 
@@ -51,7 +51,7 @@ impl Access {
         self.browser.insert((link(), now + ARGUMENT_LIFE)).0.clone()
     }
 
-    /// Exchanges a login link for a `Pass`, and invalidates the link. Returns `None` if it is unknown or expired.
+    /// Exchanges a login link for a `Pass`, and invalidates the link. Returns `None` for an unknown or expired link.
     pub(super) fn redeem(&mut self, path: &str, now: Instant) -> Option<Pass> {
         let printed = self.terminal.take_if(|link| is_secret(path.as_bytes(), link));
         let passed = self.browser.take_if(|(link, _)| is_secret(path.as_bytes(), link));

@@ -11,8 +11,8 @@ pub(super) fn commands(variable: impl Fn(&str) -> Option<String>) -> Vec<String>
     if let Some(list) = variable("BROWSER") {
         return list.split(':').map(str::to_owned).collect();
     }
-    // Use xdg-open only on a local display. Without a display, it would start a text browser. Over SSH, the window
-    // would open on the wrong machine, or slowly.
+    // Use xdg-open only on a local display. Without a display, xdg-open would start a text browser. Over SSH, the
+    // window would either open on the wrong machine or be slow to open.
     let has_display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY")).is_some();
     let is_here = has_display && variable("SSH_CONNECTION").is_none();
     is_here.then(|| "xdg-open".to_owned()).into_iter().collect()
@@ -40,7 +40,7 @@ pub(super) async fn open(commands: Vec<String>, link: String, output: Output) {
 
 /// Splits a command into program and arguments. The link replaces `%s`, or is appended if there is no `%s`.
 fn words(command: &str, link: &str) -> Vec<String> {
-    // Do not split the path of an existing file. It may contain spaces, like those of Windows browsers under WSL.
+    // If the whole command is a file's path, do not split it at spaces. Windows browsers under WSL have such paths.
     let mut words: Vec<String> =
         match command.trim().is_empty() || std::path::Path::new(command).is_file() {
             true => vec![command.to_owned()],

@@ -1,7 +1,7 @@
-//! `holdfast ui`: shows the status page in a browser. By itself, a browser lacks a credential and the cluster's CA.
+//! `holdfast ui`: shows the status page in a browser, supplying the credential and the CA that the browser lacks.
 //!
-//! The command is a proxy on loopback. `access` decides which browser may use it, `nodes` fetches the page with the
-//! command's credential, and `browser` starts a browser. It runs until a signal ends it, and leaves nothing behind.
+//! The command is a proxy on loopback. `access` decides which browser may use the proxy, `nodes` fetches the page with
+//! the command's credential, and `browser` starts a browser. The proxy runs until it is signalled, and leaves no trace.
 //!
 //! Invariant: the proxy forwards only GET requests for the page, and copies only their query string to the node.
 
@@ -161,8 +161,8 @@ impl Proxy {
     }
 
     fn redeem(&self, request: &Parts) -> Response {
-        // Refuse prefetches by browsers and previews, which would use up the link. The browser requests the link again
-        // when the user opens it.
+        // Refuse a browser's prefetch or a link preview, because either would use up the single-use link. The browser
+        // requests the link again when the user opens it.
         if ["sec-purpose", "purpose", "x-purpose"]
             .iter()
             .any(|it| request.headers.contains_key(*it))

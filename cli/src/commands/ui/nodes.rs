@@ -1,4 +1,4 @@
-//! Fetches the page from the node that answered last. Tries another node if that node fails or is slow.
+//! Fetches the status page from the node that most recently answered. Tries another node if that node fails or is slow.
 //!
 //! Invariants:
 //! - Each request gets a fresh page or an error. Nothing is cached, so a stale page cannot show a healthy cluster.
@@ -26,10 +26,10 @@ use crate::cluster::{Probe, credential, status};
 use crate::output::{Code, Failure, Outcome};
 use crate::words::human;
 
-/// Delay before the request is also sent to the next node. Even a node that waits for an unresponsive peer answers in
-/// half this time.
+/// How long to wait for a node before also sending the request to the next node. A working node needs only half this
+/// time, even when it has to wait for an unresponsive peer.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
-/// Timeout for one node, even a distant one.
+/// How long one node may take to answer. The time is long enough for a distant node.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// How often the members are looked up again.
 const MEMBERS_EVERY: Duration = Duration::from_secs(30);
@@ -52,7 +52,7 @@ enum Miss {
 }
 
 impl Nodes {
-    /// Builds the list from `named` and the other members of their cluster. Fails if no node serves the page now.
+    /// Lists the `named` endpoints and the other members of their cluster. Fails if no node serves the page now.
     pub(super) async fn find(named: Vec<String>) -> Outcome<Nodes> {
         let nodes = Nodes { order: Mutex::new(named.clone()), named };
         nodes.add_members().await;
@@ -92,7 +92,8 @@ impl Nodes {
                 asking.spawn(async move { (ask(&endpoint, &target).await, endpoint) });
             }
             let Ok(next) = timeout_at(Instant::now() + NEXT_AFTER, asking.join_next()).await else {
-                // Move the slow node to the back now, because the browser may give up before another node answers.
+                // The browser may give up before another node answers, so move the slow node to the end of the list
+                // now.
                 self.order().sort_by_key(|other| Some(other) == latest.as_ref());
                 continue;
             };
@@ -107,8 +108,8 @@ impl Nodes {
         }
     }
 
-    /// Adds the members' endpoints, if they answer with our cluster id. Behind a tunnel, they may reach another
-    /// cluster.
+    /// Adds each member's endpoint to the list, provided that the node there answers with our cluster id. If we reach
+    /// the cluster through a tunnel, a member's endpoint may lead to a different cluster.
     async fn add_members(&self) {
         let known = self.order().clone();
         let seen = Probe::new(&known).all(NEXT_AFTER).await;
@@ -154,7 +155,7 @@ async fn ask(endpoint: &str, target: &str) -> Result<Response, Miss> {
     if head.status == StatusCode::NOT_FOUND || starts_with(b"application/grpc") {
         return Err(Miss::Old);
     }
-    // Try another node: this one may not know the credential's token yet, or may still be starting.
+    // This node may be starting up, or may not know the credential's token yet. Try another node.
     if head.status == StatusCode::UNAUTHORIZED || head.status.is_server_error() {
         let text = String::from_utf8_lossy(&body);
         let line = text.lines().next().filter(|_| starts_with(b"text/plain"));
@@ -181,8 +182,8 @@ async fn get(
     let (stream, request): (Box<dyn Transport>, _) = match credential::chosen() {
         None => (Box::new(stream), request),
         Some(chosen) => {
-            // Reread the file, as the token may have been rotated. During a rotation it is briefly missing: use our
-            // copy.
+            // Reread the credential file, because its token may have been rotated. The file is briefly missing during a
+            // rotation; in that case use the copy in memory.
             let file = match chosen.path().is_file() {
                 true => CredentialFile::read(chosen.path())?,
                 false => chosen.file().clone(),

@@ -1,7 +1,7 @@
 //! The failover benchmark: measures how long writes are unavailable after the leader is killed.
 //!
-//! Each round kills the leader with SIGKILL and writes at once. The write is acknowledged once another node leads. The
-//! killed node is then restarted, and the next round begins when all nodes are healthy.
+//! Each round kills the leader with SIGKILL and immediately sends a write. The write is acknowledged once another node
+//! leads. The killed node is then restarted, and the next round begins when all nodes are healthy.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use crate::playground::local::ready::{not_back, until_healthy};
 /// How long the cluster may take to recover fully.
 const WHOLE_WITHIN: Duration = Duration::from_secs(30);
 
-/// Runs the requested number of rounds, or until stopped.
+/// Runs the requested number of failover rounds. Ends early if `stop` is requested.
 pub(super) async fn run(args: &BenchArgs, target: &Target, stop: &Stop) -> Outcome<Run> {
     let places = target.places.as_ref().ok_or_else(|| Failure::bug("no local cluster"))?;
     let mut callers = workload::callers(args, target, 1).await?;

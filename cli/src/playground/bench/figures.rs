@@ -1,7 +1,7 @@
 //! Benchmark results as text, JSON and CSV.
 //!
-//! Times are in microseconds in JSON and CSV, and in milliseconds in text. CPU time per operation is reported twice:
-//! summed over the cluster's processes, and for this process, which runs the clients.
+//! Times are in microseconds in JSON and CSV, and in milliseconds in text. There are two figures for CPU time per
+//! operation: one for all of the cluster's processes together, and one for this process, which runs the clients.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
 //! Schedules the benchmark's calls and measures them.
 //!
-//! The measurement window begins after the warm-up. In a closed loop (each client waits for an answer before its next
-//! call), the calls answered within the window count. In an open loop (calls start at a fixed rate), every call that
-//! was due within the window counts, and the run waits one more window length for late answers. A call still unanswered
-//! then counts as unfinished, and its latency is the time that it has waited so far.
+//! The measurement window begins after the warm-up. In a closed loop, each client waits for an answer before its next
+//! call, and a call is measured if its answer arrives within the window. In an open loop, calls start at a fixed rate,
+//! and a call is measured if it was due to start within the window. After an open loop, the benchmark waits one more
+//! window length for late answers. A call that still has no answer is reported as unfinished, and its latency is the
+//! time that it has waited so far.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +33,7 @@ const NAP_MAX: Duration = Duration::from_millis(50);
 pub(super) struct Step {
     pub(super) warm_up: Duration,
     pub(super) duration: Duration,
-    /// Calls to start per second (open loop). With `None`, each client calls again once answered (closed loop).
+    /// Calls to start per second (open loop). With `None`, each client makes its calls back to back (closed loop).
     pub(super) rate: Option<u32>,
     /// The pids of the cluster's processes, if known, for measuring their CPU time.
     pub(super) processes: Option<Vec<u32>>,
@@ -115,7 +116,7 @@ impl Tally {
     }
 }
 
-/// Runs the clients through the warm-up and duration of `step`, or until stopped. Also hands the clients back.
+/// Runs the clients for the warm-up and duration of `step`, or until stopped. Returns them along with the results.
 ///
 /// # Errors
 /// Returns the last call's error if no call succeeded.
@@ -202,7 +203,7 @@ async fn closed(mut caller: Caller, tally: Arc<Tally>) -> Caller {
     caller
 }
 
-/// Runs one client in an open loop: each call starts at its scheduled time, or once the previous one is answered.
+/// Runs one client in an open loop. Each call starts when it is due, but not before the previous call is answered.
 async fn open(
     mut caller: Caller,
     mut dues: mpsc::UnboundedReceiver<Instant>,
@@ -235,7 +236,7 @@ struct Schedule {
 
 impl Schedule {
     fn due(&self, number: u64) -> Instant {
-        // Compute the offset from the first call, so that rounding errors do not accumulate.
+        // Compute each due time from the first call's time, so that rounding errors do not accumulate.
         let nanos = u128::from(number) * 1_000_000_000 / u128::from(self.rate);
         self.first + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }

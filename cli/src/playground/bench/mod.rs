@@ -44,7 +44,7 @@ pub(crate) async fn run(args: &BenchArgs, output: Output) -> Outcome<Exit> {
     if cfg!(debug_assertions) {
         output.note("This build is not optimised. For real figures: cargo build --profile dist");
     }
-    // Each client needs a file descriptor per node. If even the raised limit is too low, clients report the error.
+    // Each client needs a file descriptor per node, so raise the limit. If it is still too low, clients report errors.
     program::raise_descriptor_limit();
     let stop = Stop::listen()?;
     let scratch = args.local.then(Scratch::make).transpose()?;

@@ -10,8 +10,8 @@ use crate::cluster::{Probe, endpoints, status};
 use crate::output::{Code, Failure, Outcome, Output};
 use crate::playground::local::up::{UpArgs, up};
 
-/// The files of a temporary cluster. They are stored next to other local clusters, not in the temp directory. That may
-/// be in memory, where syncs cost nothing and the results would be unrealistic.
+/// The files of a temporary cluster, stored next to those of other local clusters. The system's temp directory is not
+/// used because it may be in memory, where syncs cost nothing and the results would be unrealistic.
 #[derive(Debug)]
 pub(super) struct Scratch {
     pub(super) places: Places,
@@ -77,7 +77,7 @@ impl Target {
         Ok(Target { endpoints, nodes, is_scratch: false, places })
     }
 
-    /// Returns the pids of the nodes and the proxy between them. `None` for a non-local cluster or an unknown pid.
+    /// Returns the pids of the nodes and of their proxy. `None` if the cluster is not local or any pid is unknown.
     pub(super) fn processes(&self) -> Option<Vec<u32>> {
         let cluster = LocalCluster::load(self.places.as_ref()?).ok()??;
         let nodes = cluster.nodes.iter().map(|node| node.pid());

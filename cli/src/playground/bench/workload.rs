@@ -89,7 +89,7 @@ async fn caller(
             let object = state.get_object_id(&name, "bench").await?;
             let reads_per_write = if workload == Workload::Mixed { READS_PER_WRITE } else { 0 };
             let value = Value::of(value_bytes);
-            // Write once before measuring. This gives reads a value to find, and opens the client's session.
+            // Write once before measuring, so that later reads find a value and the client's session is already open.
             state.set(object, &key(0), value.number(u64::MAX)).await?;
             Kind::State { state, object, value, reads_per_write }
         }
@@ -98,7 +98,7 @@ async fn caller(
             let holder = loop {
                 match LeaseHolder::open(&client, &name, &Instance::random(), LEASE).await? {
                     Opened::Granted(holder) => break holder,
-                    // An earlier benchmark was killed and left this lease behind. End it by deactivating its master.
+                    // A killed benchmark left this lease behind. Deactivate the master to end the lease.
                     Opened::HeldBy(held) => {
                         client.masters().set_state(held.master, false).await?;
                     }
@@ -223,8 +223,8 @@ impl Failed {
     }
 }
 
-/// Ends the clients' sessions and leases. Also deletes the clients' data, unless the cluster is temporary. A failure to
-/// delete does not fail the run.
+/// Ends the clients' sessions and leases. Also deletes the clients' data, unless the cluster is temporary. The
+/// benchmark succeeds even if the data cannot be deleted.
 pub(super) async fn clean_up(callers: Vec<Caller>, is_scratch: bool) {
     let clients: Vec<Client> = callers.iter().map(|caller| caller.client.clone()).collect();
     let mut cleaning = JoinSet::new();
@@ -274,7 +274,7 @@ impl Value {
         Value { bytes: usize::try_from(bytes).unwrap_or(usize::MAX), seed: seed() }
     }
 
-    /// Returns a JSON string of exactly the configured size, unique for each number and run.
+    /// Returns a JSON string of exactly the configured size. It differs for each `number` and each benchmark run.
     fn number(&self, number: u64) -> Vec<u8> {
         let distinct = format!("\"{:016x}{number:016x}", self.seed);
         let mut value = distinct.into_bytes();

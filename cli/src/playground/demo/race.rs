@@ -1,4 +1,4 @@
-//! The demo's first act: clients of all nodes race to create one value, and exactly one of them succeeds.
+//! The demo's first act: clients spread over all nodes race to create one value, and exactly one client succeeds.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

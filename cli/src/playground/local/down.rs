@@ -13,7 +13,7 @@ use crate::cluster::local::{LocalCluster, LocalNameArgs, LocalNode, Lock, Places
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{human, listed, millis};
 
-/// How long a node may take to transfer its leadership, if it leads, and shut down. After that it is killed.
+/// How long a node may take to shut down before it is killed. For a leader, this includes the leadership transfer.
 pub(super) const STOP_WITHIN: Duration = Duration::from_secs(5);
 /// How long a killed process may take to exit.
 const KILL_WITHIN: Duration = Duration::from_secs(2);
@@ -118,7 +118,7 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// Asks all nodes to stop at once, and kills those that do not.
+/// Asks all nodes to stop, in parallel. Kills any node that is still running after `STOP_WITHIN`.
 async fn stop_all(cluster: &LocalCluster) -> Outcome<Vec<(String, Ended)>> {
     let asked: Vec<bool> = cluster.nodes.iter().map(ask_to_stop).collect::<Outcome<_>>()?;
     let deadline = Instant::now() + STOP_WITHIN;
@@ -142,7 +142,7 @@ pub(crate) fn ask_to_stop(node: &LocalNode) -> Outcome<bool> {
     Ok(asked)
 }
 
-/// Waits for a node that was asked to stop, and kills it if it does not.
+/// Waits for a node to exit after it was asked to stop. Kills the node if it is still running after `within`.
 pub(crate) async fn finish(node: &LocalNode, within: Duration) -> Outcome<Ended> {
     let Some(process) = &node.process else { return Ok(Ended::WasStopped) };
     if process.wait_gone(within).await {
@@ -183,7 +183,7 @@ async fn forget_processes(places: &Places) -> Outcome<()> {
     fresh.save(places, &lock)
 }
 
-/// Deletes the nodes' data directories that Holdfast created, and their parent directory if it is then empty.
+/// Deletes each node's data directory if Holdfast created it. Then deletes the parent directory if that is empty.
 async fn purge_files(places: &Places, cluster: &LocalCluster) -> Outcome<()> {
     let _lock = Lock::take(places).await?;
     let ours = cluster.nodes.iter().filter(|node| node.made_here).map(|node| &node.data_dir);

@@ -1,8 +1,8 @@
 //! Demonstrates a fail-over: kills the master that owns a change source, lets a second master (the *heir*) take over,
 //! and checks that a write with the old owner's fence is refused.
 //!
-//! The owner is a separate process, so it is killed with a real `kill -9` and cannot clean up. The heir waits in this
-//! process. Time is measured from the kill until the heir is granted the claim.
+//! The owner runs as a separate process, so that a real `kill -9` can end it with no chance to clean up. The heir waits
+//! in this process. Time is measured from the kill until the heir is granted the claim.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ const OWNER: &str = "master-a";
 const HEIR: &str = "master-b";
 /// How often the standby master tries to claim the change source.
 const CLAIM_EVERY: Duration = Duration::from_millis(10);
-/// Extra time allowed for a fail-over beyond the lease's ttl, including an election.
+/// How much longer than the lease's ttl a fail-over may take. This margin leaves time for an election.
 const SLACK: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Args)]
@@ -113,7 +113,7 @@ pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Fa
     let new_fence = wait_for_claim(&connection, &heir, source, killed + ttl + SLACK).await?;
     let took = killed.elapsed();
     check_fences(&connection, &heir, source, old_fence, new_fence).await?;
-    // A failure to close the lease is harmless, because it expires after its ttl.
+    // The lease expires after its ttl anyway, so a failure to close it is harmless.
     let _lapses = heir.close().await;
     connection.close().await;
     Ok(Failover { old_fence, new_fence, ttl, took })
@@ -218,7 +218,7 @@ async fn check_fences(
     Ok(())
 }
 
-/// `holdfast __master`: claims a change source, reports the claim, and holds it until killed or the lease is lost.
+/// `holdfast __master`: claims a change source and reports the claim. Runs until it is killed or loses its lease.
 pub(crate) async fn stand_in(args: &StandInArgs) -> Outcome<Exit> {
     let endpoints = endpoints::resolve(&args.call.cluster)?;
     let connection = Connection::to(endpoints, &args.call.namespace, args.call.timeout());

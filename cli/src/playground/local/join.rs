@@ -116,7 +116,7 @@ async fn note_joined(places: &Places, id: u64) -> Outcome<()> {
     cluster.save(places, &lock)
 }
 
-/// Removes the record of a node that exited before it joined. A node that still runs is left to finish joining.
+/// Removes a node from the state file if it exited before joining. A running node is left to finish joining.
 async fn take_back(places: &Places, id: u64) -> Outcome<()> {
     let lock = Lock::take(places).await?;
     let mut cluster = LocalCluster::require(places)?;

@@ -142,7 +142,7 @@ impl Tail {
     }
 }
 
-/// Returns the timestamp at the start of a line, such as `2026-01-31T18:31:04.123456Z`. Its text order is time order.
+/// Returns a line's leading timestamp, such as `2026-01-31T18:31:04.123456Z`. Such strings sort chronologically.
 fn time_of(line: &str) -> Option<&str> {
     let first = line.split(' ').next()?;
     (first.len() >= 20 && first.ends_with('Z') && first.as_bytes()[10] == b'T').then_some(first)

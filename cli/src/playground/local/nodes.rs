@@ -173,8 +173,8 @@ async fn launch(places: &Places, id: u64) -> Outcome<(LocalNode, Vec<Started>)> 
     Ok((node, started))
 }
 
-/// Stops a node that was removed from the cluster, and deletes its entry in the state file. Keeps its data directory
-/// and returns that directory's path. Returns `None` if no node of this cluster has `endpoint`.
+/// Stops a node that was removed from the cluster, and deletes the node from the state file. Keeps the node's data
+/// directory and returns its path. Returns `None` if no node of this cluster has `endpoint`.
 pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<PathBuf>> {
     let cluster = LocalCluster::require(places)?;
     let Some(node) = cluster.nodes.iter().find(|node| node.endpoint == endpoint) else {
@@ -206,7 +206,7 @@ async fn forget(places: &Places, id: u64) -> Outcome<()> {
     cluster.save(places, &lock)
 }
 
-/// Returns the leader and its process, for callers that want to kill it.
+/// Returns the leader's entry in the state file. The entry names the process, so the caller can kill the leader.
 pub(crate) async fn leader_node(places: &Places) -> Outcome<LocalNode> {
     running(places, NodeRef::Leader).await
 }

@@ -1,8 +1,9 @@
 //! Assigns ports to the nodes of a local cluster.
 //!
-//! With base port B, node i (from 0) serves clients on port B + 10 × i, and peers on the next port. A base port of 0
-//! picks free ports. These lie below the kernel's ephemeral range, so that no outgoing connection takes a port while
-//! its node restarts. The pid decides where the search starts, so that clusters started together do not collide.
+//! With base port B, node i (from 0) serves clients on port B + 10 × i, and serves peers on the next port. If B is 0,
+//! this module searches for free ports. It searches below the kernel's ephemeral range, so that no outgoing connection
+//! takes a node's port while the node restarts. The search starts at a port derived from this process's pid, so that
+//! clusters started at the same time do not collide.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::{fs, io};

@@ -32,7 +32,7 @@ pub(crate) struct Report {
 }
 
 impl NodeLine {
-    /// Builds a node's line from the nodes' statuses.
+    /// Builds the output line for `node`, taking its role from its status in `seen`.
     pub(crate) fn of(node: &LocalNode, seen: &[NodeStatus]) -> Self {
         let status = seen.iter().find(|status| status.header.node_id == node.id);
         Self { node: node.clone(), pid: node.pid(), role: status.map_or("unreachable", role_name) }
@@ -82,8 +82,8 @@ impl Report {
         lines.join("\n")
     }
 
-    /// Returns the status page's URL at a follower. Every node serves the page, but the output invites the user to kill
-    /// the leader, and the page should survive that.
+    /// Returns the URL of a follower's status page. Every node serves the page, but the output invites the user to kill
+    /// the leader, and the URL should still work afterwards.
     fn page(&self) -> String {
         let follower = self.nodes.iter().find(|node| node.role == "follower");
         let line = follower.or(self.nodes.first()).expect("a cluster has a node");

@@ -1,7 +1,7 @@
 //! `holdfast local roll`: a rolling restart.
 //!
 //! Invariant: a node is stopped only while the cluster is healthy and keeps its quorum without that node. The exception
-//! is a cluster of one or two voters, which needs them all. Its writes pause during the restart.
+//! is a cluster of one or two voters. Such a cluster needs every voter, so writes pause during the restart.
 
 use std::time::{Duration, Instant};
 

@@ -32,7 +32,7 @@ const ENV_OF_ONE_NODE: &[&str] = &[
 /// How many bytes of a node's log are searched for the error with which the node exited.
 const LAST_WORDS_BYTES: u64 = 64 * 1024;
 
-/// The child process of a newly started node, kept so that this command notices if it exits during startup.
+/// The process of a newly started node. This command keeps the handle to notice if the node exits during startup.
 #[derive(Debug)]
 pub(crate) struct Started {
     pub(crate) id: u64,

@@ -1,8 +1,9 @@
 //! `holdfast up`: starts a cluster of real processes on this machine, either new or from existing data.
 //!
-//! The first node forms a new cluster, and the others join it. A node that has been a voter is started without form or
-//! join flags, so that a wiped directory is noticed instead of initialised again. If a new cluster fails to start, its
-//! processes and data are removed. If an existing cluster fails to start, its running nodes keep running.
+//! The first node forms a new cluster, and the others join it. A node that has been a voter is restarted without the
+//! flags that form or join a cluster. If its directory was wiped, the node thus notices that instead of initialising
+//! the directory again. If a new cluster fails to start, its processes and data are removed. If an existing cluster
+//! fails to start, its running nodes keep running.
 
 use std::fs;
 use std::path::PathBuf;
@@ -284,7 +285,7 @@ fn require_ports(cluster: &LocalCluster) -> Outcome<()> {
             .flat_map(|node| [&node.endpoint, &node.peer])
             .filter_map(|a| ports::of(a))
             .collect(),
-        // The proxy binds the peer ports, so they need to be free only if it is not running yet.
+        // A running proxy already holds the peer ports, so check those ports only if the proxy is not running yet.
         Links::Network => {
             let peers = cluster.nodes.iter().filter(|_| !cluster.network_runs());
             let peers = peers.map(|node| &node.peer);

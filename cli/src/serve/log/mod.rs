@@ -1,4 +1,4 @@
-//! A node's log, written to stderr. A closed or stalled stderr or stdout never ends a node, or blocks it for long.
+//! A node's log, written to stderr. If stderr or stdout is closed or stalled, the node neither exits nor waits long.
 //!
 //! `sink` writes the lines, and drops them if necessary. `escaped` escapes control characters. This file chooses the
 //! levels and format, and limits how long logging may delay the exit.
@@ -68,13 +68,13 @@ pub(crate) fn start(format: LogFormat, is_noise: fn(&Metadata<'_>) -> bool) -> O
     Ok(())
 }
 
-/// Flushes a node's log. Call this before the process prints its last message. If that message cannot be written in
-/// time, the node exits with `exit`.
+/// Flushes a node's log. Call this before the process prints its last message. If printing that message blocks for too
+/// long, a watchdog thread ends the process with the code `exit`.
 pub(crate) fn finish(exit: Exit) {
     if !is_node() {
         return;
     }
-    // This watchdog thread ends the process if stderr blocks. If it cannot be spawned, go on without it.
+    // This watchdog thread ends the process if stderr blocks. A failure to spawn the thread is ignored.
     let _detached = std::thread::Builder::new().spawn(move || {
         std::thread::sleep(2 * LAST_LINES_WITHIN);
         std::process::exit(exit.number().into());
@@ -90,7 +90,8 @@ fn levels(wanted: &str) -> Outcome<(EnvFilter, Option<&str>)> {
         wanted.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     let is_module = |part: &&str| !part.contains('=') && part.parse::<LevelFilter>().is_err();
     let doubtful = parts.iter().copied().find(is_module);
-    // A mistyped level such as `warning` parses as a module name and would mute all other modules. So add the defaults.
+    // A mistyped level such as `warning` parses as a module name, which would mute all other modules. To prevent that,
+    // add the default levels.
     if parts.is_empty() || doubtful.is_some() {
         parts.insert(0, LEVELS_DEFAULT);
     }

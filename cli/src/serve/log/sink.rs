@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - While the output works, a logging call returns only after its line is written, so even SIGKILL loses no line.
-//! - When the output stalls, calls in progress wait for [`WAIT_MAX`]. Later calls return without waiting until the
-//!   writer thread has caught up.
+//! - When the output stalls, the logging calls in progress wait for [`WAIT_MAX`]. From then on, logging calls return
+//!   immediately. They start waiting again once the writer thread has caught up.
 //! - Lines keep their order. Dropped lines are counted, and each sequence of dropped lines is replaced by one notice.
 
 use std::collections::VecDeque;

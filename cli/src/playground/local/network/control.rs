@@ -1,5 +1,5 @@
 //! The protocol with which commands control the proxy between a local cluster's nodes. Each request and answer is one
-//! line of JSON, sent over a Unix socket in the cluster's state directory. Only the user who owns it can connect.
+//! line of JSON, sent over a Unix socket in the cluster's state directory. File permissions decide who can connect.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -141,7 +141,7 @@ fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Reads the next line. Returns `None` at the end of the stream, even in the middle of a line.
+/// Reads the next line. Returns `None` if the stream ends before the line is complete.
 async fn read_line(from: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Option<String>> {
     let mut text = String::new();
     from.take(LINE_BYTES_MAX).read_line(&mut text).await?;

@@ -1,7 +1,7 @@
 //! The network between the nodes of a local cluster: a separate process that cuts and delays links on command.
 //!
-//! The process runs the proxy from [`holdfast_network`]. Each node has its own loopback address, on which it listens
-//! for peers and from which it dials them. The proxy listens on the addresses that the nodes advertise to each other.
+//! The process runs the proxy from [`holdfast_network`]. Each node has its own loopback address. The node listens on
+//! that address and dials its peers from it. The proxy listens on the addresses that the nodes advertise to each other.
 //! With `up --direct` there is no network process, and the nodes connect directly.
 //!
 //! `control` has the control protocol, and `process` has the process itself. `verbs` has the partition, heal and slow
@@ -102,7 +102,7 @@ fn route(node: &LocalNode) -> Outcome<Route> {
     Ok(Route { node: node.id, listen, target: behind(node.id, listen.port())? })
 }
 
-/// Returns the address on which node `id` really listens for peers, and to which the proxy forwards their connections.
+/// Returns the address on which node `id` really listens for peers. The proxy forwards connections to this address.
 pub(crate) fn behind(id: u64, port: u16) -> Outcome<SocketAddr> {
     match host_of(id) {
         Some(host) => Ok(SocketAddr::new(host, port)),

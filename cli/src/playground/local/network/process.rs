@@ -55,7 +55,8 @@ pub(crate) async fn run(args: &NetworkArgs) -> Outcome<Exit> {
     let unable = |error: io::Error| Failure::file("listen in", &args.state_dir, &error);
     let network = Network::start().map_err(|e| Failure::bug(format!("cannot start: {e}")))?;
     let (path, _dir) = control::socket(&places).map_err(unable)?;
-    // Remove a killed proxy's socket. No other proxy can be starting, since our parent holds the cluster's lock file.
+    // A killed proxy may have left its socket behind, so remove the socket. It cannot belong to a proxy that is
+    // starting now, because our parent process holds the cluster's lock.
     match fs::remove_file(&path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -13,7 +13,7 @@ pub(crate) fn condition(rules: &Rules) -> Option<String> {
         let (one, other) = (node_name(*from), node_name(*to));
         match rules.cuts().contains(&(*to, *from)) {
             true if from < to => cuts.push(format!("{one} | {other}")),
-            // List a two-way cut only once. The reverse link has already added it.
+            // This cut is two-way, and was already listed when the loop saw the opposite direction.
             true => {}
             false => cuts.push(format!("{one} -> {other}")),
         }

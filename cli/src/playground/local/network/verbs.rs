@@ -12,7 +12,7 @@ use crate::output::{Code, Failure, Outcome, Output};
 use crate::playground::local::nodes;
 use crate::words::{NodeRef, millis};
 
-/// Cuts the links between groups of nodes, as in `n1 / n2,n3`. A single group is cut off from all other nodes.
+/// Cuts the links between groups of nodes, as in `n1 / n2,n3`. Given only one group, cuts it off from all other nodes.
 pub(crate) async fn partition(
     places: &Places,
     groups: &[String],
