@@ -52,8 +52,8 @@ pub(crate) struct Member {
     pub(crate) peer_endpoint: String,
     /// Where clients reach the member, as host:port.
     pub(crate) client_endpoint: String,
-    /// A random number chosen when the member's data directory was created. The number distinguishes a wiped directory
-    /// from the directory before the wipe.
+    /// A random number chosen when the member's data directory was created. A directory that is wiped and created again
+    /// gets another number, which reveals the wipe.
     pub(crate) incarnation: u64,
     /// Whether to promote the member to voter once it has caught up.
     pub(crate) promote: bool,

@@ -13,7 +13,7 @@ use crate::store::Hash;
 /// Maximum number of lost objects that the `store-damaged` error lists. `--salvage` lists all of them.
 const NAMED_MAX: usize = 10;
 
-/// Data that can no longer be read from a data directory. Its writes may have been acknowledged to clients.
+/// Data that can no longer be read from a data directory. Clients may have been told that this data was stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Losses {
     /// The entries at the end of the log that cannot be applied, if there are any.
@@ -24,7 +24,7 @@ pub struct Losses {
     pub(super) bodies: BTreeSet<Hash>,
 }
 
-/// The first unreadable log entry and all later entries, which cannot be applied without it.
+/// The first unreadable log entry and all later entries. The later ones cannot be applied without the unreadable one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostEntries {
     /// The index of the first lost entry.
@@ -58,7 +58,7 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Creates a `Salvage` with no bodies from other directories yet.
+    /// Creates a `Salvage` that does not yet hold any replacement bodies from other data directories.
     pub fn new(allows_loss: bool) -> Salvage {
         Salvage { allows_loss, spares: BTreeMap::new() }
     }
@@ -117,7 +117,7 @@ impl Losses {
         ))
     }
 
-    /// Removes everything from the state that needs a damaged body, and returns the removed objects.
+    /// Removes from `state` everything that needs a damaged body. Returns the removed objects.
     pub(super) fn remove_from(&self, state: &mut State) -> Result<Vec<LostObject>, Fault> {
         let lost = self.bodies.iter().copied().map(holdfast_machine::Hash).collect();
         let object = |(namespace, found): (String, objects::Found)| {

@@ -1,7 +1,7 @@
 //! Reads the data directory of a stopped node.
 //!
-//! The resulting state is the stored state with the *whole* log applied, in memory only. A node does not know which of
-//! its last entries reached a majority, so any of them may have been acknowledged.
+//! A node does not know which of its last entries reached a majority, so any of them may have been acknowledged. This
+//! module therefore applies the *whole* log to the stored state. It does so in memory only.
 //!
 //! Invariant: damage in the log or in an object's body is reported in the directory's `Survey`, and no data is dropped
 //! unless the caller's [`Salvage`] allows it.
@@ -68,8 +68,8 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Opens a directory, or a copy of one, and runs `work` on it. Reads every body once. A directory from an older
-    /// release is migrated, as at startup.
+    /// Opens a data directory, or a copy of one, and runs `work` on it. Reads the body of every stored object once. A
+    /// directory from an older release is migrated to the current format, as when a node starts.
     ///
     /// # Errors
     /// `data-dir-in-use` while the directory's node runs, `no-cluster-here`, `store-damaged` if the stored state cannot
@@ -147,7 +147,7 @@ impl Survivor {
         &self.survey
     }
 
-    /// Copies into `salvage` each body that another directory has lost (`losses`) and that is intact in this one.
+    /// Copies into `salvage` this directory's intact copies of the bodies that another directory has lost (`losses`).
     pub fn lend(&self, losses: &Losses, salvage: &mut Salvage) {
         // This directory may have lost the body too, or may never have had it.
         let copy = |hash: &Hash| Some((*hash, self.body(hash).ok()?));
@@ -219,7 +219,7 @@ impl Survivor {
     }
 }
 
-/// Runs `work`, then chowns any files that root created to the node's user, so that the node can still start.
+/// Runs `work`. Then makes the node's user the owner of any files created by root, so that the node can still start.
 fn keep_owner<T>(
     path: &Path,
     work: impl FnOnce() -> Result<T, ServeError>,
@@ -230,8 +230,8 @@ fn keep_owner<T>(
     done.and_then(|done| given.map(|()| done))
 }
 
-/// Returns the user that the node runs as, taken from the owner of its IDENTITY file. The directory itself may be the
-/// root of a volume, and belong to another user.
+/// Returns the user that the node runs as, which is the owner of the IDENTITY file. The directory's owner is not used,
+/// because the directory may be the root of a volume and belong to another user.
 fn owner(path: &Path) -> Option<Owner> {
     Owner::of(&path.join("IDENTITY"))
 }

@@ -35,7 +35,7 @@ impl Owner {
         self.give(&dir.join(".")).map_err(|error| self.failed(dir, &error))
     }
 
-    /// Changes the owner of each node file that belongs to root. Other files in the directory are left alone.
+    /// Changes the owner of the node's files in `dir`, if root owns them. Other files in `dir` are left alone.
     pub(super) fn give_files(self, dir: &Path) -> Result<(), ServeError> {
         self.give_below(dir, is_of_node).map_err(|error| self.failed(dir, &error))
     }

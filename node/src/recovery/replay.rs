@@ -10,8 +10,8 @@ use crate::raft::storage::replay::Replayed;
 use crate::serve::ServeError;
 use crate::store::{DataDir, LogStore, StoreError};
 
-/// Replays the log, and also returns the entries lost to damage. `unusable` builds the error for an entry that cannot
-/// be applied.
+/// Applies the log to `state`. Returns the result, and the range of entries that were lost to damage. `unusable` builds
+/// the error for an entry that cannot be applied.
 pub(super) fn replay(
     state: State,
     dir: &DataDir,

@@ -1,11 +1,11 @@
 //! Creates a single-node cluster that continues the state of another cluster.
 //!
-//! The node gets the state as if from a snapshot, and a log that is purged up to that state. The node's addresses are
-//! not known yet, so the node records them at its first start, like a node that has moved.
+//! The new node gets the state as if it had installed a snapshot: its log is purged up to that state. The node's
+//! addresses are not known yet, so the node records them at its first start, like a node that has moved.
 //!
 //! New revisions, ids and fences count up from the current Unix time in microseconds (decision 21).
 //!
-//! Invariant: IDENTITY is written last, so no node starts in a directory that a crash left unfinished.
+//! Invariant: IDENTITY is written last. So if a crash leaves the directory unfinished, no node starts in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use crate::serve::{ServeError, found};
 use crate::store::{Building, DataDir, Identity, LogStore, Network, StateStore, TrustFile};
 
 const NODE_ID: u64 = 1;
-/// A directory with only these files counts as empty. The file system or a node that refused to start leaves them.
+/// Files that an "empty" directory may contain. They come from the file system, or from a node that refused to start.
 const NOTHING: [&str; 3] = ["lost+found", "LOCK", "CURRENT"];
 /// Tolerated clock skew: how far the data's timestamp may be ahead of this machine's clock, in milliseconds.
 const SKEW_MS_MAX: u64 = 60_000;
@@ -48,9 +48,9 @@ pub struct Founded {
 /// What to do if the data's timestamp is later than this machine's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clock {
-    /// Refuse, because this machine's clock may be behind.
+    /// Refuse to create the cluster, because this machine's clock may be behind.
     Checked,
-    /// Continue, assuming that the clock that wrote the data was ahead.
+    /// Create the cluster anyway. Assume that the data was written on a machine whose clock was ahead.
     Trusted,
 }
 
@@ -62,15 +62,15 @@ pub(super) struct Origin {
     pub(super) is_insecure: bool,
     /// The old cluster. Nodes and clients must refuse the old cluster once they have contacted the new cluster.
     pub(super) replaces: Option<Uuid>,
-    /// The key of the surviving node. Old nodes of a secured cluster only trust a key that they know.
+    /// The surviving node's key. The new node reuses it, because old nodes of a secured cluster trust only known keys.
     pub(super) key: Option<Vec<u8>>,
 }
 
 /// A callback that is called with each object body of the old cluster's state.
 pub(super) type Put<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
-/// A locked directory that was empty. If this value is dropped before an identity is written, the directory is emptied
-/// again.
+/// The locked directory of the new cluster, which starts out empty. If this value is dropped before IDENTITY is
+/// written, the directory is emptied again.
 pub(super) struct Target(DataDir);
 
 impl Target {
@@ -140,8 +140,8 @@ impl Target {
         })
     }
 
-    /// Writes the TRUST file, and returns the key's fingerprint for the membership. A secured cluster creates an admin
-    /// credential at its first start, because the old admin's file may have been lost with the old disks.
+    /// Writes the TRUST file, and returns the key's fingerprint for the membership. The old admin's credential file may
+    /// have been lost with the old disks, so a secured cluster creates an admin credential at its first start.
     fn protect(&self, network: Network, key: Option<Vec<u8>>) -> Result<String, ServeError> {
         let (key, is_secured) =
             (key.unwrap_or_else(certificates::new_key), network == Network::Secured);
@@ -161,7 +161,7 @@ impl Target {
         let named = objects::chunks(state).map(|chunk| chunk.map(|(hash, _)| hash.0));
         let named: BTreeSet<_> =
             named.collect::<Result<_, _>>().map_err(|fault| inconsistent(&fault))?;
-        // Keep errors from writing the target apart, so that they are not reported as errors of reading the source.
+        // Save a write error of the target separately, so that it is not reported as a read error of the source.
         let mut own_error = None;
         let read = bodies(&mut |body| {
             if named.contains(blake3::hash(body).as_bytes()) {

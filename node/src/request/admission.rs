@@ -1,7 +1,7 @@
 //! The admission queue, which limits the number of waiting calls and their total size in bytes.
 //!
-//! Invariant: an admitted call is never evicted. A rejected call is told the current usage and the limit. Dropping a
-//! place in the queue frees that place.
+//! Invariant: an admitted call is never evicted. The error for a rejected call states the current usage and the limit.
+//! A call leaves the queue when its `Place` is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

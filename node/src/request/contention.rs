@@ -1,9 +1,9 @@
 //! Reduces contention on a value that many clients want to change.
 //!
 //! A client reads a value and writes it back only if the value is unchanged (compare-and-set). If many clients do this
-//! at once, one succeeds and the others waste their work. So the leader makes them take turns. If a client's
-//! compare-and-set fails twice in a row, the answer has the newest value, and the turn stays reserved for that client,
-//! so its next write succeeds. One failure reserves nothing, so nobody waits for a client that never retries.
+//! at once, one succeeds and the others waste their work. So the leader makes them take turns. When a client fails
+//! twice in a row, the leader reserves the next turn for it. The answer contains the newest value, so that client's
+//! next write succeeds. A single failure reserves no turn, so nobody waits for a client that never retries.
 //!
 //! The turns only decide the order of the writes. Every write is still compared with the stored value.
 
@@ -23,7 +23,7 @@ const KEPT_MAX: Duration = Duration::from_millis(5);
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// How long the leader remembers that a session's compare-and-set on a value failed.
 const LOST_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of sessions with a failed compare-and-set remembered per value. Most of them may have ended.
+/// For each value, the leader remembers at most this many sessions whose compare-and-set failed. Most may have ended.
 const LOST_SESSIONS_MAX: usize = 4096;
 
 /// The set of values with recent contention. Clones share the set.
@@ -64,7 +64,7 @@ pub(crate) struct Turn {
 }
 
 impl Contention {
-    /// Waits until it is the turn of a compare-and-set request. Returns `None` for other kinds of request.
+    /// Waits for the turn of `request`, if it is a compare-and-set. Returns `None` for other kinds of request.
     pub(crate) async fn take(&self, request: &Request) -> Option<Turn> {
         let key = request.contends_for()?;
         let session = request.origin?.session;
@@ -87,7 +87,7 @@ impl Contention {
 }
 
 impl Turn {
-    /// Records that another writer changed the value first.
+    /// Records that this request's compare-and-set failed, because another writer changed the value first.
     pub(crate) fn lost(self) {
         let Turn { contention, key, session, permit } = self;
         let mut all = locked(&contention.0);
@@ -187,7 +187,7 @@ mod tests {
         comes(&contention, 2).expect("1 has not come back").lost();
         take(&contention, 1).await.lost();
         assert!(comes(&contention, 2).is_none(), "the turn is kept for 1");
-        // The timer of the reserved turn starts first, so it fires no later than the test's own timer.
+        // Yield so that the reservation's timer starts first. It then fires no later than the end of the sleep below.
         tokio::task::yield_now().await;
         runtime::sleep(KEPT_MAX).await;
         tokio::task::yield_now().await;

@@ -70,7 +70,7 @@ impl Counters {
         self.write_seconds.observe(took.as_secs_f64());
     }
 
-    /// Counts a refused call under the reason given to its caller.
+    /// Counts a refused call. The metric label is `reason`, which is the reason that the caller was given.
     pub(crate) fn refused(&self, reason: &'static str) {
         self.refusals.get_or_create(&[("reason", reason)]).inc();
     }

@@ -1,7 +1,7 @@
 //! Forwards client writes from a follower to the leader. The writes take one hop, and are pipelined on one stream.
 //!
-//! Invariant: if the stream breaks for any reason after a request was passed to it, the outcome is *unknown*. Only a
-//! request that never reached the stream is *not proposed*.
+//! Invariant: once a request has been passed to the stream, any failure of the stream makes the request's outcome
+//! *unknown*. Only a request that never reached the stream is reported as *not proposed*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ struct Outgoing {
     owed: Owed,
 }
 
-/// An answer owed to a caller. Occupies the admission queue until the answer is sent, even if the caller is gone.
+/// A forwarded request's answer channel. Holds an admission permit until it is answered, even if the caller is gone.
 struct Owed {
     answer: oneshot::Sender<Attempt>,
     _place: Place,
@@ -128,8 +128,8 @@ enum Step {
 }
 
 async fn send(peers: &Peers, stream: &mut Option<OpenStream>, id: u64, outgoing: Outgoing) {
-    // Skip the request if its caller has stopped waiting, perhaps because it found a new leader. Contacting the old
-    // leader for this request would delay the requests behind it.
+    // The caller may have stopped waiting, for example because it found a new leader. Skip such a request, because
+    // contacting the old leader for it would delay the requests behind it.
     if outgoing.owed.answer.is_closed() {
         return;
     }
@@ -230,7 +230,7 @@ fn not_proposed_to_wire(reason: NotProposed, message: String) -> peer::NotPropos
     not
 }
 
-/// Decodes why a request was not proposed. A retry is always safe, even after an unknown reason from a newer node.
+/// Decodes why a request was not proposed. A newer node may send an unknown reason; a retry is safe even then.
 fn reason_from_wire(not: &peer::NotProposed) -> NotProposed {
     let (actual, asked, allowed) = (not.actual_bytes, not.asked_bytes, not.allowed_bytes);
     match not.reason.as_str() {

@@ -6,9 +6,9 @@
 //! time since then. A silent leader is forgotten after one election timeout, so that calls are held instead of being
 //! sent to that leader.
 //!
-//! openraft's core blocks while it saves a vote, so on a hung disk the core keeps reporting the previous leader.
-//! Therefore a message from the leader of a later term overrides openraft's view. That view is also ignored if it shows
-//! this node as the leader of a term in which the node has resigned (see [`Aside`]).
+//! openraft's core blocks while it saves a vote. So if the disk hangs, openraft keeps reporting the previous leader. A
+//! message from the leader of a later term therefore overrides what openraft reports. openraft is also ignored if it
+//! reports this node as the leader of a term in which this node has resigned (see [`Aside`]).
 //!
 //! Invariant: an epoch is used only for proposals of its own term, and each proposal carries that term.
 
@@ -77,8 +77,8 @@ impl Epoch {
 
 /// Starts tracking the leader. The receiver always holds the latest information.
 ///
-/// A leader that has been silent for `silence_max_ms` is forgotten. Without a quorum to elect a new leader, Raft itself
-/// would report the old leader forever.
+/// While there is no quorum to elect a new leader, Raft keeps reporting the old one. So this tracker forgets a leader
+/// that has been silent for `silence_max_ms`.
 pub(crate) fn follow(
     inbox: &Inbox,
     silence_max_ms: u64,
@@ -147,7 +147,7 @@ enum Learned {
     Me(Arc<Epoch>),
     /// This node has won the election, but has not applied the first entry of its term.
     NotReady,
-    /// Another node is the leader. Unless a message from it arrives within `left`, it is treated as silent.
+    /// Another node is the leader. That leader counts as silent if no message from it arrives within `left`.
     Other {
         leader: u64,
         left: Duration,
@@ -157,7 +157,7 @@ enum Learned {
     Nobody,
 }
 
-/// The newest known term and its leader, from Raft's view and from messages heard outside Raft.
+/// Returns the newest known term and its leader. Combines Raft's view with the messages recorded in `besides`.
 fn latest(besides: Aside, term: u64, leader: Option<u64>) -> (u64, Option<u64>) {
     match besides.heard {
         Some(heard) if heard.term > term || (heard.term == term && leader.is_none()) => {
@@ -201,7 +201,7 @@ fn announce(sender: &watch::Sender<Lead>, id: u64, term: u64, leader: Leader) {
     let led_term = if matches!(leader, Leader::None) { before.led_term } else { term };
     let changes = before.changes + u64::from(led_term != before.led_term);
     sender.send_replace(Lead { term, leader, since: runtime::now(), changes, led_term });
-    // Log after publishing, because logging to a hung disk would block.
+    // Logging blocks if the disk hangs, so the change was published first.
     match changed {
         Some(Leader::Me(epoch)) => tracing::info!(term = epoch.term, "n{id} leads"),
         Some(Leader::Other(other)) => tracing::info!(term, "n{other} leads"),

@@ -1,9 +1,9 @@
 //! The assembled node, which handles every call of every connector.
 //!
-//! A write is retried until its deadline, locally or on the leader. A read waits for a quorum to confirm the leader.
-//! While there is no leader, calls are held, so a client notices an election only as a delay. Retrying a write is safe
-//! because it carries its session and seq. If the node cannot determine the outcome before the deadline, it reports the
-//! outcome as unknown.
+//! A write is proposed here or forwarded to the leader, and is retried until its deadline. A retry is safe because the
+//! write carries its session id and sequence number. If the node cannot determine the outcome before the deadline, it
+//! reports the outcome as unknown. A read waits for a quorum to confirm the leader. While there is no leader, calls are
+//! held, so a client notices an election only as a delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub(crate) struct Node {
     pub(crate) store: StateStore,
     pub(crate) held: AdmissionQueue,
     pub(crate) quota: Arc<Quota>,
-    /// One permit for each lease that may still be attached to this node.
+    /// Limits the number of leases attached to client connections at this node. Each attached lease takes one permit.
     pub(crate) attachable: Arc<Semaphore>,
     /// Set when the node starts closing client connections. From then on, a broken connection does not mean that the
     /// client has failed.
@@ -152,8 +152,8 @@ impl Node {
                         lead.mark_unchanged();
                         let changed = async {
                             if lead.changed().await.is_err() {
-                                // The channel closed because the node is stopping. Never complete, so the full pause
-                                // elapses.
+                                // The channel closed because the node is stopping. Stay pending, so that the retry
+                                // pause is not cut short.
                                 std::future::pending().await
                             }
                         };
@@ -193,7 +193,7 @@ impl Node {
         state
     }
 
-    /// Returns the term and log index that another node must apply before a linearizable read, or why this failed.
+    /// Returns the term and the log index that another node must reach before it serves a linearizable read.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Result<(u64, u64), &'static str> {
         // The leader must be ready. A leader does not know what earlier leaders committed until it has applied its own
         // first entry.
@@ -225,7 +225,7 @@ impl Node {
         };
         match runtime::until(deadline, attempt).await {
             Some(attempt) => attempt,
-            // The request may have been sent. If no leader had appeared, `hold` would have failed before this timeout.
+            // Without a leader, `hold` would have failed before this timeout. So the request may have been sent.
             None => Err(Failed::Unknown("no answer before the deadline".to_owned())),
         }
     }
@@ -254,7 +254,7 @@ fn left_behind() -> Failed {
     Failed::Unknown("the leader changed during the call".to_owned())
 }
 
-/// Returns once this node has moved past `term`, or no longer leads in `term`.
+/// Waits until this node sees a term after `term`. If this node is the leader, also returns when it stops leading.
 async fn moved_on(lead: &mut watch::Receiver<Lead>, term: u64) {
     let led = matches!(lead.borrow().leader, Leader::Me(_));
     let moved =
@@ -266,7 +266,8 @@ async fn moved_on(lead: &mut watch::Receiver<Lead>, term: u64) {
 }
 
 impl Node {
-    /// Proposes a request that a follower forwarded. If this node is not the leader, it does not forward it further.
+    /// Proposes a request that a follower forwarded. If this node is not the leader, the request is not forwarded
+    /// again.
     pub(crate) async fn take_forwarded(
         &self,
         request: peer::ForwardRequest,
@@ -291,7 +292,7 @@ impl Node {
             )),
         };
         if attempt.is_ok() {
-            // Tell followers of the commit promptly: the client's next read may wait for it at the forwarding node.
+            // The client's next read at the forwarding node may wait for this commit. So announce the commit promptly.
             self.peers.roster().notices.hurry(applied_index(&self.applied.state()));
         }
         peer::ForwardResponse { id: request.id, outcome: Some(forward::outcome_to_wire(attempt)) }

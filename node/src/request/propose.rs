@@ -7,8 +7,8 @@
 //! Invariants:
 //! - No request is admitted before this node is the ready leader (see [`crate::request::leadership`]). A proposal is
 //!   never applied if the term changes between its admission and its arrival at Raft.
-//! - A request that needs no log entry (an unchanged value, a conflicting transaction) is answered only after a quorum
-//!   has confirmed the leader (a read barrier), and only if no write that it depends on is in flight.
+//! - Some requests need no log entry, such as an unchanged value or a conflicting transaction. They are answered only
+//!   after a quorum has confirmed the leader (a read barrier), and only if no write that they depend on is in flight.
 //! - No acknowledgement is sent after a sync has failed on this node.
 
 use std::collections::HashMap;
@@ -79,7 +79,7 @@ pub(crate) type Attempt = Result<Response, Failed>;
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) entries: AtomicU64,
-    /// Ordinal of the last committed proposal, as counted by `entries`. This is not a log index.
+    /// Number of the last committed proposal: n means the n-th entry counted in `entries`. This is not a log index.
     committed: AtomicU64,
     pub(crate) requests: AtomicU64,
 }
@@ -158,7 +158,8 @@ impl Proposer {
         attempt
     }
 
-    /// Proposes an entry without requests. It advances the cluster clock, which expires overdue leases and the like.
+    /// Proposes an entry without requests. The entry advances the cluster clock, so overdue items such as leases
+    /// expire.
     pub(crate) async fn tick(raft: &Raft, epoch: &Epoch) {
         let entry =
             Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests: Vec::new() };
@@ -166,7 +167,8 @@ impl Proposer {
         let (responder, outcome) = ProgressResponder::complete_only();
         let sent = raft.write(Batch(bytes)).with_leader(epoch.term).responder(responder).await;
         if sent.is_ok() {
-            // Ignore a failure: the next tick is scheduled from the applied state, where unhandled deadlines remain.
+            // Ignore a failure. The unhandled deadlines stay in the applied state, so another tick is scheduled for
+            // them.
             let _ = outcome.await;
         }
     }
@@ -209,7 +211,7 @@ impl Worker {
             };
             let permit = Arc::clone(&self.in_flight).acquire_owned().await;
             let permit = permit.expect("this semaphore is never closed");
-            // Yield, so that requests already on their way to this queue within the node can join the entry.
+            // Other tasks of this node may be about to queue requests. Yield, so that those can join this entry.
             runtime::yield_now().await;
             let Leader::Me(epoch) = self.lead.borrow().leader.clone() else {
                 reject_all(first, &mut queue);

@@ -5,7 +5,7 @@
 //! reads. Reads that arrive in the meantime join the next round, so a round never serves a read that arrived after the
 //! round began.
 //!
-//! There are no lease reads: a restarted voter votes immediately, so a leader lease guarantees nothing.
+//! Reads do not rely on a leader lease. A restarted voter votes immediately, so such a lease would guarantee nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +35,8 @@ const ROUND_MAX: Duration = Duration::from_millis(1000);
 /// Pause after a round that failed immediately, for example because the leader has just stepped down.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Maximum time for this node's Raft to reach the leader's term. A Raft that takes longer is blocked on its disk and
-/// cannot apply committed entries. A healthy disk saves a term in milliseconds.
+/// Maximum time for openraft on this node to adopt the leader's term. A healthy disk saves a term in milliseconds. If
+/// it takes longer than this, openraft is blocked on the disk and cannot apply committed entries.
 const BEHIND_MAX: Duration = Duration::from_millis(200);
 
 /// Why a linearizable read failed. A failed read changes nothing.
@@ -109,7 +109,7 @@ impl Reads {
     }
 }
 
-/// Runs ReadIndex rounds. It must hold no sender for the queue of reads, or that queue would never close.
+/// Runs ReadIndex rounds. This struct must not hold a sender of the read queue, or the queue would never close.
 #[derive(Clone)]
 struct Confirmer {
     raft: Raft,
@@ -167,7 +167,7 @@ impl Confirmer {
         let confirmed = async {
             let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
             let (read, _applied) = read.ok()?;
-            // Confirm leadership for the term in which the read index was taken. A later term proves nothing about it.
+            // Confirm leadership in the term of the read index. Leading a later term does not prove that index current.
             let term = read.committed_leader_id().term;
             let membership =
                 Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
@@ -178,7 +178,7 @@ impl Confirmer {
         runtime::until(deadline, confirmed).await?
     }
 
-    /// Completes only if Raft is stuck below `term` after `BEHIND_MAX`, although that term's leader was heard from.
+    /// Completes only if openraft is still below `term`, the term of the known leader, after `BEHIND_MAX`.
     async fn stays_behind(&self, term: u64) {
         let metrics = self.raft.server_metrics();
         let is_behind = || metrics.borrow_watched().vote.leader_id.term < term;

@@ -1,9 +1,9 @@
 //! Ticks: entries without requests that advance the cluster clock when no client writes.
 //!
 //! The leader proposes a tick when the next deadline is due. It also ticks to record elapsed time, because a new leader
-//! resumes the clock from the last entry and loses any time after it. While any deadline exists, the unrecorded time is
-//! at most 50 ms or an eighth of the time that this leader has recorded, whichever is more. While a lease exists, the
-//! unrecorded time never exceeds a second. So ticks are frequent after an election and rare later, and deadlines expire
+//! resumes the clock from the last entry, and the time since then is lost. While any deadline exists, the gap between
+//! entries is at most an eighth of the time recorded in this leader's term, or 50 ms if that is more. While a lease
+//! exists, the gap never exceeds a second. So ticks are frequent after an election and rare later, and deadlines expire
 //! no matter how often the leader changes.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const UNSTAMPED_MS_MAX: u64 = 1000;
 /// Maximum time without an entry right after an election. The value is one heartbeat interval, which is longer than
 /// most disks need to store an entry.
 const UNSTAMPED_MS_MIN: u64 = 50;
-/// The time since the last entry may be at most 1/`STAMPED_PARTS` of the time that this leader's entries cover.
+/// If this leader's entries have advanced the clock by t, its next entry is due within t / `STAMPED_PARTS`.
 const STAMPED_PARTS: u64 = 8;
 /// Minimum pause between two ticks. Several ticks are needed if more deadlines are due than one entry can handle.
 const TICK_PAUSE: Duration = Duration::from_millis(2);
@@ -95,7 +95,7 @@ async fn wait_for(wait: Option<Duration>) {
 mod tests {
     use super::*;
 
-    /// The times of the ticks in an epoch that lasts `lasts_ms` and has no other entries.
+    /// Returns the times at which a leader ticks, if it leads for `lasts_ms` and proposes no other entries.
     fn ticks(lasts_ms: u64, has_lease: bool) -> Vec<u64> {
         let next = |stamped: &u64| Some(stamped + unstamped_ms_max(*stamped, has_lease));
         let ticks = std::iter::successors(Some(0), next).skip(1);

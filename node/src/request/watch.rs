@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A watch returns every revision after its cursor that matches its filters: completely, in order and exactly once.
 //!   It may also return revisions that do not match. The cursor never moves back.
-//! - A slow watch delays no write and buffers nothing. If it falls behind the retained history, it reports that.
+//! - A slow watch delays no write and buffers nothing. If its cursor leaves the retained history, it reports the gap.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,9 +9,9 @@
 //! openraft takes its runtime as a type and passes no configuration to the runtime, so a node's [`Pace`] is attached to
 //! the tasks that openraft spawns. The ticker is recognised as the only task whose `sleep_until` exceeds `FINEST`.
 //!
-//! openraft's core blocks for disk IO while it saves a vote, and reports nothing in the meantime. So the pace also
-//! tracks what the core may not know yet: the last leader heard from, and the term in which this node has resigned
-//! ([`Aside`]).
+//! openraft's core blocks for disk IO while it saves a vote, and reports nothing in the meantime. So `Pace` also keeps
+//! two facts that the core may not know yet ([`Aside`]): the last leader that this node heard from, and the term in
+//! which this node resigned as leader.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -26,8 +26,8 @@ type RaftInstant = <Base as AsyncRuntime>::Instant;
 /// Timer resolution. A sleep shorter than this cannot come from openraft's ticker task.
 const FINEST: Duration = Duration::from_millis(1);
 
-/// Extra time, beyond the minimum election timeout, in which the answer to a vote request is still accepted. It is
-/// enough to connect to the most distant supported node. Waiting this long for a lost answer delays nothing else.
+/// How long after the minimum election timeout the answer to a vote request is still accepted. This is enough time to
+/// connect to the most distant supported node. If the answer is lost, the wait for it delays nothing else.
 pub(crate) const LATE_VOTE_MAX: Duration = Duration::from_secs(3);
 
 tokio::task_local! {
@@ -76,7 +76,7 @@ impl Pace {
         Arc::new(Pace { heartbeat, election_min, last: Mutex::default(), aside })
     }
 
-    /// Runs `start`, the future that starts openraft, with this `Pace` as a task-local that openraft's ticker inherits.
+    /// Runs `start`, which starts openraft. Sets this `Pace` as a task-local, so that openraft's ticker inherits it.
     pub(crate) async fn drive<F: Future>(self: &Arc<Pace>, start: F) -> F::Output {
         PACE.scope(Arc::clone(self), start).await
     }
@@ -139,7 +139,7 @@ impl Pace {
             due if due < 2 * self.heartbeat => self.heartbeat + FINEST,
             _ => Duration::ZERO,
         });
-        // Cap a follower's sleep: it may be handed the leadership at any moment, and must then send heartbeats.
+        // A follower may be handed the leadership at any moment, and must then send heartbeats. So cap its sleep.
         let longest = self.election_min.min(3 * self.heartbeat);
         let until_election = last.heard.map(|heard| longest.saturating_sub(since(heard)));
         until_heartbeat.max(until_election).unwrap_or_default()
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(pace.quiet_for(begin + ms(500)), ms(0), "its leader is silent");
     }
 
-    // Regression test: a new leader sent no heartbeat until its old election timer, started as a follower, had expired.
+    // Regression test: a new leader sent no heartbeat until the sleep that it had begun as a follower had ended.
     #[test]
     fn follower_with_long_timeouts_is_quiet_for_three_heartbeats_only() {
         let (pace, begin) = (Pace::new(ms(50), ms(20_000)), now());

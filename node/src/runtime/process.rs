@@ -19,8 +19,8 @@ pub fn log_lines_dropped() -> u64 {
 
 /// Restarts this process in place, with the same arguments and pid. Returns only on failure.
 pub fn restart() -> io::Error {
-    // Prefer the executable's real path to `/proc/self/exe`, because the path determines the process name. The real
-    // path does not exist if the program was replaced since it started.
+    // The executed path determines the process name, so prefer the executable's real path. If the executable was
+    // replaced since this process started, the reported path does not exist. Then use `/proc/self/exe`.
     let program = env::current_exe().ok().filter(|path| path.exists());
     let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut args = env::args_os();

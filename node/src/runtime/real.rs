@@ -16,8 +16,7 @@ pub(crate) use tokio::time::Instant;
 /// The nice value of background threads, which get a tenth of the scheduling weight of other threads; see sched(7).
 const BACKGROUND_NICE: i32 = 10;
 
-/// Spawns a task. The owner must either keep the handle or let the task end with the node (see
-/// [`Tasks`](super::Tasks)).
+/// Spawns a task. The caller must keep the handle, or let the task end with the node (see [`Tasks`](super::Tasks)).
 pub(crate) fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -53,14 +52,14 @@ pub(crate) async fn background<T: Send + 'static>(
     wait.await.map_err(|_| io::Error::other("background work has panicked"))?
 }
 
-/// Runs work on the current thread, and lets other tasks move to another thread. Meant for work that rarely blocks.
+/// Runs `work` on this thread, and lets the thread's other tasks move elsewhere. Meant for work that rarely blocks.
 pub(crate) async fn in_place<T>(work: impl FnOnce() -> T) -> T {
     let flavor = tokio::runtime::Handle::current().runtime_flavor();
     if flavor != tokio::runtime::RuntimeFlavor::MultiThread {
         return work();
     }
     let done = tokio::task::block_in_place(work);
-    // If the runtime has shut down meanwhile, end the task here, because its next timer would panic.
+    // If the runtime shut down during `work`, this task's next timer would panic. The yield ends the task first.
     tokio::task::yield_now().await;
     done
 }

@@ -1,6 +1,6 @@
 //! Keys and certificates: P-256, valid from 1970 to 9999.
 //!
-//! Holdfast's clients check the cluster's name in a certificate, not the host. Hosts are listed for tools like curl.
+//! Holdfast's clients check the cluster name, not the host name. Certificates list host names for tools like curl.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -57,7 +57,7 @@ impl Security {
         Ok(Security { key, is_exposed, present, saved: Mutex::new(saved) })
     }
 
-    /// Settings for querying unknown nodes in plain text.
+    /// Creates settings without TLS, for querying nodes that are not known yet.
     pub(crate) fn plain() -> Security {
         let (network, key) = (Network::Insecure, certificates::new_key());
         let trust = TrustFile { network, key, owes_admin: false, members: Default::default() };
@@ -82,7 +82,7 @@ impl Security {
         }
     }
 
-    /// Whether this node listens beyond loopback although its mode only allows loopback.
+    /// Whether this node listens on a non-loopback address, although its security mode allows only loopback.
     pub(crate) fn is_exposed_unasked(&self) -> bool {
         self.is_exposed && self.network() == Network::Loopback
     }
@@ -92,7 +92,7 @@ impl Security {
         with(&mut locked(&self.present).trust)
     }
 
-    /// Writes the TRUST file if its in-memory copy has changed. Blocks for disk IO in that case.
+    /// Writes the TRUST file if its in-memory copy has changed. The write blocks for disk IO.
     pub(crate) fn save(&self, dir: &DataDir) -> Result<(), DirError> {
         let mut saved = locked(&self.saved);
         let trust = locked(&self.present).trust.clone();
@@ -142,7 +142,7 @@ impl Security {
         config
     }
 
-    /// The TLS settings for calling a node. Without `ca_hash`, the caller must check the called node's key.
+    /// Returns the TLS settings for calling a peer. If `ca_hash` is `None`, the caller must check the peer's key.
     pub(crate) fn client(&self, ca_hash: Option<[u8; 32]>) -> ClientConfig {
         let mut config = holdfast_proto::tls::builder()
             .dangerous()

@@ -6,7 +6,7 @@
 //! machine, extra rows are credentials with the role monitor, so rotation needs no new command or feature level.
 //!
 //! Invariants:
-//! - A token added by rotation has its credential's identity and rights, and is valid only while that exists.
+//! - A token added by rotation has its credential's identity and rights. It is invalid once the credential is gone.
 //! - Callers never see the extra rows.
 
 use holdfast_machine::trust::{self, Command, Credential, Role, SecretHash};
@@ -34,7 +34,7 @@ pub(crate) fn holder(state: &State, token: &SecretHash) -> Result<Option<Credent
     }
 }
 
-/// Whether the token with this id is still valid for the credential with the id `of`.
+/// Whether the token with the id `token` is still valid for the credential with the id `of`.
 pub(crate) fn is_valid(state: &State, token: u64, of: u64) -> bool {
     let exists = |id| trust::has_credential(state, id);
     exists(of) && if token == of { !exists(!token) } else { exists(token) }
@@ -92,8 +92,7 @@ impl Tokens {
         self.later.iter().filter(|later| !exists(later.of)).map(remove).collect()
     }
 
-    /// Pairs each rotation row's name with a random hash that matches no token. A renewal needs a new hash for each
-    /// row.
+    /// Returns a random hash, matching no token, for each rotation row by name. A renewal needs a new hash per row.
     pub(crate) fn void_hashes(&self) -> impl Iterator<Item = (String, SecretHash)> {
         self.later.iter().map(|later| (later.row.name.clone(), rand::random()))
     }

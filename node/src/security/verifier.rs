@@ -1,8 +1,8 @@
 //! TLS verifiers for connections between nodes. The handshake proves that the other end has the private key of its
 //! certificate.
 //!
-//! Whether that key belongs to a member is checked later, for each call, because the membership can change during a
-//! connection. Only a joining node, which knows no members yet, checks the CA.
+//! The membership can change during a connection. So each call, not the handshake, checks that the key belongs to a
+//! member. Only a joining node, which knows no members yet, checks which CA signed the certificate.
 
 use holdfast_proto::secrets::sha256;
 use holdfast_proto::tls;
@@ -20,7 +20,7 @@ pub(super) struct OfCalled {
     pub(super) ca_hash: Option<[u8; 32]>,
 }
 
-/// Verifies a caller that presents a certificate. Clients present none.
+/// Verifies the certificate of a caller, if the caller presents one. Clients do not present certificates.
 #[derive(Debug)]
 pub(super) struct OfCaller;
 

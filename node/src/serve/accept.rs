@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - A connection that does not use HTTP/2 is closed after [`OPENING_MAX`], whatever it sends or reads. This covers
-//!   silent connections, partial prefaces, and pages that are never read. Only a request to `/v1` sets a different
-//!   deadline ([`Link::stay_until`]). HTTP/2 connections are closed when they stop answering pings.
+//!   clients that send nothing, send part of the HTTP/2 preface, or never read a web page. Only a request to `/v1` sets
+//!   another deadline ([`Link::stay_until`]). HTTP/2 connections are closed when they stop answering pings.
 //! - When no descriptor is free, accepting pauses instead of spinning.
 
 use std::io;

@@ -29,7 +29,7 @@ const FILE: &str = "admin.credential";
 const LEADER_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Number of invitations that a new cluster creates. With two more nodes, it survives the loss of one.
+/// Number of invitations that a new cluster creates. Two more nodes make three, which survive the loss of one node.
 const INVITED: usize = 2;
 
 /// Completes startup, then runs until the node stops. `endpoint` is this node's client endpoint.
@@ -58,7 +58,7 @@ pub(super) async fn run(
     follow_members(&node, &endpoint).await;
 }
 
-/// Keeps the endpoints in `admin.credential` current, so that its user finds other members while this node is down.
+/// Keeps the endpoints in `admin.credential` current, so that the admin finds other members while this node is down.
 async fn follow_members(node: &Node, endpoint: &str) {
     let (own, mut metrics, mut named) =
         (node.peers.own().node_id, node.raft.server_metrics(), Vec::new());
@@ -95,8 +95,8 @@ fn name(path: &Path, endpoints: Vec<String>) -> io::Result<()> {
     }
     file.endpoints = endpoints;
     file.write(path)?;
-    // The operator may have shared the file with a group. Service units may forbid chown(2), so call chown only if the
-    // owner or group differs.
+    // Keep the file's owner and group, as the operator may have shared it with a group. Service units may forbid
+    // chown(2), so call chown only if the owner or group has changed.
     let after = path.metadata()?;
     if (after.uid(), after.gid()) != (before.uid(), before.gid()) {
         std::os::unix::fs::chown(path, Some(before.uid()), Some(before.gid()))?;
@@ -136,8 +136,8 @@ async fn add(
     };
     change(node, command).await?;
     take_over(node)?;
-    // Write the file only after the cluster has stored the credential, so that it works as soon as it exists. After a
-    // crash before this point, the next start adds another admin.
+    // The cluster has stored the credential by now, so the file works as soon as it is written. If the node crashes
+    // before this point, the next start adds another admin.
     let (written, to) = (file.clone(), path.clone());
     runtime::blocking(move || written.write(&to)).await?;
     node.peers.security().trust(|trust| trust.owes_admin = false);

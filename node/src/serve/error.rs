@@ -9,14 +9,14 @@ use crate::request::node::Node;
 use crate::store::{DataDir, DirError, StoreError};
 use crate::tasks::rejoin::Unfit;
 
-/// Prefix of the stored reason that bars a directory from ever starting again. The prefix is followed by the id of the
-/// cluster that was recovered from the directory.
+/// After a recovery, the old directory stores a reason why no node may start in it again. That reason is this prefix,
+/// followed by the id of the recovered cluster.
 pub(crate) const RECOVERED_AS: &str = "recovered as cluster ";
 
 /// Hint for the operator, added to errors about an empty or new data directory.
 pub(super) const MOUNTED: &str = "if this machine was a member before, is the disk mounted?";
 
-/// An error with a summary, a cause and a remedy. Its code is the name of a runbook section.
+/// An error with a summary, a cause and a remedy. The field `code` names a section of the runbook.
 #[derive(Debug)]
 pub struct ServeError {
     code: &'static str,
@@ -145,7 +145,7 @@ impl ServeError {
         }
     }
 
-    /// The error for a directory that has lost data its node promised to keep.
+    /// Builds the error for a node whose directory has lost data that the node promised to keep.
     pub(super) fn outdated(lost: &str) -> ServeError {
         if let Some(by) = lost.strip_prefix(RECOVERED_AS) {
             return ServeError::replaced(by);

@@ -1,14 +1,14 @@
 //! Converts a data directory for a fork: a new cluster formed from copied directories (`tasks::rejoin::fork`).
 //!
-//! The running node only records its decision to join the fork in the file LIFE, and restarts. The next start performs
-//! these steps before Raft runs, and repeats them after a crash:
+//! A running node that decides to join the fork only writes that decision to the file LIFE, and restarts. The next
+//! start performs the following steps before Raft runs. They are repeated after a crash:
 //! 1. The node forgets what it has heard from other nodes, because those records may describe the original directories.
 //! 2. If the node is a guest (a member present at the fork), its directory is no longer treated as a copy. Every node
 //!    writes the new cluster id to IDENTITY, and after that write the fork cannot be undone.
 //! 3. The founder applies its whole log, and derives the first state of the new cluster from the result. The other
 //!    nodes receive that state as a snapshot.
 //!
-//! Invariant: no node stands for election in the new cluster without that first state.
+//! Invariant: a node stands for election in the new cluster only once it has that cluster's first state.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -90,7 +90,7 @@ fn is_followed(fork: &Fork, store: &StateStore, start: &LogStart) -> io::Result<
     Ok(fork.follows(vote.map_or(0, |vote| vote.leader_id.term), committed))
 }
 
-/// Installs the initial state, unless it is already installed, and purges the log up to that state.
+/// Installs the fork's initial state, unless it is already installed. Then purges the log up to that state's index.
 fn found(
     fork: &Fork,
     rows: Vec<Row>,

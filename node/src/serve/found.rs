@@ -1,8 +1,8 @@
 //! Forms a cluster. This is an explicit step, done once in an empty directory.
 //!
-//! [`form`] only records in a data directory that it is the first node of a new cluster. The node's next start there
-//! *begins* the cluster: it initialises Raft with the addresses given then. Later starts resume the cluster. A normal
-//! start never forms a cluster in an empty directory, so that an unmounted disk does not become a second cluster.
+//! [`form`] only marks a data directory as the first node of a new cluster. The next start in that directory *begins*
+//! the cluster: it initialises Raft with the addresses given at that start. Later starts resume the cluster. A normal
+//! start never forms a cluster in an empty directory, so that a node whose disk is not mounted creates no second one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

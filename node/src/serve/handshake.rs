@@ -1,8 +1,8 @@
 //! Opens an accepted connection as TLS or plain text, depending on its first byte.
 //!
-//! A secured node also reads plain text, but only to answer health probes and to explain why it refuses all else. The
-//! peer port of an unsecured node also accepts TLS, because peers may learn first that the cluster was secured. Until
-//! the node is running, client connections wait here, except those that use plain HTTP/1.
+//! A secured node also reads plain text, but only to answer health probes and to say why it refuses other requests. An
+//! unsecured node accepts TLS on its peer port, because peers may learn before it does that the cluster was secured.
+//! Until the node is running, client connections wait here, except those that use plain HTTP/1.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(super) enum Port {
 pub(super) struct Handshakes {
     pub(super) gate: Gate,
     pub(super) links: Links,
-    /// Whether the client port accepts calls. Also true while an empty node with a seed file waits for its cluster.
+    /// Whether the client port accepts calls. Also true while a new node with a seed file waits for its cluster.
     pub(super) is_serving: watch::Receiver<bool>,
 }
 

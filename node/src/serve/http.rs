@@ -149,7 +149,7 @@ async fn front(State(front): State<Arc<Front>>, request: Request, next: Next) ->
     let version = request.version();
     let mut response = if web::has(request.uri().path()) {
         let is_secured = front.security.as_ref().is_some_and(|security| security.is_secured());
-        // Box this future. Without the box, the future of every gRPC call would be larger.
+        // Without the box, this future would be stored inline, and would enlarge the future of every gRPC call.
         Box::pin(web::front(&front.guard, is_secured, request, next)).await
     } else {
         next.run(request).await

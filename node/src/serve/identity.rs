@@ -27,8 +27,8 @@ use crate::store::{DataDir, Identity};
 
 /// Pause between attempts to reach a cluster that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Before forming a cluster, a node listens for [`LISTEN`] in case an existing cluster calls it. If a connection
-/// arrives, the node listens this much longer, to cover the round trips of TLS and the greeting.
+/// Before forming a cluster, a node waits for the time [`LISTEN`], in case an existing cluster calls it. If a
+/// connection arrives, the node waits `GREETING_MAX` longer, to cover the round trips of TLS and the greeting.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 
 /// A node's established identity.
@@ -50,7 +50,7 @@ pub(super) struct Entry<'a> {
     pub(super) endpoints: &'a Endpoints,
     pub(super) gate: &'a Gate,
     pub(super) ready: &'a Ready,
-    /// The service that answers clients until a cluster exists. Set only if the node is empty and has a seed file.
+    /// Answers clients until a cluster exists. Set only if the node has an empty data directory and a seed file.
     pub(super) waiting: Option<&'a Arc<Waiting>>,
 }
 
@@ -113,8 +113,8 @@ impl Entry<'_> {
         Ok(Established { own, forms, is_moved, others })
     }
 
-    /// Forms or joins a cluster, unless the directory already belongs to one. Writes the TRUST file before IDENTITY:
-    /// otherwise a crash could leave only IDENTITY, which looks like a directory of an older release.
+    /// Forms or joins a cluster, unless the directory already belongs to one. A directory with IDENTITY but no TRUST
+    /// file looks like one from an older release. So TRUST is written first, in case the node crashes in between.
     async fn enter(&self, identity: Identity) -> Result<Identity, ServeError> {
         let Entry { config, dir, endpoints, gate, .. } = *self;
         let security = gate.security();
@@ -189,12 +189,12 @@ impl Entry<'_> {
             .filter(|member| **member != self.endpoints.client)
             .map(String::as_str)
             .collect();
-        // No TRUST file means that the cluster has never run, because its first start writes that file.
+        // A cluster's first start writes the TRUST file. So if the file is missing, the cluster has never run.
         if self.dir.founds() && self.dir.trust()?.is_none() {
             others::check_none(&plain, &own, &members).await
         } else if self.gate.security().is_secured() {
-            // Skip the check: keys already separate secured clusters, and an unauthenticated answer must not stop this
-            // member from starting.
+            // Skip the check in a secured cluster. Its keys already keep other clusters out, and an unauthenticated
+            // answer must not stop this member from starting.
             Ok(())
         } else {
             others::check_same(&plain, &own, &members).await
@@ -229,7 +229,7 @@ fn check_place(dir: &DataDir, moved: bool) -> Result<bool, ServeError> {
     }
 }
 
-/// Forms a new cluster. Refuses if other nodes call this node as a member: its real data disk must then be missing.
+/// Forms a new cluster. Refuses if other nodes address this node as a member, because its data disk is then missing.
 async fn found(identity: Identity, config: &Config, gate: &Gate) -> Result<Identity, ServeError> {
     tracing::warn!(
         "--form creates a new cluster whenever the data directory is empty: remove it from now on, \

@@ -32,13 +32,13 @@ const ADVERTISED: &str = "check --advertise-client and --advertise-peer";
 /// The context for a join request.
 pub(super) struct Asking<'a> {
     pub(super) dialer: &'a Dialer,
-    /// The secret and the CA's hash, which this node needs to join a secured cluster.
+    /// The join secret and the hash of the cluster's CA. This node needs both to join a secured cluster.
     pub(super) ticket: Option<Ticket<'a>>,
     /// The node's roster, once it is running.
     pub(super) roster: Option<&'a Roster>,
 }
 
-/// The secret of a join line or a seed, and a CA. The secret is sent only to nodes that this CA authenticates.
+/// The secret and the CA hash from a join line or a seed. The secret is sent only to nodes that this CA has certified.
 #[derive(Clone, Copy)]
 pub(super) struct Ticket<'a> {
     pub(super) ca_hash: [u8; 32],
@@ -200,7 +200,7 @@ impl Asking<'_> {
                 ServeError::new("join-failed", "the cluster refuses this name", message, "")
             }
             "LOOPBACK_ONLY" if self.roster.is_none() => protection::loopback_only(message),
-            // Fatal only for a new node. A member retries, as these codes then just mean that it or the callee lags.
+            // Only a new node gives up. For a member, these codes mean that one of the two nodes lags, so it retries.
             "NOT_INVITED" | "UNAUTHENTICATED" | "TLS_REQUIRED" if self.roster.is_none() => {
                 not_invited("the cluster refuses this node", message)
             }

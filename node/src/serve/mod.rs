@@ -1,8 +1,8 @@
 //! Starts and stops a node.
 //!
-//! Startup order: settings, data directory and its lock, sockets, identity (forming or joining if new), a check that
-//! syncs reach the disk, stores, Raft, services. Any obstacle ends the start with an error that says what to do. A
-//! failed start leaves no changes that need undoing.
+//! Startup order: read the settings, lock the data directory, open the sockets, establish the identity (a new node
+//! forms or joins a cluster), check that sled really syncs, open the stores, start Raft, start the services. Any
+//! obstacle ends the start with an error that says what to do. A failed start leaves no changes that need undoing.
 //!
 //! Shutdown order: transfer leadership, finish the calls in flight, close the services, stop Raft, close the stores.
 //! Shutdown takes bounded time, so a supervisor never has to kill the node.
@@ -57,7 +57,7 @@ use crate::tasks::health::timeline::Timeline;
 /// and does not retry.
 const HAND_OVER_MAX: Duration = Duration::from_millis(300);
 const HAND_OVERS_MAX: usize = 3;
-/// How long calls in flight may take to finish at shutdown. Extended to the read round timeout if nodes are far apart.
+/// Time for calls in flight to finish at shutdown. The ReadIndex timeout is used instead if that is longer.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// A boxed future. With the box, the node's code is compiled only in this crate, not in each program that runs a node.
 pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -129,7 +129,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let (node, Endpoints { client, peer }) = (&running.node, &endpoints);
     tracing::info!("n{id} of cluster {cluster} serves clients at {client} and peers at {peer}");
     if identity.forms.is_some() {
-        // Wait for the newest feature level, at which session ids differ from those of every other cluster.
+        // At the newest feature level, session ids differ from those of every other cluster. Wait for that level.
         node.reach_newest_level(runtime::now() + found::FORM_MAX).await;
         found::begun(&node.dir);
     }
@@ -194,7 +194,7 @@ impl Running {
         let parts = Parts { config, dir: dir.clone(), peers, forms, first_term, stop_reason };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
-        // Ask Raft for the membership in its log, because the roster and the applied state may not have it yet.
+        // The roster and the applied state may not have the latest membership yet. So ask Raft for the one in its log.
         let members = node.raft.with_raft_state(|state| {
             let members = state.membership_state.effective().membership().nodes();
             members.map(|(id, member)| (*id, member.clone())).collect()

@@ -26,7 +26,7 @@ enum Found {
     Secured,
 }
 
-/// Refuses a directory if the endpoints belong to a different cluster.
+/// Fails if the nodes at `endpoints` belong to a different cluster than the data directory does (`own`).
 pub(super) async fn check_same(
     plain: &Dialer,
     own: &str,
@@ -39,8 +39,8 @@ pub(super) async fn check_same(
         if succeeds(&other, own) {
             return Err(ServeError::replaced(&other));
         }
-        // Allow related clusters. A node of a replaced cluster stops when it meets this node, and the nodes of a fork
-        // switch to the new cluster one by one.
+        // Accept a peer whose cluster is related to ours by a recovery or a fork. After a recovery, the old node stops
+        // when it meets this node. During a fork, the nodes switch to the new cluster one by one.
         if other != own && !Fork::are_kin(own, &other) {
             return Err(ServeError::new(
                 "foreign-cluster",
@@ -56,8 +56,8 @@ pub(super) async fn check_same(
     Ok(())
 }
 
-/// Refuses the first start of a new cluster if a node at `endpoints` already belongs to a cluster. That must be a
-/// different cluster, because one that has never run has no other members.
+/// Refuses the first start of a new cluster if a node at `endpoints` already belongs to a cluster. The new cluster has
+/// never run and so has no other members. Such a node must therefore be in a different cluster.
 pub(super) async fn check_none(
     plain: &Dialer,
     own: &str,

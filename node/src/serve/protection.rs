@@ -26,7 +26,7 @@ pub struct Access {
     pub only_join: bool,
     /// Add an admin, and write its credential to `admin.credential` in the data directory.
     pub new_admin: bool,
-    /// Called when this start has formed a secured cluster.
+    /// Called after the node has formed a secured cluster during this startup.
     pub on_formed: Option<OnFormed>,
 }
 

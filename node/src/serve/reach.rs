@@ -42,7 +42,7 @@ pub(super) async fn check_member(
         return Ok(());
     }
     let recorded: Vec<String> = members.into_values().map(|member| member.peer_endpoint).collect();
-    // A node that has not run since it joined knows only the configured members.
+    // If this node has not run since it joined, it has no stored membership. So also check the configured members.
     let lists = [recorded, identity.others.clone()].into_iter().filter(|list| !list.is_empty());
     let found: Option<Vec<SocketAddr>> =
         runtime::blocking(move || lists.map(|list| elsewhere(&list)).collect()).await;

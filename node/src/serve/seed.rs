@@ -1,8 +1,8 @@
 //! Starts a node that has a seed: reads the seed, waits for a cluster, and writes the founder's initial state (decision
 //! 26).
 //!
-//! Invariant: an empty node keeps waiting, whatever the other nodes answer. If the node is refused, the operator fixes
-//! the cause on another node, not on the waiting node.
+//! Invariant: a node with an empty data directory keeps waiting, whatever the other nodes answer. If they refuse it,
+//! the operator fixes the cause on another node, not on the waiting node.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,7 +30,7 @@ use crate::store::{DataDir, Identity, LogStore, StateStore};
 /// Pause between rounds of asking the other nodes. Each round resolves their names, and the wait may last days.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Loads the seed file if the node is empty, or if `holdfast init` has just chosen this node to found the cluster.
+/// Loads the seed file if the data directory is empty, or `holdfast init` has just chosen this node as the founder.
 pub(super) fn load(config: &Config, dir: &DataDir) -> Result<Option<Seed>, ServeError> {
     let is_founder = dir.founds() && dir.accepted_founder()?.is_some();
     match &config.seed {
@@ -84,8 +84,8 @@ pub(super) async fn wait(
     waiting.until(pending, joining).await
 }
 
-/// Writes the initial state of a cluster that `holdfast init` has founded on this node. Blocks. After a crash the state
-/// can simply be written again, because Raft has not run while [`DataDir::founds`] is true.
+/// Writes the initial state of a cluster that `holdfast init` has founded on this node. Blocks. As long as
+/// [`DataDir::founds`] is true, Raft has never run. So after a crash the state can simply be written again.
 pub(super) fn begin(
     dir: &DataDir,
     seed: Seed,
@@ -130,7 +130,7 @@ fn read(path: &Path, config: &Config) -> Result<Seed, ServeError> {
 }
 
 fn read_file(path: &Path) -> io::Result<(SeedFile, Authority)> {
-    // Do not echo the path in errors: a user may have passed the file's content, with the CA's key, as the path.
+    // A user may pass the file's content in place of its path. The content has the CA's key, so keep it out of errors.
     if path.to_string_lossy().contains("ca_key") && !path.exists() {
         return Err(io::Error::other("--seed takes the path of a file, not its content"));
     }

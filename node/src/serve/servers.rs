@@ -34,10 +34,10 @@ const CLIENT_WINDOW_BYTES: u32 = 8 << 20;
 /// The flow-control window of a peer connection and of each stream. The window is large enough to send the largest
 /// message in one round trip.
 const PEER_WINDOW_BYTES: u32 = 16 << 20;
-/// Ping interval on all connections, so that the calls of a vanished caller are released.
+/// Ping interval on all connections. Pings detect a caller that has vanished, so that its calls can be ended.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(10);
-/// While the node is starting, connections are closed at this age. A call in flight gets as long again to finish.
+/// Maximum age of a connection while the node is starting. A call in flight then gets the same time again to finish.
 const EARLY_MAX: Duration = Duration::from_secs(10);
 
 /// The client server and the peer server. Dropping this value closes both ports.
@@ -51,7 +51,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Starts both servers. For now the client port answers health probes, and `gate` decides on calls from peers.
+    /// Starts both servers. At first the client port answers health probes, and `gate` admits or refuses peer calls.
     pub(super) fn start(
         gate: &Gate,
         dir: &DataDir,
@@ -136,7 +136,7 @@ async fn answer_probes(
     let router = early.accept_http1(true).add_routes(probes);
     tokio::select! {
         routes = started => routes.ok(),
-        // This signal never fires. But only with a signal does dropping the server tell its connections to close.
+        // A dropped server closes its connections only if it has a shutdown signal. So pass one that never fires.
         ended = router.serve_with_incoming_shutdown(incoming, std::future::pending()) => {
             tracing::error!("serve probes: {ended:?}");
             None

@@ -1,4 +1,4 @@
-//! Applies changes of the CA and the credentials in the replicated state to a running node and its connections.
+//! Updates a running node and its connections when the CA or the credentials change in the replicated state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::runtime;
 use crate::security::audit;
 use crate::store::Network;
 
-/// How often the state is checked for changes. Open streams outlive their removed credential by at most this long.
+/// How often the state is checked for changes. After a credential is removed, its streams end within this time.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// How often an idle plain-text node checks whether a secured peer has called it.
 const PLAIN_CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -1,5 +1,5 @@
-//! Clients of a simulated cluster. The links from clients to nodes are never cut, so any unknown outcome is caused by
-//! the cluster.
+//! Clients of a simulated cluster. The links from clients to nodes are never cut. So if a call's outcome is unknown,
+//! the cause lies within the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::request::watch::{Step, Watch};
 use crate::runtime;
 use crate::tasks::members::Refused;
 
-/// The machine id of all clients on the network.
+/// The machine id that all clients share on the simulated network.
 const CLIENTS: u64 = 0;
 /// How long the removal of a member may take.
 const REMOVE_MAX: Duration = Duration::from_secs(5);
@@ -85,7 +85,7 @@ impl World {
     /// Reads a node's state as a client, either linearizably or locally.
     ///
     /// # Errors
-    /// If there is no answer. A failed read changes nothing.
+    /// Fails if the read gets no answer. A failed read changes nothing.
     pub async fn read(
         self: &Arc<World>,
         node: u64,
@@ -126,12 +126,12 @@ impl World {
     /// Asks the leader to remove another node.
     ///
     /// # Errors
-    /// If there is no answer, or the leader refuses.
+    /// Fails if the call gets no answer, or if the leader refuses the removal.
     pub async fn remove(self: &Arc<World>, leader: u64, id: u64) -> Result<(), String> {
         self.set_unwanted(id);
         let removed = self.call(leader, "remove", async move |node: Arc<Node>| {
             match node.remove(id, runtime::now() + REMOVE_MAX).await {
-                // An earlier call has removed the node, but the answer to that call was lost.
+                // An unknown node counts as removed: an earlier call removed it, but that call's answer was lost.
                 Ok(()) | Err(Refused::Unknown(_)) => Ok(()),
                 Err(refused) => Err(refused.to_string()),
             }

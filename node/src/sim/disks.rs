@@ -61,8 +61,8 @@ impl World {
         }
     }
 
-    /// Reports a problem if a node's last applied entry is not on the disks of a majority of the voters. Ignores
-    /// entries from before a disk swap, because the new disk may lack them.
+    /// Returns an error message unless a majority of the voters have the last applied entry of node `id` on disk. Skips
+    /// entries written before a disk was swapped, because the new disk may lack them.
     #[must_use]
     pub fn too_few_copies(&self, id: u64) -> Option<String> {
         let state = self.node(id)?.applied.state();

@@ -69,7 +69,7 @@ fn is_final(refused: &Refused) -> bool {
     )
 }
 
-/// Sends a join request to an endpoint. A follower forwards it to the leader, but it is never forwarded twice.
+/// Sends a join request to an endpoint. A follower forwards the request to the leader, with at most one such hop.
 fn ask(
     caller: &Node,
     endpoint: String,

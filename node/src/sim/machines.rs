@@ -111,7 +111,8 @@ impl World {
         let _ = is_ready.await;
     }
 
-    /// Spawns the process. Not async, so that the node is compiled in this crate and not in each caller of `start`.
+    /// Spawns the process. If this were async, the node's code would be compiled again in each crate that calls
+    /// `start`.
     fn launch(self: &Arc<World>, id: u64, forms: bool, ready: oneshot::Sender<()>) {
         let (host, boot) = {
             let mut machines = locked(&self.machines);
@@ -189,7 +190,7 @@ impl World {
         self.crash(id);
     }
 
-    /// Whether the simulation really did to this node what `away` claims, so that the node was right to stop.
+    /// Whether node `id` was right to stop itself. `away` is its reason, which must match a fault that was simulated.
     fn is_due(&self, id: u64, away: &Away) -> bool {
         let is_in_place = self.is_in_place(id);
         let machines = locked(&self.machines);
@@ -197,7 +198,7 @@ impl World {
         match away {
             Away::Forgot(_) => machine.disk.may_lack(),
             Away::Removed => machine.is_unwanted,
-            // Always a false alarm, because the simulation never runs a disk and its copy at the same time.
+            // The simulation never runs a disk and its copy at the same time, so this reason is always wrong.
             Away::Copy(_) => false,
             Away::Refused(_) => machine.disk.may_lack() || !is_in_place,
         }
@@ -249,7 +250,7 @@ struct Boot {
 }
 
 impl Boot {
-    /// Runs until the node stops itself, as `serve` does. Drops `ready` once the node accepts calls.
+    /// Runs the node like `serve` does, until the node stops itself. Drops `ready` once the node accepts calls.
     async fn run(self, ready: oneshot::Sender<()>) -> End {
         let Boot { world, id, host, dir, config, address, others, nonce, forms } = self;
         if let Some(lost) = dir.forgot() {

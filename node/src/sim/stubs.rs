@@ -1,5 +1,4 @@
-//! Stubs for the parts of a node that the peer protocol needs but the simulation omits: TLS, disk space, damaged bodies
-//! and events.
+//! Stubs for TLS, disk space, damaged bodies and events. The simulation omits them, but the peer protocol needs them.
 
 use std::io;
 

@@ -24,7 +24,7 @@ use super::world::{Process, World};
 use crate::raft::roster::distances::DIAL_TRIPS;
 use crate::runtime::{self, Host};
 
-/// Transfer time per byte of a stream's frame, equal to 20 MB/s. The delay makes a snapshot take a while.
+/// Time to transfer one byte of a stream (20 MB/s). With this delay, sending a snapshot takes a while.
 const BYTE_TIME: Duration = Duration::from_nanos(50);
 
 /// A frame of an HTTP body, or the error that ends the body.
@@ -61,8 +61,7 @@ impl Dialer {
         };
         let connected = runtime::until(runtime::now() + step, connect).await;
         let (to, server) = connected.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)?;
-        // Sleep for the duration of a TLS handshake. The TCP handshake and `Hello` account for the other two round
-        // trips.
+        // Sleep for the TLS handshake only. The other two of the `DIAL_TRIPS` are the TCP handshake and `Hello`.
         runtime::sleep(world.links.round_trip(*from, to) * (DIAL_TRIPS - 2)).await;
         Ok((Channel { dialer: self.clone(), endpoint: endpoint.into(), server }, None))
     }
@@ -108,7 +107,7 @@ impl Channel {
 
 /// Sends an HTTP body over the simulated network, and returns the receiver's end of that body.
 ///
-/// The frames that are ready now travel with the headers, so a unary call is one message in each direction.
+/// Frames that are already available are sent with the headers. So a unary call is one message in each direction.
 fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) -> Body {
     let (mut frames, (arrive, arrived)) = (BodyStream::new(body), mpsc::unbounded_channel());
     let received = Body::new(StreamBody::new(UnboundedReceiverStream::new(arrived)));
@@ -128,7 +127,7 @@ fn carry(body: Body, world: &Arc<World>, from: u64, to: u64, kind: &Arc<str>) ->
     runtime::spawn_outside(async move {
         let lost = || Some(Err(Status::unavailable(Failure::Lost.to_string())));
         loop {
-            // If the sending process died, deliver an error, as a real kernel would reset the connection.
+            // If the sending process died, deliver an error. A real kernel would reset the connection in that case.
             let (sent, frame) =
                 in_flight.recv().await.unwrap_or_else(|| (runtime::since_start(), lost()));
             let crossed = world.cross(from, to, &kind, sent).await;

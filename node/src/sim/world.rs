@@ -91,7 +91,7 @@ struct Trace {
 pub struct Lead {
     /// The node's current term.
     pub term: u64,
-    /// The leader, if the node knows one. The node reports itself only once it is ready for calls.
+    /// The leader's id, if known. A node that leads gives its own id here only once it is ready for calls.
     pub leader: Option<u64>,
 }
 
@@ -103,7 +103,7 @@ impl Process {
 }
 
 impl World {
-    /// Creates a world without machines. If `prints` is set, events are also printed.
+    /// Creates a world without machines. If `prints` is set, each event is printed as well as added to the trace.
     #[must_use]
     pub fn new(seed: u64, prints: bool) -> Arc<World> {
         Arc::new(World {
@@ -133,8 +133,8 @@ impl World {
         self.node(id).map_or_else(Vec::new, |node| node.raft.voter_ids().collect())
     }
 
-    /// The voters in the committed membership, as a node knows it. Empty during a membership change, while the old
-    /// voters are still needed for a quorum.
+    /// Returns the voters in the committed membership that node `id` knows. Returns an empty list while a membership
+    /// change is in progress and the old voters are still needed for a quorum.
     #[must_use]
     pub fn settled_voters(&self, id: u64) -> Vec<u64> {
         let Some(node) = self.node(id) else { return Vec::new() };
@@ -144,7 +144,7 @@ impl World {
         if is_changing(membership) { Vec::new() } else { membership.voter_ids().collect() }
     }
 
-    /// Whether node `id` sees a change of the set of voters that is still in progress.
+    /// Whether a change of the voters is still in progress, according to node `id`.
     #[must_use]
     pub fn is_changing(&self, id: u64) -> bool {
         self.node(id).is_some_and(|node| {
@@ -264,12 +264,12 @@ impl World {
         locked(&self.faults).push(what);
     }
 
-    /// The process on a machine, once its peer port is open.
+    /// Returns the process on machine `id`; `None` until that process has opened its peer port.
     pub(super) fn process(&self, id: u64) -> Option<Process> {
         locked(&self.machines).get(&id)?.process.clone()
     }
 
-    /// The node on a machine, once it accepts calls.
+    /// Returns the node on machine `id`; `None` until that node accepts calls.
     pub(super) fn node(&self, id: u64) -> Option<Arc<Node>> {
         locked(&self.machines).get(&id)?.process.as_ref()?.node()
     }

@@ -17,7 +17,7 @@ const VERSION: u32 = 1;
 const RECORD_BYTES: usize = 1 << 20;
 /// Maximum size of a record, compressed or not: a full record plus the largest row or body.
 const RECORD_BYTES_MAX: usize = 4 << 20;
-/// zstd's fastest regular level, to leave CPU for the node's other work.
+/// The compression level. It is zstd's fastest regular level, which leaves CPU time for the node's other work.
 const LEVEL: i32 = 1;
 
 const HEAD: u8 = 1;

@@ -22,7 +22,8 @@ pub(crate) struct Caller {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,
     pub(crate) incarnation: u64,
-    /// The caller's boot count and nonce. The count is 0 if the caller is in doubt or its release counts no boots.
+    /// The caller's boot count and nonce. The count is 0 if the caller is in doubt (on a copied directory), or if it
+    /// runs a release that does not count boots.
     pub(crate) start: Start,
     /// The target's id and incarnation; `None` for releases that do not send these.
     pub(crate) to: Option<(u64, u64)>,

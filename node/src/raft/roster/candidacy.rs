@@ -19,7 +19,7 @@ pub(crate) const LEADER_TRIPS: u32 = 4;
 /// How many round trips a node waits for a voter's answer before it asks that voter again.
 pub(crate) const ANSWER_TRIPS: u32 = 2;
 
-/// Times per term that a node defers its election to the same candidate. Limited, as that candidate may never win.
+/// How many times per term a node lets one candidate go first. The candidate may never win, so there is a limit.
 const YIELDS_MAX: u32 = 2;
 
 /// Decides when this node may ask for votes.
@@ -34,14 +34,14 @@ struct Inner {
     asked: BTreeMap<u64, Instant>,
     /// When this node last granted a pre-vote to a node with a lower id.
     yielded: Option<Instant>,
-    /// For each candidate: the last term in which this node yielded to it, and the number of yields in that term.
+    /// For each candidate: the last term in which this node let the candidate go first, and how often in that term.
     yields: BTreeMap<u64, (u64, u32)>,
     /// The last term in which this node stood for election, and the number of terms in which it has stood.
     campaigns: (u64, u64),
 }
 
 impl Candidacy {
-    /// Records that a node is the leader, or is about to be.
+    /// Records that `node` is the leader, or is about to become the leader.
     pub(crate) fn await_leader(&self, node: u64) {
         locked(&self.0).awaited = Some((node, runtime::now()));
     }
@@ -51,7 +51,7 @@ impl Candidacy {
         locked(&self.0).awaited = None;
     }
 
-    /// Whether to send a pre-vote to a voter now. `trips` returns the duration of a number of round trips to a node.
+    /// Returns whether to send a pre-vote to `voter` now. `trips(node, n)` is the time of `n` round trips to `node`.
     pub(crate) fn may_ask(&self, voter: u64, trips: impl Fn(u64, u32) -> Duration) -> bool {
         let (mut inner, now) = (locked(&self.0), runtime::now());
         let leader = inner.awaited.map(|(node, at)| at + trips(node, LEADER_TRIPS));
@@ -83,8 +83,8 @@ impl Candidacy {
         }
     }
 
-    /// Whether this node has granted a pre-vote to a node with a lower id since sending its own pre-vote at `sent`. If
-    /// both nodes stood for election, they would split the vote.
+    /// Returns whether this node has granted a pre-vote to a candidate with a lower id since `sent`, the time of its
+    /// own pre-vote request. If this node and that candidate both stood for election, they would split the vote.
     pub(crate) fn has_yielded_since(&self, sent: Instant) -> bool {
         locked(&self.0).yielded.is_some_and(|yielded| yielded > sent)
     }

@@ -16,7 +16,7 @@ const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Number of samples kept. A median of three ignores one late answer, and adapts to a new delay within two samples.
 const SAMPLES: usize = 3;
-/// How long a measurement stays valid. A node that was away for longer may have moved.
+/// How long a measurement stays valid. A node that has not answered for longer than this may have moved.
 const MEASURED_FOR: Duration = Duration::from_secs(10);
 /// Number of round trips needed to open a connection: the TCP and TLS handshakes, and the `Hello` call.
 pub(crate) const DIAL_TRIPS: u32 = 3;
@@ -76,7 +76,7 @@ impl Distances {
         locked(&self.0).get(&node).cloned()
     }
 
-    /// Returns `trips` times the round-trip time to a node, or zero if unmeasured. Use it for delays, not timeouts.
+    /// Returns the duration of `trips` round trips to `node`, or zero if unmeasured. Use it for delays, not timeouts.
     pub(crate) fn trips(&self, node: u64, trips: u32) -> Duration {
         self.round_trip(node).unwrap_or_default() * trips
     }

@@ -1,4 +1,4 @@
-//! Records which nodes follow this leader, and when each was last known to do so.
+//! Records which nodes follow this leader, and the last time at which each node was known to follow it.
 //!
 //! A read is answered once a quorum has accepted an append that was sent after the read began. openraft's own record is
 //! too inexact for reads. openraft attributes an answer to the last append that ends with the same entry
@@ -70,7 +70,7 @@ impl Followed {
         locked(&self.contacts).get(&node).filter(|contact| contact.term == term).cloned()
     }
 
-    /// Waits until a majority of each voter set has accepted an append of `term` that this node sent after `moment`.
+    /// Waits until a majority of each voter set has accepted an append that this node sent in `term`, after `moment`.
     pub(crate) async fn after(
         &self,
         moment: Instant,

@@ -174,8 +174,7 @@ impl Roster {
         told.insert(expected, text);
     }
 
-    /// Parses `line`, which describes the fork that created a peer's cluster. Records the fork if it is from our
-    /// cluster.
+    /// Parses `line`, which describes the fork that created a peer's cluster. Records it if our cluster was forked.
     pub(crate) fn note_invitation(&self, line: &str) {
         if let Some(fork) = Fork::parse(line).filter(|fork| fork.from == self.own.cluster_id) {
             self.forks.invite(fork);

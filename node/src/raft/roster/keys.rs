@@ -37,13 +37,13 @@ impl Roster {
         locked(&self.vouched).keys.extend(keys.into_iter().filter(|(_, key)| !key.is_empty()));
     }
 
-    /// Whether to trust an answer whose sender has proved that it owns `answer.key`. If the answer is trusted, also
-    /// records the members that it lists.
+    /// Returns whether to trust `answer`. Its sender has already proved that it owns `answer.key`. If the answer is
+    /// trusted, this function also records the members that the answer lists.
     pub(crate) fn believe(&self, answer: &peer::HelloResponse) -> bool {
         let holder = self.holder(&answer.key);
         if answer.cluster_id != self.own.cluster_id {
-            // Trust a newcomer, which claims no identity. Also trust a known key, because a recovered cluster keeps the
-            // key of the surviving node.
+            // Trust a node that claims no cluster and no node id. Also trust a node of another cluster whose key is
+            // known, because a cluster that was recovered from a surviving node keeps that node's key.
             return (answer.cluster_id.is_empty() && answer.node_id == 0) || holder.is_some();
         }
         if holder != Some(answer.node_id) {

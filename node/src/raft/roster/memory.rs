@@ -1,9 +1,9 @@
 //! What nodes remember about each other, and how these memories reveal a rolled-back directory.
 //!
-//! A node remembers each other node's latest start and the end of that node's log. The leader learns the log ends from
-//! its followers' acknowledgements. Followers learn the leader's log end from the synced position that the leader
-//! reports. A peer's new start is synced to disk immediately. A log end is written only periodically, so after a crash
-//! a node may remember an earlier log end.
+//! For each peer, a node remembers the latest start (boot) and the last log position. The leader learns a follower's
+//! position from the follower's acknowledgements. Followers learn the leader's position because the leader reports how
+//! far it has synced. A node syncs a peer's new start to disk immediately. It writes log positions only periodically,
+//! so after a crash it may remember an earlier position.
 
 use std::io;
 
@@ -24,7 +24,7 @@ pub(crate) struct Start {
 }
 
 impl Roster {
-    /// This node's current start, as sent in calls. A node in doubt sends a boot count of 0, which no peer records.
+    /// Returns the `Start` to send in calls. A node in doubt sends a boot count of 0, and peers do not record that.
     pub(crate) fn start(&self) -> Start {
         let starts = if self.trust() == Trust::None { 0 } else { self.own.starts };
         Start { starts, nonce: self.own.nonce }
@@ -55,7 +55,7 @@ impl Roster {
         self.note_had(id, self.nonce(id).unwrap_or(0), acknowledged);
     }
 
-    /// Records where a member's log ends on its disk. `nonce` identifies the member's process that reported this.
+    /// Records the last log position on a member's disk. `nonce` identifies the boot in which the member reported it.
     pub(crate) fn note_had(&self, id: u64, nonce: u64, progress: peer::Progress) {
         let (term, Some(last)) = goes_to(progress) else { return };
         let mut known = self.write();
@@ -65,7 +65,7 @@ impl Roster {
         }
     }
 
-    /// Persists the members' known log ends. Blocks for disk IO if a log end has changed.
+    /// Saves the last known log position of each member. Blocks for disk IO if a position has changed.
     pub(crate) fn save_logs(&self) -> io::Result<()> {
         let heard = self.members().into_keys().filter_map(|id| Some((id, self.memory(id)?)));
         self.dir.hear_all(&heard.collect::<Vec<_>>())
@@ -77,8 +77,8 @@ impl Roster {
         self.loss(heard.filter(|_| self.trust() != Trust::None)?)
     }
 
-    /// Describes the data that this node has lost, according to a `Hello` answer. A node in doubt believes only a
-    /// leader with a quorum, because accepting the loss disables its data directory, which a fork may still need.
+    /// Describes the data that this node has lost, according to a `Hello` answer. Accepting a loss disables the data
+    /// directory, which a fork may still need. So a node in doubt believes only a leader that has a quorum.
     pub(crate) fn loss_in_answer(&self, answer: &peer::HelloResponse) -> Option<String> {
         let is_final = answer.standing.as_ref().is_none_or(|it| it.leader_id == answer.node_id);
         self.loss(answer.heard.as_ref().filter(|_| is_final || self.trust() != Trust::None)?)
@@ -90,7 +90,8 @@ impl Roster {
         }
         let now = Start { starts: self.own.starts, nonce: self.own.nonce };
         forgotten(now, self.began_at.get().copied(), heard).or_else(|| {
-            // A leader whose disk and RAM were both rolled back shows no restart, so check its current log end too.
+            // If a leader's disk and RAM were both rolled back, no restart is visible. So also check where its log ends
+            // now.
             let (had, has) = (heard.acknowledged?, self.synced.get()?()?);
             let is_same_lead = heard.acknowledged_by == now.nonce && had.term == has.term;
             (is_same_lead && goes_to(has) < goes_to(had)).then(|| shortened(had, has))
@@ -126,7 +127,7 @@ impl Roster {
         self.renewed.send_modify(|renewed| *renewed += 1);
     }
 
-    /// Returns the boot and log end that this node remembers for node `id`; `None` while this node is in doubt.
+    /// Returns the latest known boot and log position of peer `id`; `None` while the local node is in doubt.
     pub(super) fn testimony(&self, id: u64) -> Option<peer::Heard> {
         self.heard(id).filter(|_| self.trust() != Trust::None)
     }
@@ -141,7 +142,7 @@ impl Roster {
         Some(peer::Heard { incarnation, starts, nonce, acknowledged, acknowledged_by })
     }
 
-    /// Returns the latest known boot and log end of node `id`; `None` if they belong to another incarnation of it.
+    /// Returns the latest known boot and log position of peer `id`; `None` if recorded for another incarnation.
     fn memory(&self, id: u64) -> Option<HeardOf> {
         let known = self.read().get(&id).map(|known| (known.member.incarnation, known.had));
         let heard = self.dir.heard(id)?;
@@ -150,7 +151,7 @@ impl Roster {
     }
 }
 
-/// Describes the data that a directory lacks, compared with what its node was known to have.
+/// Describes the data that a node's directory has lost, by comparing it with what a peer remembers (`heard`).
 ///
 /// A rolled-back directory resumes its boot count from the earlier state, and so reuses a count that other nodes have
 /// already seen. If the node has not restarted, the log reveals the rollback, because a log never shrinks within one
@@ -172,7 +173,7 @@ pub(super) fn forgotten(
         ));
     }
     let (had, has) = (heard.acknowledged?, began_at?);
-    // Compare the logs even if the peer knows this boot: it may have recorded the boot before it saw the log's end.
+    // A peer may have recorded this boot before it saw where the log ends. So compare the logs even for a known boot.
     let is_less = now.nonce != heard.acknowledged_by && goes_to(has) < goes_to(had);
     is_less.then(|| shortened(had, has))
 }

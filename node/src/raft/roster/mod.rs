@@ -8,10 +8,11 @@
 //!
 //! Invariants:
 //! - A node's messages are accepted only after the node is recognised as the intended member.
-//! - This node syncs a member's latest start to disk before accepting any message from that start. So a rolled-back
-//!   directory is detected, as long as one of the nodes that relied on the directory is reachable.
+//! - When a member restarts, this node syncs the new start to disk before it accepts any message from the new process.
+//!   So a rolled-back directory is detected as long as one node that relied on the directory is reachable.
 //! - A node that is told it has lost data believes the report, and stops permanently.
-//! - Peers record no boot of a node in doubt, and it accuses no peer of data loss. So copies cannot harm originals.
+//! - A node on a copied directory is in doubt. Peers do not record its boots, and it does not accuse peers of data
+//!   loss. So a copy cannot harm the original nodes.
 //!
 //! An in-place rollback of a node's disk cannot be detected while all nodes that heard from that node are down
 //! (docs/operations.md).
@@ -62,7 +63,7 @@ pub(crate) struct Roster {
     unlisted: Mutex<BTreeMap<u64, Member>>,
     /// The keys of members, as reported by other members.
     vouched: Mutex<keys::Vouched>,
-    /// The end of the log when this process opened it.
+    /// The position at which the log ended when this process opened the log.
     began_at: OnceLock<peer::Progress>,
     /// How far the log is synced while this node is the leader.
     synced: OnceLock<Synced>,
@@ -92,7 +93,7 @@ pub(crate) enum Trust {
     None,
     /// The node stores what a leader sends.
     Follows,
-    /// The node votes, but does not stand for election, because it lacks its fork's initial state.
+    /// The node lacks the initial state of the forked cluster. So it votes, but does not stand for election.
     Votes,
     /// The node votes, and stands for election.
     Full,
@@ -143,7 +144,7 @@ impl Roster {
         let _ = self.applied.set(Arc::clone(applied));
     }
 
-    /// Makes this node ignore and refuse nodes whose release does not check the target of a call.
+    /// Makes this node ignore and refuse peers that run a release which does not check the target of a call.
     pub(crate) fn be_strict(&self) {
         self.is_strict.store(true, Ordering::Relaxed);
     }
@@ -226,8 +227,7 @@ impl Roster {
         endpoints
     }
 
-    /// The possible endpoints of all members except this node. Each endpoint is paired with a member that was seen
-    /// there.
+    /// Returns the possible endpoints of all other members, each with the id of a member that was seen there.
     pub(crate) fn places(&self) -> Vec<(String, u64)> {
         let mut places = BTreeMap::new();
         for id in self.members().into_keys() {
@@ -239,7 +239,7 @@ impl Roster {
         places.into_iter().collect()
     }
 
-    /// Records a member's observed or reported endpoint. Ignores a node with a different incarnation.
+    /// Records an observed or reported endpoint of a member. Does nothing if `incarnation` is not the member's.
     pub(crate) fn note_endpoint(&self, id: u64, incarnation: u64, endpoint: &str) {
         let mut known = self.write();
         let Some(known) = known.get_mut(&id) else {

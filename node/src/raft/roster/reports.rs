@@ -10,8 +10,8 @@ use super::distances::Distances;
 use crate::monitoring::words::millis;
 use crate::runtime::{self, Instant, locked};
 
-/// How long a report stays valid. A report arrives within this time even if a third node relays it over the maximum
-/// distance.
+/// How long a report stays valid. This leaves enough time for a report to arrive through a third node, even over the
+/// slowest supported links.
 const AGE_MAX: Duration = Duration::from_millis(3500);
 
 /// The latest reports, keyed by the node that made each report.
@@ -19,7 +19,7 @@ const AGE_MAX: Duration = Duration::from_millis(3500);
 pub(crate) struct Reports(Mutex<BTreeMap<u64, Kept>>);
 
 struct Kept {
-    /// The report, with the age that it had on arrival.
+    /// The report. Its age field says how old the report was when it arrived, not how old it is now.
     report: v1::NodeReport,
     arrived: Instant,
 }

@@ -33,7 +33,7 @@ fn roster(dir: &tempfile::TempDir, node_id: u64, starts: u64) -> Roster {
     started(roster)
 }
 
-/// Marks the roster's node as having finished reading its log, which is empty.
+/// Records in `roster` that its node has read the log at startup and found it empty.
 fn started(roster: Roster) -> Roster {
     roster.began_at.set(peer::Progress::default()).expect("it has just begun");
     roster
@@ -116,11 +116,11 @@ fn an_answer_counts_only_from_whom_was_asked() {
     // Until a node has read its log, nobody can tell whether the node has lost data.
     let early = peer::HelloResponse { began_at: None, ..answer };
     assert_eq!(one.recognise(2, "n2:7481", &early), Err(Stranger::Starting { node: 2 }));
-    // A leader that reaches itself at a member's address must not count itself as a second replica.
+    // A leader may dial a member's address and reach itself. It must not count that answer as a second replica.
     let itself = one.answer(&one.greeting(Some(2)));
     let stranger = one.recognise(2, "here:7481", &itself);
     assert!(matches!(stranger, Err(Stranger::OtherNode { found: 1, meant: 2, .. })));
-    // If a node answers at another node's address, later calls look for the answering node at that address.
+    // n3 answers at n2's address. From then on, n1 looks for n3 at that address first.
     let answer = three.answer(&one.greeting(Some(2)));
     assert!(one.recognise(2, "n2:7481", &answer).is_err());
     assert_eq!(one.endpoints(3), ["n2:7481", "n3:7481"]);
@@ -167,12 +167,12 @@ fn a_log_that_lost_its_end_is_noticed_by_who_counted_on_it() {
     };
     assert!(lost(Some(progress(3, 99)), Some(progress(3, 100))));
     assert!(!lost(Some(progress(3, 100)), Some(progress(3, 100))));
-    // A shorter log in a newer term is no loss: the new leader may have truncated it. An older term means a lost vote.
+    // A new leader may truncate a log, so a shorter log in a newer term is fine. An older term means a vote was lost.
     assert!(!lost(Some(progress(4, 90)), Some(progress(3, 100))));
     assert!(lost(Some(progress(2, 200)), Some(progress(3, 100))));
     assert!(!lost(None, Some(progress(3, 100))));
     assert!(!lost(Some(progress(3, 1)), None));
-    // No loss: the current process acknowledged entry 100 itself, so the entry arrived after it opened its log at 99.
+    // No data is lost: this same process opened its log at entry 99, and later received and acknowledged entry 100.
     let itself = peer::Heard { acknowledged_by: 5, ..heard(Some(progress(3, 100)), 5) };
     assert_eq!(forgotten(now, Some(progress(3, 99)), &itself), None);
 }
@@ -189,7 +189,7 @@ fn a_node_in_doubt_leaves_no_trace_and_accuses_nobody() {
     assert_eq!(one.recognise(2, "n2:7481", &answer), Err(Stranger::InDoubt { node: 2 }));
     assert_eq!((one.nonce(2), copy.start().starts), (None, 0));
     assert_eq!((answer.heard, copy.greeting(Some(1)).heard), (None, None));
-    // Once the copy may store entries, peers record its start before they accept its acknowledgements.
+    // The node on the copied directory may now store entries. So peers record its boot before they count its acks.
     copy.set_trust(Trust::Follows);
     assert_eq!(one.recognise(2, "n2:7481", &copy.answer(&one.greeting(Some(2)))), Ok(()));
     assert_eq!(one.nonce(2), Some(copy.own.nonce));

@@ -1,8 +1,8 @@
 //! Lets a node in doubt (on a copied directory) find members that its stored membership does not list.
 //!
-//! A node in doubt stores nothing until it has asked the leader, so its log does not show which nodes joined later. The
-//! node learns about later members from the members that it knows. If all known members are gone, the node learns from
-//! the nodes that greet it.
+//! A node in doubt stores no entries until it has asked the leader. So its log does not show which nodes joined after
+//! the copy was made. The node hears of these newer members from the members that it knows. If all known members are
+//! gone, it hears of newer members from the nodes that greet it.
 
 use holdfast_proto::peer;
 

@@ -1,8 +1,8 @@
 //! Defines `Image`, the snapshot type given to Raft: a state, and the location of its stored objects' bodies.
 //!
 //! An image shares its rows with the state that it was taken from, and does not copy bodies. The bodies of a local
-//! image stay in this node's store, which keeps them as long as the image exists. The bodies of an image from another
-//! node are in the new generation (`Building`) that was filled as the image arrived.
+//! image stay in this node's store, which keeps them as long as the image exists. When an image comes from another
+//! node, its bodies are written to a new state database (`Building`) as they arrive.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use crate::store::{Building, Pin, StateStore};
 
 /// sled's overhead per row, in bytes.
 const ROW_BYTES: u64 = 16;
-/// A new database takes up to this many times the size of its rows and bodies.
+/// The disk space of a new database is at most this factor times the size of its rows and bodies.
 const FRESH_TIMES: u64 = 3;
 
 /// Upper limit on the disk space of a new generation that holds `rows` rows with a total size of `bytes`.
@@ -50,7 +50,7 @@ impl Image {
         Image { state, bodies: Bodies::Kept { store, _pin: Arc::new(pin) } }
     }
 
-    /// The image of a received state. Fails unless exactly the bodies that the state refers to have arrived.
+    /// Creates the image of a received state. Fails if `building` lacks a body of that state, or has an extra body.
     pub(crate) fn arrived(state: State, building: Building) -> io::Result<Image> {
         let mut named = objects::chunks(&state).map(|chunk| chunk.map(|(hash, _)| hash.0));
         for arrived in building.bodies() {

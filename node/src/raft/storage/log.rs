@@ -1,9 +1,9 @@
 //! Implements openraft's log storage on our log store.
 //!
-//! An append returns immediately, and the record is readable from memory. openraft is notified when the store's writer
-//! has made the record durable, along with everything else that was queued (group commit). A vote is durable before
-//! `save_vote` returns. The index from `save_committed` is written with the next append. Losing that index only costs a
-//! restarted node a round of catching up, never data.
+//! An append returns immediately, and the record is readable from memory. The store's writer then syncs all queued
+//! records together (group commit), and notifies openraft. A vote is durable before `save_vote` returns. The index from
+//! `save_committed` is written with the next append. If a crash loses that index, the restarted node has to catch up,
+//! but no data is lost.
 
 use std::fmt::Debug;
 use std::io;
@@ -82,13 +82,13 @@ impl Log {
         cached.committed.max(cached.purged)
     }
 
-    /// Returns the ids of the purged entries just before and just after each term change that is still on record.
+    /// For each recorded change of term in the purged log, returns the ids of the entries just before and after it.
     pub(crate) fn purged_terms(&self) -> Vec<LogId> {
         let cached = locked(&self.cached);
         cached.purged.map_or(Vec::new(), |purged| cached.terms.up_to(purged.index).to_vec())
     }
 
-    /// The end of the log, and the term of the leader under which the log was written.
+    /// Returns the id of the last log entry, and the term of the stored vote.
     pub(crate) fn progress(&self) -> peer::Progress {
         let cached = locked(&self.cached);
         let term = cached.vote.map_or(0, |vote| vote.leader_id.term);

@@ -2,12 +2,12 @@
 //! the changes to the state store.
 //!
 //! Invariants:
-//! - Readers never see a partial state. The state is published after a run of entries, before any of their answers is
-//!   sent.
+//! - Readers never see a partial state. Entries are applied in groups. The state is published after each group, before
+//!   any reply for that group is sent.
 //! - The state store is not durable when `apply` returns. A restart loads the durable state and replays the log from
-//!   there, so the log is purged only up to what the store has synced. A snapshot that openraft requests is reported
-//!   only after the store has synced. For the snapshot that openraft finds at startup, `log_purge` trusts only what is
-//!   on disk.
+//!   there, so the log is purged only up to what the store has synced. When openraft requests a snapshot, the store
+//!   syncs before the snapshot is returned. openraft also finds a snapshot at startup. In that case, `log_purge` trusts
+//!   only what is on disk.
 //! - Changes are added to the watch history before their state is published, and watchers are woken afterwards.
 //! - A snapshot consists of a memory-sharing clone of the state, and a pin that keeps the state's bodies. A snapshot
 //!   costs O(1), is created on demand, and is never kept between transfers.
@@ -32,11 +32,11 @@ use crate::raft::types::{
 use crate::runtime::{self, locked, watch};
 use crate::store::{Building, Pin, Pins, Row, RowChange, StateStore};
 
-/// Maximum number of entries applied together, as one run. Replies are sent only after the whole run, so this limits
-/// how long the reply for the first entry is delayed.
+/// Maximum number of entries that are applied as one group. Replies are sent only after the whole group is applied, so
+/// this limits how long the reply for the first entry is delayed.
 const APPLY_RUN_MAX: usize = 64;
-/// A run of entries also ends once it reaches this many changes, or the byte limit below. The store writes a whole run
-/// in one batch, and its batches must stay small.
+/// Entries are applied in groups. A group ends once it has this many changes, or `APPLY_BYTES_MAX` bytes. The store
+/// writes a whole group in one batch, and its batches must stay small.
 const APPLY_CHANGES_MAX: usize = 2048;
 const APPLY_BYTES_MAX: usize = 1 << 20;
 /// Digests are recorded at log indexes that are multiples of this number, so all nodes use the same indexes.
@@ -204,7 +204,7 @@ impl StateMachine {
         Arc::clone(&self.applied)
     }
 
-    /// Applies entries from `run` up to a size limit, stores and publishes the new state, and sends their replies.
+    /// Applies entries from `run` up to a size limit. Then stores and publishes the new state, and sends the replies.
     async fn apply_run(
         &self,
         run: &mut std::vec::IntoIter<io::Result<EntryResponder<TypeConfig>>>,
@@ -239,8 +239,8 @@ impl StateMachine {
             is_new: change.is_new,
         };
         let rows = changes.iter().map(row).collect();
-        // A write blocks only if the store's queue is full, and no other task can fill that queue. Use `in_place` only
-        // then, because moving this thread's other tasks to another thread costs more than most writes.
+        // `in_place` moves this thread's other tasks to another thread, which costs more than most writes. So use it
+        // only if the store's queue is full. Otherwise the write cannot block, as no other task fills that queue.
         if self.store.is_full() {
             runtime::in_place(|| self.store.write(rows, bodies, header, index)).await?;
         } else {
@@ -331,7 +331,7 @@ pub(crate) fn apply_entry(
     applied.map_err(io::Error::other)
 }
 
-/// Returns the wall-clock time that the leader stamped on `entry`. Only for applied entries that changed rows.
+/// Returns the wall-clock time that the leader stamped on `entry`. The entry must be applied and have changed rows.
 #[cfg(not(feature = "sim"))]
 fn wall_ms(entry: &Entry) -> u64 {
     let EntryPayload::Normal(batch) = &entry.payload else { return 0 };
@@ -359,7 +359,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// A state's metadata for openraft: its last log id and membership.
+/// Returns the metadata that openraft needs for a snapshot of `state`: the last applied log id and the membership.
 pub(crate) fn snapshot_meta(state: &State) -> io::Result<SnapshotMeta> {
     let header = state.header();
     let last_membership = match &header.membership {

@@ -81,8 +81,8 @@ impl Replayed {
     }
 }
 
-/// An entry's time, if it has one. Returns `None` for an undecodable batch, because the error is reported later, when
-/// the batch is applied.
+/// Returns the timestamp of `entry`, if it has one. Returns `None` if the entry's batch cannot be decoded. That error
+/// is reported later, when the batch is applied.
 fn time(entry: &Entry) -> Option<u64> {
     let EntryPayload::Normal(batch) = &entry.payload else { return None };
     holdfast_machine::Entry::decode(&batch.0).ok().map(|batch| batch.wall_ms)

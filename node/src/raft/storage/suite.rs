@@ -1,7 +1,7 @@
 //! Runs openraft's storage test suite on our log and state machine, with real files.
 //!
-//! The suite applies entries with gaps between their indexes, which Raft never does and our state machine refuses. A
-//! wrapper fills the gaps with blank entries.
+//! The suite applies entries with gaps between their indexes. Raft never leaves such gaps, and our state machine
+//! refuses them. So a wrapper fills the gaps with blank entries.
 
 use std::io;
 use std::sync::Arc;

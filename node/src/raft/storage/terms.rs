@@ -1,7 +1,7 @@
 //! The positions at which the term changes in a log, including its purged part.
 //!
-//! A snapshot carries only the log id of its last entry. Given also the ids just before and after each term change, the
-//! receiver can check that the snapshot agrees with its own committed entries (see `committed`).
+//! A snapshot carries only the log id of its last entry. The receiver also gets the log ids just before and after each
+//! term change. With them, it can check that the snapshot agrees with the entries it has committed (see `committed`).
 //!
 //! Invariant: every remembered id belongs to an entry that is in this log, or was purged from it.
 //!
@@ -21,9 +21,9 @@ const PURGED_MAX: usize = 64;
 pub(super) struct Terms(Vec<LogId>);
 
 impl Terms {
-    /// Decodes the purge record from [`Terms::purge`]: the last purged entry, and the term changes up to that entry.
+    /// Decodes a record written by [`Terms::purge`] into the last purged entry and the term changes up to that entry.
     pub(super) fn from_mark(mark: &[u8]) -> io::Result<(LogId, Terms)> {
-        // Older releases and restores write only the last purged entry, without the term changes.
+        // A record written by an older release or by a restore has only the last purged entry, and no term changes.
         if let Ok(purged) = codec::decode("purged log id", mark) {
             return Ok((purged, Terms::default()));
         }
@@ -61,7 +61,8 @@ impl Terms {
         self.0.retain(|id| id.index < from);
     }
 
-    /// Encodes the purge record: `upto` and the term changes up to it. Omits uncommitted entries purged by a snapshot.
+    /// Encodes the purge record, which holds `upto` and the term changes up to it. Installing a snapshot may purge
+    /// entries that were not committed. The record omits their ids.
     pub(super) fn purge(&mut self, upto: LogId, committed: Option<LogId>) -> Vec<u8> {
         self.0.retain(|id| id.index > upto.index || Some(id.index) <= committed.map(|at| at.index));
         self.0.drain(..self.up_to(upto.index).len().saturating_sub(PURGED_MAX));
@@ -82,7 +83,7 @@ mod tests {
         LogId::new_term_index(term, index)
     }
 
-    /// The term changes in a log whose entries have these terms.
+    /// Finds the term changes in a log whose entry `i` has the term `terms[i]`.
     fn of(terms: &[u64]) -> Terms {
         let id_at = |index| Ok(id(terms[usize::try_from(index).unwrap()], index));
         let (first, last) = (id_at(0).unwrap(), id_at(terms.len() as u64 - 1).unwrap());

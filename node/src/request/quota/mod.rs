@@ -1,12 +1,13 @@
 //! Limits the state's growth by the quota and by the free space on the voters' disks.
 //!
 //! The leader checks here before it proposes a request that grows the state. Refusals never enter the log, so nodes
-//! with different settings still apply the same entries. The *floor* is the free disk space that growth must leave.
-//! Requests that do not grow the state (see [`State::growth`](holdfast_machine::State::growth)) are accepted even at
-//! the quota or the floor, because memory and disk are not yet exhausted. `reserve` rations the space below the floor.
+//! with different settings still apply the same entries. The *floor* is the disk space that must stay free when the
+//! state grows. At the quota or the floor, memory and disk are not yet exhausted. So requests that do not grow the
+//! state are still accepted (see [`State::growth`](holdfast_machine::State::growth)). `reserve` rations the space below
+//! the floor.
 //!
-//! A disk can run out of inodes before it runs out of bytes, so there is also a floor for inodes. The inode floor is
-//! the number of files needed to fill the byte floor, using the smallest values that get their own file.
+//! A disk can run out of inodes before it runs out of bytes, so there is also a floor for inodes. A large value gets
+//! its own file. The inode floor is the number of the smallest such files that would fill the byte floor.
 //!
 //! Invariants:
 //! - An admitted request never takes the state beyond its quota, even if all requests in flight are applied first.
@@ -60,7 +61,7 @@ pub(crate) enum NoRoom {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) node: u64,
-    /// The bytes that will be free once the node has written its applied state.
+    /// The bytes that will still be free after the node has written its applied state to disk.
     pub(crate) free_bytes: u64,
     pub(crate) floor_bytes: u64,
     /// How many more files can be created; `u64::MAX` if the file system has no limit.
@@ -76,8 +77,8 @@ impl Space {
         self.floor_bytes / 2
     }
 
-    /// Disk bytes that must stay free when the state is written to a new database (generation). On a low disk, that may
-    /// use half of the free space, because nothing else shrinks the state's files: even deletes make sled grow.
+    /// Returns the bytes that must stay free while the state is rewritten into a new database. Only this rewrite
+    /// shrinks the state's files; even deletes make sled grow. So on a low disk, it may use half of the free space.
     pub(crate) fn spare_bytes(self) -> u64 {
         if self.is_low { self.free_bytes / 2 } else { self.floor_bytes }
     }
@@ -94,7 +95,7 @@ impl Space {
     }
 }
 
-/// Admits requests by the quota and the disk space; see the module docs.
+/// Decides whether the quota and the free disk space allow a request; see the module docs.
 pub(crate) struct Quota {
     quota_bytes: u64,
     floor_bytes: u64,
@@ -123,7 +124,7 @@ struct Disks {
 struct Sums {
     /// Bytes that admitted requests may add to the state, summed over the requests not yet known to be applied.
     in_flight: AtomicU64,
-    /// Estimated bytes written to disk, summed over all admitted requests that were applied or abandoned.
+    /// Estimated disk bytes needed, summed over all admitted requests that were applied or abandoned.
     finished: AtomicU64,
 }
 
@@ -158,8 +159,7 @@ impl Quota {
         }
     }
 
-    /// Admits a request, or returns the reason for refusing it. `state_bytes` returns the size of the latest applied
-    /// state.
+    /// Admits a request, or returns why it is refused. `state_bytes` returns the size of the latest applied state.
     pub(crate) fn admit(
         &self,
         demand: Demand,
@@ -218,7 +218,7 @@ impl Quota {
         own
     }
 
-    /// Returns the semaphore that allows only one check of this node's disk at a time, because a check may hang.
+    /// Returns the semaphore for checks of this node's disk. A check may hang, so only one may run at a time.
     pub(crate) fn looking(&self) -> &Arc<Semaphore> {
         &self.looking
     }
@@ -234,15 +234,15 @@ impl Quota {
     }
 
     /// Updates the admission limits. `voters` is a pair: the disks of the voters that answered (including this node),
-    /// and the total number of voters. `voters` is `None` if this node is not the leader. `finished` was read before
-    /// the disks were measured.
+    /// and the total number of voters. `voters` is `None` if this node is not the leader. `finished` is the value that
+    /// `Quota::finished` returned before the disks were measured.
     pub(crate) fn note_voters(&self, voters: Option<(&[Space], usize)>, finished: u64) {
         let mut disks = locked(&self.disks);
         let Some(own) = disks.own else { return };
         disks.no_room = voters.and_then(|(spaces, voters)| judge(own.node, spaces, voters));
         let (spaces, voters) = voters.unwrap_or_default();
-        // Once growth is refused, overwrites need space on all voters, not just a majority. Disks that fill up together
-        // still differ slightly, and overwrites must not exhaust the fullest one, which would stop its node.
+        // Disks that fill up together still differ slightly. If overwrites exhausted the fullest disk, its node would
+        // stop. So once growth is refused, overwrites need space on all voters, not just on a majority.
         let needed = if disks.no_room.is_some() { voters } else { voters / 2 + 1 };
         disks.reserve.note(own, spaces, needed, finished);
     }
@@ -264,9 +264,8 @@ impl Quota {
 }
 
 impl Disks {
-    /// Counts the growth, or returns why the growth is refused. Admitted bytes are written to disk several times, in
-    /// the log and in the state. So a disk check is due once the admitted bytes reach a small fraction of the free
-    /// space.
+    /// Admits `growth` bytes, or returns why they are refused. Admitted bytes are written to disk several times, in the
+    /// log and in the state. So a disk check is due once the admitted bytes reach a small fraction of the free space.
     fn admit(&mut self, growth: u64, look_soon: &Notify) -> Option<NoRoom> {
         if self.no_room.is_some() {
             return self.no_room;
@@ -311,7 +310,7 @@ fn judge(own: u64, spaces: &[Space], voters: usize) -> Option<NoRoom> {
 pub(crate) struct QuotaLevel {
     /// Set when usage reaches 80 % of the quota, and cleared when usage falls below 75 %.
     pub(crate) is_near: bool,
-    /// Set when the quota refuses a write. Cleared when usage is below 95 % and none was refused since the last check.
+    /// Set when the quota refuses a write. Cleared below 95 % usage, if no write was refused since the last check.
     pub(crate) is_full: bool,
 }
 

@@ -26,11 +26,11 @@ const LOOK_BYTES_MIN: u64 = 1 << 20;
 /// The leader's estimate of the free space. Its totals count disk bytes since the node started.
 #[derive(Default)]
 pub(super) struct Reserve {
-    /// Of the disks that writes need, the one with the least room; `None` if no disk has a free-space floor.
+    /// The disk with the least space among those that a write must fit on; `None` if no disk has a free-space floor.
     tightest: Option<Space>,
-    /// Estimated bytes written to disk, summed over all admitted requests.
+    /// Estimated disk bytes needed, summed over all admitted requests.
     admitted: u64,
-    /// The part of `admitted` that is already reflected in the free space of `tightest`.
+    /// The part of `admitted` whose requests had already finished when the free space in `tightest` was measured.
     measured: u64,
 }
 
@@ -117,7 +117,7 @@ mod tests {
         reserve.admit(overwrite(400)).expect("it just fits");
         let refused = NoRoom::Disk { node: 1, actual: FLOOR / 2, allowed: FLOOR };
         assert_eq!(reserve.admit(overwrite(1)), Err(refused));
-        // Measure again: the first request has finished without reducing the free space. The second still counts.
+        // A new measurement shows the same free space. The first request has finished, so only the second is deducted.
         reserve.note(own, &[own], 1, first);
         assert!(reserve.admit(overwrite(601)).is_err());
         assert!(reserve.admit(overwrite(600)).is_ok());

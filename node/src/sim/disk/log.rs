@@ -107,7 +107,7 @@ impl LogStore {
 }
 
 impl OpenLog {
-    /// The writer task, which does group commits until the process dies.
+    /// Runs the writer task, which syncs all queued writes together (group commit), until the process dies.
     async fn write(self: Arc<OpenLog>) {
         loop {
             self.urgent.notified().await;

@@ -38,7 +38,7 @@ const STALL: Range<Duration> = Duration::from_millis(20)..Duration::from_millis(
 pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Key and value of a row.
 pub(crate) type Row = (Arc<[u8]>, Arc<[u8]>);
-/// A change to a row: the key, and the new value unless the row was removed.
+/// A change to a row: its key and its new value. The value is `None` if the row was removed.
 pub(crate) struct RowChange {
     pub(crate) key: Arc<[u8]>,
     pub(crate) value: Option<Arc<[u8]>>,
@@ -82,7 +82,7 @@ struct Platter {
     incarnation: u64,
     /// Whether this disk replaced another disk, and so may lack the old disk's data.
     may_lack: bool,
-    /// `boot` and `heard` are durable immediately, because the real store syncs them before it returns.
+    /// Changes to `boot` and `heard` are durable at once, because the real store syncs them before a write returns.
     boot: BootRecord,
     heard: Heard,
 }
@@ -113,7 +113,7 @@ impl DataDir {
         self
     }
 
-    /// Returns a new disk with the data that would survive a crash now, to be put into the same machine later.
+    /// Copies the data that would survive a crash now to a new disk. The copy is later put into the same machine.
     pub(super) fn copy(&self) -> DataDir {
         let mut platter = self.lock();
         let seed = platter.random.random();
@@ -142,7 +142,7 @@ impl DataDir {
         self.lock().may_lack
     }
 
-    /// Reports whether the log entry at `index` is durable here: in the log, only as part of the state, or not at all.
+    /// Reports where the entry at `index` is stored durably: in the log, only as its effect on the state, or nowhere.
     pub(super) fn entry(&self, index: u64) -> Kept {
         let platter = self.lock();
         let is_purged = platter.log.purged.as_ref().is_some_and(|(purged, _)| *purged >= index);
@@ -178,7 +178,7 @@ impl DataDir {
         self.lock().boot.is_copy
     }
 
-    /// Clears `is_copy` if `moved` is set. Unlike in `store`, a copy is no error: the startup code checks `is_copy`.
+    /// Clears `is_copy` if `moved` is set. Unlike `store`, does not fail on a copy; the startup code checks `is_copy`.
     pub(crate) fn check_place(&self, moved: bool) -> Result<(), DirError> {
         self.lock().boot.is_copy &= !moved;
         Ok(())
@@ -190,17 +190,17 @@ impl DataDir {
         Ok(())
     }
 
-    /// Describes the data that this disk has lost, if any. If so, its node may never vote or acknowledge entries again.
+    /// Describes the data that this disk has lost, if any. After a loss, the node may never vote or acknowledge again.
     pub(crate) fn forgot(&self) -> Option<String> {
         self.lock().boot.forgot.clone()
     }
 
-    /// Returns the latest boot and log end of `node` that are recorded on this disk.
+    /// Returns what this disk records about the peer `node`: the peer's latest boot and last log position.
     pub(crate) fn heard(&self, node: u64) -> Option<HeardOf> {
         self.lock().heard.of(node)
     }
 
-    /// Records the boot and log end of another node, if they are newer than the recorded ones; see `store`.
+    /// Records a peer's latest boot and last log position, if they are newer than the recorded ones; see `store`.
     pub(crate) fn hear(&self, node: u64, heard: HeardOf) -> io::Result<()> {
         let all = &mut self.lock().heard;
         if all.is_news(node, &heard) {
@@ -214,7 +214,7 @@ impl DataDir {
         "state".into()
     }
 
-    /// Records the boots and log ends of several other nodes; see `store`.
+    /// Records the latest boot and the last log position of each of several peers; see `store`.
     pub(crate) fn hear_all(&self, heard: &[(u64, HeardOf)]) -> std::io::Result<()> {
         heard.iter().try_for_each(|(node, heard)| self.hear(*node, *heard))
     }
@@ -224,7 +224,7 @@ impl DataDir {
         self.lock().slowness = slowness;
     }
 
-    /// Keeps new syncs from completing until `lasts` has passed.
+    /// Stalls the disk for the duration `lasts`. A sync that starts in that time does not complete before it is over.
     pub(crate) fn stall(&self, lasts: Duration) {
         self.lock().stalled_until = runtime::since_start() + lasts;
     }

@@ -80,7 +80,7 @@ impl StateStore {
         false
     }
 
-    /// The pins with which readers keep the object bodies of older states from being deleted; see `store`.
+    /// Returns the readers' pins. A pin keeps the object bodies of an older state from being deleted; see `store`.
     pub(crate) fn pins(&self) -> &Pins {
         &self.0.pins
     }
@@ -193,7 +193,7 @@ impl OpenRows {
     async fn write(self: Arc<OpenRows>) {
         loop {
             let due = runtime::now() + CHECKPOINT_EVERY;
-            // Write the checkpoint after either the timeout or a request.
+            // Wait until a checkpoint is due or is requested. The checkpoint is written in both cases.
             let _ = runtime::until(due, self.urgent.notified()).await;
             let waiting = std::mem::take(&mut *locked(&self.waiting));
             let pending = std::mem::take(&mut *locked(&self.pending));
@@ -202,7 +202,8 @@ impl OpenRows {
                 let time = self.dir.sync_time();
                 runtime::sleep(time).await;
                 let mut platter = self.dir.lock();
-                // `None` if a snapshot has replaced the checkpoint in the meantime.
+                // `platter.checkpoint` is `None` if a snapshot was installed in the meantime, and replaced the
+                // checkpoint.
                 if let Some(checkpoint) = platter.checkpoint.take() {
                     platter.take_checkpoint(checkpoint);
                     self.synced_index.store(platter.applied_index, Ordering::Relaxed);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Host, since_start};
 
-/// A clock's initial reading in nanoseconds. It is one day, so that subtracting a timeout cannot underflow.
+/// A clock's initial reading, in nanoseconds. Clocks start at one day, so that subtracting a timeout cannot underflow.
 const BEGIN_NANOS: u64 = 86_400 * 1_000_000_000;
 /// The rate of a clock without drift, in microseconds per simulated second.
 pub(crate) const RIGHT: u64 = 1_000_000;
@@ -28,7 +28,7 @@ impl Clock {
         Clock { began: nanos(since_start()), rate }
     }
 
-    /// The current host's clock, or the simulation's clock outside any host.
+    /// Returns the clock of the current task's host. A task without a host gets the simulation's own clock.
     pub(crate) fn current() -> Clock {
         Host::current().map_or(Clock { began: 0, rate: RIGHT }, |host| host.clock())
     }

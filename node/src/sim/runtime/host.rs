@@ -4,7 +4,7 @@
 //! - While a task is polled or dropped, `Host::current` returns the task's host. So the task reads that host's clock,
 //!   and the tasks that it spawns belong to that host.
 //! - After [`Host::kill`], no code of the host runs again except destructors.
-//! - A panic ends only its own task. It is recorded as a fault, because node code must never panic.
+//! - A panic ends only the task that panicked. Node code must never panic, so the panic is recorded as a fault.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ impl Host {
         self.clock
     }
 
-    /// Spawns a task on this host, from any context.
+    /// Spawns a task on this host. The caller may run on another host, or on no host.
     pub(crate) fn spawn<F>(self: &Arc<Host>, future: F) -> JoinHandle<F::Output>
     where
         F: Future + Send + 'static,
@@ -94,7 +94,7 @@ impl Drop for Entered {
     }
 }
 
-/// Ignores poisoning: each update under these locks is a single step, so a panic leaves no inconsistent value.
+/// Locks `mutex` even if it is poisoned. Each update is a single step, so a panic leaves no inconsistent value.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -155,7 +155,7 @@ impl Future for Runner {
 
 impl Drop for Runner {
     fn drop(&mut self) {
-        // The simulation is ending. Drop the future within its host, because destructors may read the host's clock.
+        // The simulation is ending. Destructors may read the host's clock, so make that host current for the drop.
         let body = locked(&self.0.body).take();
         if let Some(body) = body {
             self.0.drop_body(body);

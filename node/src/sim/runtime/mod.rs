@@ -6,8 +6,8 @@
 //! A new task belongs to the same host as the task that spawned it. Tasks of the network and of the test have no host,
 //! and use the simulation's own clock.
 //!
-//! Runs are deterministic: [`select`] polls its branches in source order, and [`watch`] wakes its receivers in arrival
-//! order.
+//! A simulation is deterministic: [`select`] polls its branches in source order, and [`watch`] wakes its receivers in
+//! the order in which they began to wait.
 
 mod clock;
 mod host;
@@ -69,7 +69,7 @@ pub(crate) async fn sleep(duration: Duration) {
     Base::sleep(duration).await;
 }
 
-/// Sleeps for exactly `period`. Unlike the real runtime, does not align wake-ups, so that simulation runs vary more.
+/// Sleeps for exactly `period`. The real runtime aligns wake-ups; this one does not, so that simulations vary more.
 pub(crate) async fn next_period(period: Duration) {
     sleep(period).await;
 }

@@ -1,6 +1,6 @@
 //! A channel like tokio's `watch`, except that receivers are woken in the order in which they began to wait.
 //!
-//! tokio's order is not reproducible: it assigns the receivers to several lists at random, and wakes them list by list.
+//! tokio's order is not reproducible: tokio assigns the receivers to random lists, and wakes them list by list.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};

@@ -1,4 +1,4 @@
-//! The decision to continue copied directories as a new cluster (decision 25).
+//! Records the decision that nodes on copied data directories continue as a new cluster, a *fork* (decision 25).
 //!
 //! The decision is encoded as one line of text, both in LIFE and on the wire: `FROM TO FOUNDER TERM INDEX
 //! ID/TICKET/ENDPOINT…`.
@@ -22,7 +22,7 @@ pub(crate) struct Fork {
     pub(crate) guests: BTreeMap<u64, Guest>,
 }
 
-/// Identifies the one copy of a member's directory that may vote in the new cluster immediately.
+/// A member's directory may have several copies. This identifies the one that may vote in the new cluster at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Guest {
     pub(crate) ticket: u64,
@@ -55,9 +55,9 @@ impl Fork {
         is_valid.then_some(Fork { from, to, founder, term, index, guests })
     }
 
-    /// The cluster id of a fork. The new id shares its last four bytes with the old id, but does not
-    /// [succeed](holdfast_proto::succeeds) the old id. So neither the original nodes nor their clients treat the fork
-    /// as their cluster's replacement.
+    /// Creates the cluster id of a fork. The new id shares its last four bytes with the old id, but is not its
+    /// [successor](holdfast_proto::succeeds). So neither the original nodes nor their clients treat the fork as their
+    /// cluster's replacement.
     pub(crate) fn id_from(old: uuid::Uuid) -> uuid::Uuid {
         let (mut new, old) = (uuid::Uuid::now_v7().into_bytes(), old.into_bytes());
         new[11] = !old[11];

@@ -1,8 +1,8 @@
 //! What a data directory remembers about its own boots and the boots of other nodes.
 //!
-//! A *boot* lasts from one start of a node on a directory to the next. If its peers have seen a later boot than the
-//! node remembers, it runs on an older copy of its directory. Other modules decide how to handle such a node. The store
-//! only persists the records that this module defines.
+//! A *boot* lasts from one start of a node on a directory to the next start. If peers have seen a later boot of a node
+//! than the node itself remembers, then the node is running on an older copy of its directory. Other modules decide how
+//! to handle such a node. The store only persists the records that this module defines.
 //!
 //! Invariant: the boot count never decreases, and a directory that is marked as having lost data stays marked.
 
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use fork::{Fork, Guest};
 
-/// The latest boot and log end of another node, as far as this node has heard.
+/// What this node has heard about a peer: the peer's latest boot and its last log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeardOf {
     /// The incarnation of the other node's data directory.
@@ -21,18 +21,18 @@ pub struct HeardOf {
     pub starts: u64,
     /// The nonce of the latest start. Two different nonces for one start count reveal two copies of the directory.
     pub nonce: u64,
-    /// The last known end of the other node's log. The stored value may be older than what this node knows in memory.
+    /// The peer's last known log position. This node may know a newer position that it has not stored yet.
     pub had: Option<Had>,
 }
 
-/// The end of the log that a node had on disk. A later log end compares as greater.
+/// The last log position that a node had on disk. A later position compares as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Had {
-    /// The term of the leader under which the node reported this log end.
+    /// The leader's term at the time when the node reported this position.
     pub term: u64,
     /// The term and the index of the log's last entry.
     pub last: (u64, u64),
-    /// The nonce of the start during which the node reported this log end.
+    /// The nonce of the boot during which the node reported this position.
     pub nonce: u64,
 }
 
@@ -45,11 +45,11 @@ pub(crate) struct BootRecord {
     pub(crate) is_copy: bool,
     /// Describes the data that the directory has lost. If set, the node may never vote or acknowledge entries again.
     pub(crate) forgot: Option<String>,
-    /// A random number that is regenerated for every copy; 0 before the first copy.
+    /// A random number that tells copies of the directory apart. Each copy gets a new one; 0 before the first copy.
     pub(crate) ticket: u64,
     /// The last fork that this node has decided to take part in.
     pub(crate) fork: Option<Fork>,
-    /// The first term of the fork that the node joined. It stands for election only once its state reaches this term.
+    /// The first term of the joined fork. The node stands for election only once its state has reached this term.
     pub(crate) first_term: u64,
 }
 

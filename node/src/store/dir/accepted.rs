@@ -1,4 +1,4 @@
-//! The file INIT records the one node that an empty, seeded node has accepted as its cluster's founder (decision 26).
+//! The file INIT. In it, a new node with a seed file records which node it has accepted as founder (decision 26).
 
 use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};

@@ -18,8 +18,8 @@ use crate::store::sync;
 const NAME: &str = "ballast";
 const FILES: u64 = 16;
 const FILE_BYTES: u64 = 4 << 20;
-/// Number of ballast files whose bytes and inodes are enough for one start. A start needs space for a log file, a
-/// segment or two of the state, the sync check, and the first deletes.
+/// Deleting this many ballast files frees enough bytes and inodes for one start of the node. A start needs space for a
+/// log file, a segment or two of the state, the sync check, and the first deletes.
 const START_FILES: u64 = 8;
 
 /// See [`DataDir::keep_ballast`](crate::store::DataDir::keep_ballast).

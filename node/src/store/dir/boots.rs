@@ -37,7 +37,7 @@ pub(super) struct Boots {
 #[derive(Clone)]
 struct Own {
     boot: BootRecord,
-    /// The file system location that the file LIFE records for itself, to detect copies; `None` until LIFE exists.
+    /// The location of LIFE on the file system, as stored in LIFE itself to detect copies; `None` until LIFE exists.
     file: Option<Place>,
     /// Whether HEARD has ever existed.
     had_heard: bool,
@@ -62,7 +62,7 @@ impl DataDir {
         had_heard && locked(&self.boots().heard).is_none()
     }
 
-    /// Marks this directory as a copy until [`DataDir::check_place`] accepts it.
+    /// Marks this directory as a copy. The mark stays until [`DataDir::check_place`] accepts the copy as the original.
     pub(crate) fn set_copy(&self) -> Result<(), DirError> {
         self.boots().change(self.path(), |boot| {
             if !std::mem::replace(&mut boot.is_copy, true) {
@@ -74,7 +74,7 @@ impl DataDir {
     /// The number that distinguishes this directory from all its copies. Never 0 after the first boot.
     pub(crate) fn ticket(&self) -> Result<u64, DirError> {
         let place = Place::of(self.path()).map_err(unwritable(self.path(), "look at it"))?;
-        // Mix in the volume id. Nothing else reveals a btrfs snapshot, which keeps LIFE's inode and birth time.
+        // A btrfs snapshot keeps LIFE's inode and birth time. Only the volume id reveals it, so mix that id in.
         Ok(locked(&self.boots().own).boot.ticket ^ (place.volume << 1))
     }
 
@@ -96,7 +96,7 @@ impl DataDir {
         self.boots().change(self.path(), |boot| boot.first_term = term)
     }
 
-    /// Empties the file HEARD, which forgets the boots and log ends of all other nodes.
+    /// Empties the file HEARD, so that this node forgets the boots and the log positions of all peers.
     pub(crate) fn forget_others(&self) -> Result<(), DirError> {
         let _one_at_a_time = locked(&self.boots().writing);
         let written = self.boots().write_heard(self.path(), Heard::default());
@@ -117,16 +117,16 @@ impl DataDir {
         locked(&self.boots().own).boot.forgot.clone()
     }
 
-    /// Returns the latest recorded boot and log end of another node, if any.
+    /// Returns the latest boot and the last log position that are recorded for the peer `node`, if any.
     pub fn heard(&self, node: u64) -> Option<HeardOf> {
         locked(&self.boots().heard).as_ref()?.of(node)
     }
 
-    /// Records the boot and log end of another node, unless they are already known or belong to an earlier boot. Blocks
-    /// for two syncs if there is something to record.
+    /// Records a peer's latest boot and last log position. Does nothing if they are already known, or belong to an
+    /// earlier boot. Blocks for two syncs if there is something to record.
     ///
     /// # Errors
-    /// If the record cannot be written, which is a [`Fault`](crate::store::Fault) of this directory.
+    /// Fails if HEARD cannot be written. That failure counts as a [`Fault`](crate::store::Fault) of this directory.
     pub fn hear(&self, node: u64, heard: HeardOf) -> io::Result<()> {
         self.hear_all(&[(node, heard)]).map_err(|error| self.fault().fail("write HEARD", &error))
     }
@@ -171,8 +171,8 @@ impl Boots {
         let Own { mut boot, file, had_heard } = locked(&self.own).clone();
         let is_here =
             is_in_place(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
-        // Carry over that the old LIFE file was a copy. The rewritten file records its own location on disk, so without
-        // this flag it would look like an original.
+        // The rewritten LIFE file records its own location on disk, and so looks like an original. If the old file was
+        // a copy, keep that fact in the `is_copy` flag.
         boot.is_copy |= !is_here;
         if !is_here || boot.ticket == 0 {
             boot.ticket = new_ticket();

@@ -7,9 +7,9 @@
 //!   unfinished work, and is removed at the next open.
 //! - Holdfast never cleans up a directory that it did not create. Nor does it clean up a used directory whose IDENTITY
 //!   is missing.
-//! - Copies are detected by their [`Place`], their identity in the file system. IDENTITY records the directory's, and
-//!   the files IDENTITY and LIFE each record their own. Copies are dangerous, because two nodes with one identity could
-//!   vote twice, and an older copy has forgotten votes.
+//! - Copies are dangerous: two nodes with one identity could vote twice, and an older copy has forgotten votes. A copy
+//!   is detected because it has another [`Place`] (identity in the file system). IDENTITY records the place of the
+//!   directory. The files IDENTITY and LIFE also record their own places.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -102,8 +102,8 @@ impl DataDir {
         self.write(identity, true)
     }
 
-    /// Like [`DataDir::write_identity`], for a new directory whose stores the caller has just filled. No node can start
-    /// in the directory before this call.
+    /// Like [`DataDir::write_identity`], but for a new directory into which the caller has just written a log and a
+    /// state. No node can start in the directory before this call.
     ///
     /// # Errors
     /// If IDENTITY cannot be written.
@@ -131,7 +131,7 @@ impl DataDir {
         locked(&self.0.written).is_some_and(|written| written.founds)
     }
 
-    /// Records that the cluster has begun, so that this directory never founds a cluster again.
+    /// Records that the cluster has had its first start, so that this directory never founds a cluster again.
     ///
     /// # Errors
     /// If IDENTITY cannot be written.
@@ -176,7 +176,7 @@ impl DataDir {
         }
     }
 
-    /// Whether opening the stores makes the directory unusable for the release that wrote it.
+    /// Whether opening the stores will migrate them. The older release that wrote them can then no longer use them.
     pub(crate) fn needs_migration(&self) -> bool {
         self.layout().is_legacy
     }
@@ -271,7 +271,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Returns the name of IDENTITY or LIFE if that file was copied into this directory instead of written here.
+    /// Checks whether IDENTITY or LIFE was copied into this directory. If so, returns the name of the copied file.
     fn foreign_file(&self, written: &Written) -> io::Result<Option<&'static str>> {
         let path = &self.0.path;
         if !place::is_in_place(written.file, &path.join(identity::NAME))? {

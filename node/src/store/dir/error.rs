@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::place::Place;
 use super::record::RecordError;
 
-/// Why a data directory cannot be used; each variant is a section of the runbook.
+/// Why a data directory cannot be used. The runbook has a section for each variant.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
     /// Another process holds the lock.
@@ -14,7 +14,7 @@ pub enum DirError {
     InUse {
         /// The data directory.
         path: PathBuf,
-        /// The pid of the holder, if it was recorded.
+        /// The pid of the process that holds the directory's lock, if that pid was recorded.
         pid: Option<u32>,
     },
     /// The directory cannot be created, read or written.
@@ -82,7 +82,7 @@ pub enum DirError {
         /// The newest format this release knows.
         supported: u32,
     },
-    /// The directory has a file or subdirectory that Holdfast did not create, under a name that Holdfast needs.
+    /// Holdfast needs a name in the directory, but a file or subdirectory that Holdfast did not create has that name.
     #[error("{} is not a data directory, but contains `{name}`", path.display())]
     Foreign {
         /// The directory.

@@ -12,7 +12,7 @@ const NAME: &str = "events";
 const FORMAT: u32 = 1;
 
 impl DataDir {
-    /// The stored events. Empty if the events belong to another cluster, such as the cluster from before a fork.
+    /// Reads the stored events. Returns no events if they are from another cluster, such as the one before a fork.
     pub(crate) fn read_events(&self, cluster_id: &str) -> io::Result<Vec<u8>> {
         let record = Record::read(&self.path().join(FILE), NAME).map_err(io::Error::other)?;
         let is_ours = |record: &Record| {

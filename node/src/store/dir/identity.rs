@@ -8,8 +8,8 @@
 //! founds yes                                               `holdfast form` wrote it; the cluster has not begun
 //! ```
 //!
-//! The release of commit ea948bb also uses format version 1. It reads only the fields in the first two lines, and
-//! refuses a directory whose recorded `Place` differs. To keep it working, the `Place` is rewritten after any change.
+//! The release of commit ea948bb also uses format version 1. That release reads only the first two lines' fields, and
+//! refuses a directory that is not at its recorded `Place`. So the `Place` is recorded again whenever it changes.
 
 use std::io;
 use std::path::Path;
@@ -33,7 +33,7 @@ pub struct Identity {
     pub node_id: u64,
     /// Distinguishes this directory from an earlier one with the same node id.
     pub incarnation: u64,
-    /// The place of the directory; filled in by [`DataDir::write_identity`](crate::store::DataDir::write_identity).
+    /// The directory's identity on disk; set by [`DataDir::write_identity`](crate::store::DataDir::write_identity).
     pub place: Place,
 }
 
@@ -63,7 +63,7 @@ impl Written {
         Self::parse(&record).map(Some).map_err(bad(&file))
     }
 
-    /// Durably writes this value as the IDENTITY of `dir`. Returns the value, updated with the new file's place.
+    /// Durably writes this value as the IDENTITY of `dir`. Returns it with `file` set to the new file's `Place`.
     pub(crate) fn write(self, dir: &Path) -> io::Result<Written> {
         let Identity { cluster_id, node_id, incarnation, place, .. } = self.identity;
         let cluster = cluster_id.map_or_else(|| "pending".to_owned(), hex::encode);

@@ -11,7 +11,7 @@ use crate::store::sync;
 
 /// The current format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
 const FORMAT: u32 = 3;
-/// The format version of CURRENT until a log or a state is created. Every release can use such a directory.
+/// The format version that CURRENT has while the directory has no log and no state. Every release can read it.
 const FIRST_FORMAT: u32 = 1;
 pub(super) const CURRENT: &str = "CURRENT";
 pub(super) const LOG: &str = "raft-log";
@@ -25,7 +25,7 @@ const UNFINISHED: [&str; 5] = ["IDENTITY.new", "TRUST.new", "CURRENT.new", "LIFE
 pub(crate) struct Layout {
     /// The kind of log that was created. Once a log has been created, a missing log is an error.
     pub(crate) log: LogFormat,
-    /// The current generation of the state; zero if none was created yet.
+    /// The number of the state database in use, as in `state-<number>`; zero if no state database was created yet.
     pub(crate) generation: u64,
     /// Whether an older release wrote the stores (see `legacy`).
     pub(crate) is_legacy: bool,
