@@ -152,8 +152,7 @@ impl Node {
                         lead.mark_unchanged();
                         let changed = async {
                             if lead.changed().await.is_err() {
-                                // The channel closed because the node is stopping. Stay pending, so that the retry
-                                // pause is not cut short.
+                                // The node is stopping and closed the channel. Stay pending, so the full pause elapses.
                                 std::future::pending().await
                             }
                         };
@@ -266,8 +265,7 @@ async fn moved_on(lead: &mut watch::Receiver<Lead>, term: u64) {
 }
 
 impl Node {
-    /// Proposes a request that a follower forwarded. If this node is not the leader, the request is not forwarded
-    /// again.
+    /// Proposes a request that a follower forwarded. A node that is not the leader does not forward the request again.
     pub(crate) async fn take_forwarded(
         &self,
         request: peer::ForwardRequest,

@@ -158,8 +158,7 @@ impl Proposer {
         attempt
     }
 
-    /// Proposes an entry without requests. The entry advances the cluster clock, so overdue items such as leases
-    /// expire.
+    /// Proposes an entry without requests. It advances the cluster clock, so that overdue items such as leases expire.
     pub(crate) async fn tick(raft: &Raft, epoch: &Epoch) {
         let entry =
             Entry { clock_ms: epoch.clock_ms(), wall_ms: runtime::wall_ms(), requests: Vec::new() };
@@ -167,8 +166,7 @@ impl Proposer {
         let (responder, outcome) = ProgressResponder::complete_only();
         let sent = raft.write(Batch(bytes)).with_leader(epoch.term).responder(responder).await;
         if sent.is_ok() {
-            // Ignore a failure. The unhandled deadlines stay in the applied state, so another tick is scheduled for
-            // them.
+            // Ignore a failure. Unhandled deadlines stay in the applied state, so another tick is scheduled for them.
             let _ = outcome.await;
         }
     }

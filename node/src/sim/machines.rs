@@ -111,8 +111,7 @@ impl World {
         let _ = is_ready.await;
     }
 
-    /// Spawns the process. If this were async, the node's code would be compiled again in each crate that calls
-    /// `start`.
+    /// Spawns the process. If this were async, the node's code would be compiled in each crate that calls `start`.
     fn launch(self: &Arc<World>, id: u64, forms: bool, ready: oneshot::Sender<()>) {
         let (host, boot) = {
             let mut machines = locked(&self.machines);

@@ -90,8 +90,7 @@ impl Roster {
         }
         let now = Start { starts: self.own.starts, nonce: self.own.nonce };
         forgotten(now, self.began_at.get().copied(), heard).or_else(|| {
-            // If a leader's disk and RAM were both rolled back, no restart is visible. So also check where its log ends
-            // now.
+            // If a leader's disk and RAM were both rolled back, no restart is visible. So check its log position too.
             let (had, has) = (heard.acknowledged?, self.synced.get()?()?);
             let is_same_lead = heard.acknowledged_by == now.nonce && had.term == has.term;
             (is_same_lead && goes_to(has) < goes_to(had)).then(|| shortened(had, has))

@@ -202,8 +202,7 @@ impl OpenRows {
                 let time = self.dir.sync_time();
                 runtime::sleep(time).await;
                 let mut platter = self.dir.lock();
-                // `platter.checkpoint` is `None` if a snapshot was installed in the meantime, and replaced the
-                // checkpoint.
+                // The checkpoint is `None` if an installed snapshot has replaced it in the meantime.
                 if let Some(checkpoint) = platter.checkpoint.take() {
                     platter.take_checkpoint(checkpoint);
                     self.synced_index.store(platter.applied_index, Ordering::Relaxed);
