@@ -6,19 +6,18 @@
 //! [`Response`] per request, and the list of rows that changed. Every node of a cluster applies the same entries in the
 //! same order, so every node holds the same rows.
 //!
-//! A request carries its session id, so that a retry finds the outcome of the first attempt ([`sessions`]). Each kind
-//! of request is implemented by a *connector*: [`values`] (object state) with [`creators`] (who may create a value),
-//! [`masters`] (masters and their leases), [`changesources`] (who owns a change source), [`locks`], [`objects`] (stored
-//! objects) and [`stm`] (variables that transactions share).
+//! A request carries its session id, so that a retry finds the stored result of the first attempt ([`sessions`]). Each
+//! kind of request is implemented by a module called a *connector*: [`values`] (object state) with [`creators`] (who
+//! may create a value), [`masters`] (masters and their leases), [`changesources`] (who owns a change source),
+//! [`locks`], [`objects`] (stored objects) and [`stm`] (variables that transactions share).
 //!
 //! # Invariants
 //!
-//! - Apply reads nothing but the state and the entry. It uses no system clock, randomness, IO, floats or hash-map
-//!   order.
-//! - Replaying all changes on an empty map rebuilds the rows, which with the header row are the whole state. The
-//!   contents (bodies) of stored objects are kept outside the rows; replaying all body changes rebuilds them.
+//! - `apply` reads only the state and the entry. It uses no system clock, randomness, IO, floats or hash-map order.
+//! - Replaying all changes on an empty map rebuilds the rows. The rows and the header row make up the whole state. The
+//!   contents (bodies) of stored objects are kept outside the rows; replaying all body changes rebuilds the bodies.
 //! - A request is applied completely or not at all. A [`Refusal`] changes only the rows of the request's session.
-//! - The revision rises by one with each step that changed rows, such as a request, a grant or an ended lease.
+//! - The revision rises by one with each step that changes rows, such as a request, a grant or the end of a lease.
 //! - Time is [`Header::clock_ms`], the cluster clock, which only entries advance. Once the clock reaches a lease's
 //!   deadline, the lease is never treated as held, even if its row still exists.
 //! - A refusal is deterministic and part of the reply. Any other error is a [`Fault`] and stops the node.

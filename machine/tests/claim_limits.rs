@@ -1,6 +1,6 @@
 //! C6, C7, G9: tests three limits: waiters per change source, change sources that one lease waits for, and claims per
-//! master (counting whole groups). Also tests that when many change sources are freed together, they are granted to
-//! their waiters in bounded steps.
+//! master (counting every member of a group). Also frees many change sources at once, and checks that each log entry
+//! grants only a limited number of them to waiters.
 
 use holdfast_machine::changesources::{self, Reply as Claimed};
 use holdfast_machine::limits::{
@@ -108,7 +108,7 @@ fn one_lease_waits_for_at_most_4_096_and_gets_them_in_bounded_steps() {
     let full = Refusal::TooManyPlaces { lease: waiter, actual, allowed };
     assert_eq!(cluster.wait(one_more, waiter), Err(full));
 
-    // Closing the lease frees all its change sources at once. Each log entry then grants only some to the waiters.
+    // Closing the lease frees all its change sources at once. Each log entry grants only some of them to waiters.
     cluster.close(owner);
     let mut entries = 1;
     while cluster.state.next_deadline_ms() == Some(0) {

@@ -1,5 +1,5 @@
-//! S5, G9: tests the size limit of the queue for creating a value, and that writing the value empties the queue at
-//! once. Waiters that expire together are removed over several log entries, and are ignored in the meantime.
+//! S5, G9: tests the queue of callers that wait to create a value. Its size is limited, and writing the value empties
+//! it at once. If many waiters expire together, removal takes several log entries; meanwhile those waiters are ignored.
 
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};
@@ -81,7 +81,7 @@ fn places_that_are_over_together_go_in_bounded_steps_and_count_for_nothing() {
     let mut cluster = Cluster::with_object();
     let lines = names.map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
-    // One log entry removes a limited number of expired waiters, which here covers only two of the four queues.
+    // One log entry removes a limited number of expired waiters. Here that is enough to empty two of the four queues.
     cluster.apply(vec![]);
     cluster.is_sound();
     assert_eq!(cluster.state.next_deadline_ms(), Some(TTL_MS), "there is more to clear away");
@@ -101,7 +101,7 @@ fn who_comes_upon_places_that_are_over_is_first() {
     let mut cluster = Cluster::with_object();
     let lines = ["a", "b", "c", "d", "e"].map(|name| cluster.line_up(name, LINE));
     cluster.clock_ms = WAIT_MS;
-    // Each entry removes two queues. The entry's request then touches an expired queue that still has all its rows.
+    // Each log entry clears two expired queues. The request in that entry then uses a queue that is not yet cleared.
     let token = lines[2][0];
     assert_eq!(cluster.create("c", token), Err(Refusal::CreationLost { token }));
     assert!(matches!(cluster.ask("e"), Ok(Told::Creating { .. })));

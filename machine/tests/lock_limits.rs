@@ -96,8 +96,7 @@ fn a_shared_lock_has_at_most_so_many_holders_and_waiters_and_fills_a_page() {
     cluster.is_sound();
 }
 
-/// One entry makes a limited number of grants, and later entries make the rest. Meanwhile no request overtakes a
-/// waiter.
+/// Granting the lock to a full queue takes several log entries. Meanwhile no new request overtakes a waiter.
 #[test]
 fn a_full_queue_of_shared_waiters_is_served_in_order() {
     let mut cluster = Cluster::new();

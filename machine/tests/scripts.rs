@@ -1,11 +1,11 @@
 //! Golden scripts. Each file under `tests/scripts` is one scenario for the state machine, with its commands and the
 //! resulting replies and changed rows.
 //!
-//! A command's prefix names a client (`a: set 1 key value`). Each write gets the next number in that client's session,
-//! and declares all earlier writes as answered. Every command is a separate entry, unless it is between `begin` and
-//! `commit`. `x.1025` stands for a string of that many letters. With `times=3` a command runs three times, and `_n`
-//! stands for the number of the run. After each script the state must be consistent, and rebuilding the state from its
-//! rows must give an identical state.
+//! A command's prefix names a client (`a: set 1 key value`). Each write gets the next sequence number in that client's
+//! session, and acknowledges the answers to all earlier writes. Every command is a separate log entry, unless it is
+//! between `begin` and `commit`. `x.1025` stands for a string of 1025 letters. With `times=3` a command runs three
+//! times, and `_n` stands for the number of the current repetition. After each script the state must be consistent, and
+//! rebuilding the state from its rows must give an identical state.
 //!
 //! The tag `[admit]` shows what the leader would do with a write, and `[bytes]` shows the bytes of an entry that
 //! contains the write. Neither tag applies the write.
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 fn every_script_gives_its_recorded_output() {
     let areas = entries(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts"));
     let mut failed: Vec<_> = areas.iter().flat_map(|area| entries(area)).collect();
-    // A script panics if its output differs. Run the others too, so that one run shows all differences.
+    // A script panics on unexpected output. Catch the panic, so that the other scripts also show their differences.
     failed.retain(|script| std::panic::catch_unwind(|| run(script)).is_err());
     assert!(failed.is_empty(), "these scripts failed: {failed:#?}");
 }

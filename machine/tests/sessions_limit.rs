@@ -1,5 +1,5 @@
-//! G4, G9: there are at most 100,000 sessions. A new session can be opened as soon as an old one is closed or has
-//! expired, even though each entry removes only a limited number of expired sessions.
+//! G4, G9: tests the limit of 100,000 sessions. At the limit, a new session can be opened as soon as an old one is
+//! closed or has expired. This holds even though each log entry removes only a limited number of expired sessions.
 
 use holdfast_machine::{Command, Refusal, Reply, Request, limits, sessions};
 

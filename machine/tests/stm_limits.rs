@@ -24,7 +24,7 @@ impl Fixture {
         fixture
     }
 
-    /// Applies a request after encoding and decoding its entry. The entry must be within the entry size limit.
+    /// Puts a request in a log entry, then encodes, decodes and applies the entry. Asserts the entry size limit.
     fn apply(&mut self, request: Request) -> Response {
         let entry = Entry { clock_ms: 1, wall_ms: 1, requests: vec![request] };
         let bytes = entry.encode().expect("peers decode it");

@@ -38,7 +38,7 @@ use crate::tasks::{divergence, feature_level, health, log_purge, members};
 
 /// How often the node checks whether Raft has failed. A Raft failure stops the node.
 const FAILURE_WATCH_PAUSE: Duration = Duration::from_millis(250);
-/// Maximum number of entries per replication message. The log storage limits the size in bytes.
+/// Maximum number of entries per replication message. A message's size in bytes is limited by the log storage.
 const ENTRIES_PER_MESSAGE_MAX: u64 = 1024;
 
 /// The inputs for building a node.
@@ -50,7 +50,7 @@ pub(crate) struct Parts {
     pub(crate) forms: Option<Member>,
     /// This node does not stand for election until it has applied an entry of this Raft term or a later one.
     pub(crate) first_term: u64,
-    /// Receives the reason when the node decides to stop itself. It is set only once.
+    /// If the node decides to stop itself, it sends the reason on this channel. The reason is set only once.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
 }
 
@@ -184,7 +184,7 @@ async fn check_rejoin(
     let meta = snapshot_meta(&applied.state()).map_err(Unusable::damaged)?;
     let members = meta.last_membership.membership();
     peers.roster().set_members(members.nodes());
-    // A snapshot from the leader is saved in the state store first. After a crash, the log may lag behind it.
+    // A snapshot from the leader updates the state store before the log, so a crash can leave the log behind.
     let mut began_at = log.progress();
     if let Some(applied) = meta.last_log_id
         && began_at.last.is_none_or(|last| last.index < applied.index)
@@ -230,7 +230,8 @@ fn raft_config(config: &Config, elects: bool) -> Result<Arc<openraft::Config>, U
         // only after it has applied the first entry of a new term.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every_entries),
-        // Disable openraft's log purging. `log_purge` does it, considering the log's size and snapshots being sent.
+        // Disable openraft's log purging. Our `log_purge` task purges instead, based on log size and snapshot
+        // transfers.
         max_in_snapshot_log_to_keep: u64::MAX,
         // A follower gets a snapshot only if the entries that it needs were purged.
         replication_lag_threshold: u64::MAX,

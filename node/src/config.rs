@@ -17,10 +17,10 @@ const QUOTA_BYTES_MIN: u64 = 1 << 20;
 /// Smallest allowed nonzero `disk_floor_bytes` (free disk space to keep). The store's files grow 8 MiB at a time.
 const DISK_FLOOR_BYTES_MIN: u64 = 64 << 20;
 
-/// Maximum number of hosts in `allow_host`. They all go into the certificate, which must fit in a 64 KiB TLS message.
+/// Maximum hosts in `allow_host`. The node's certificate lists them all, and must fit in a 64 KiB TLS message.
 const ALLOWED_HOSTS_MAX: usize = 64;
 
-/// How a node finds its cluster on the first start. Ignored once the node has formed or joined a cluster.
+/// How a node finds its cluster when it first starts. This setting is ignored once the node belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// Resume as a member of the cluster recorded in the data directory. The start fails if the directory is empty.
@@ -74,8 +74,8 @@ pub struct Config {
     pub node_id: Option<u64>,
     /// How the node finds its cluster.
     pub start: Start,
-    /// The seed file, which has the cluster's CA and a shared secret for joining. With a seed, [`Start::Join`] lists
-    /// all nodes, and a node without data waits until it is initialized or finds a cluster.
+    /// The seed file, which has the cluster's CA and a shared secret for joining. If it is set, [`Start::Join`] lists
+    /// all nodes. A node that has no data yet then waits until it is initialized or finds an existing cluster.
     pub seed: Option<PathBuf>,
     /// Start even if the data directory was moved since the node's identity was recorded in it.
     pub moved: bool,
@@ -91,9 +91,9 @@ pub struct Config {
     pub log_keep_entries: u64,
     /// Maximum total size of the state's keys and values, in bytes. Writes that would exceed it are refused.
     pub quota_bytes: u64,
-    /// Free space to keep on the data directory's disk, in bytes; 0 disables the check. With less free space, writes
+    /// Free space to keep on the data directory's disk, in bytes; 0 disables the check. If less space is free, writes
     /// that grow the state are refused. Overwrites are accepted until half of this reserve is used up. Deletes and
-    /// lease operations may use all of it.
+    /// lease operations may use the whole reserve.
     pub disk_floor_bytes: u64,
     /// The log format for the program that runs the node. The node itself only emits `tracing` events.
     pub log_format: LogFormat,
@@ -193,12 +193,12 @@ impl Config {
         hosts
     }
 
-    /// The endpoint advertised to clients, given the bound address.
+    /// Returns the endpoint to advertise to clients: `advertise_client` if set, otherwise the bound address.
     pub(crate) fn client_endpoint(&self, bound: SocketAddr) -> String {
         self.advertise_client.clone().unwrap_or_else(|| bound.to_string())
     }
 
-    /// The endpoint advertised to other nodes, given the bound address.
+    /// Returns the endpoint to advertise to other nodes: `advertise_peer` if set, otherwise the bound address.
     pub(crate) fn peer_endpoint(&self, bound: SocketAddr) -> String {
         self.advertise_peer.clone().unwrap_or_else(|| bound.to_string())
     }

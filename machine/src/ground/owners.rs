@@ -22,7 +22,7 @@ pub enum Owned {
     Lease = 2,
     /// An upload.
     Upload = 3,
-    /// A place in the queue for the right to create a value.
+    /// A caller's place in the queue of callers that wait for the right to create a value.
     Creation = 4,
 }
 

@@ -26,9 +26,9 @@ pub enum Plant {
     ExpireByPresence,
     /// Renewing an ended lease appears to succeed.
     RenewEnded,
-    /// Several grants of a claim get the same fence.
+    /// Successive claims of a change source get the same fencing token.
     FenceKept,
-    /// Snapshots omit the outcomes that make writes exactly-once.
+    /// Snapshots omit the stored results of writes, which keep a retried write from being applied twice.
     SnapshotWithoutOutcomes,
     /// Staged objects are visible before their upload is committed.
     StagedIsSeen,
@@ -38,13 +38,13 @@ pub enum Plant {
     OneSlotMore,
     /// A lock that has one free unit accepts a holder of any weight.
     WeightIgnored,
-    /// A lease whose weight fits the lock's free units overtakes an earlier waiter with a larger weight.
+    /// A lease overtakes an earlier waiter for a lock that needs more units, if enough are free for the lease.
     LightOvertakes,
     /// A write that is guarded by a lock is accepted even if the writer does not hold the lock.
     LockNotChecked,
     /// Nodes accept every call regardless of its target, and every answer regardless of its sender.
     TargetNotChecked,
-    /// A node that has lost data still takes part in the cluster, even when it runs on an older copy of its disk.
+    /// A node keeps taking part in the cluster after it has lost data, even if it runs on an older copy of its disk.
     ForgetfulGoesOn,
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn with_digest(header: Header, computed: Digest) -> Header {
     if is(Plant::SnapshotWithoutOutcomes) { Header { digest: computed, ..header } } else { header }
 }
 
-/// Returns the time at which an expired lease is removed. `ExpireByPresence` delays it past the deadline.
+/// Returns the time at which an expired lease is removed. `ExpireByPresence` delays the removal past the deadline.
 pub(crate) fn cleared_at(deadline_ms: u64) -> u64 {
     if is(Plant::ExpireByPresence) { deadline_ms + 1500 } else { deadline_ms }
 }

@@ -1,8 +1,8 @@
 //! All refusals, the deterministic errors of the state machine.
 //!
 //! A refusal is part of the reply. All nodes compute the same refusal, and a retry gets the refusal again. A refused
-//! request changes nothing except its session's bookkeeping. Expected answers are replies, not refusals. Examples are
-//! *already claimed* and a write that is skipped because of a concurrent write.
+//! request changes nothing except its session's bookkeeping. Expected answers, such as *already claimed* or *skipped
+//! because of a concurrent write*, are ordinary replies and do not count as refusals.
 //!
 //! Refusals are stored with sessions, so variants and fields may only be added at the end.
 
@@ -70,7 +70,7 @@ refusals! {
          {first_incomplete} on"
     )]
     StaleSeq { seq: u64, first_incomplete: u64 } => STALE_SEQ, FailedPrecondition, Forgotten;
-    /// The session already stores the maximum number of write outcomes for answering retries.
+    /// The session stores the results of writes in order to answer retries, and has reached its limit of results.
     #[error(
         "session {session} has {actual} undecided writes (limit {allowed}); \
          raise first_incomplete as answers arrive"
@@ -90,7 +90,7 @@ refusals! {
     #[error("{field} is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
     NameTooLong { field: Field, actual: u64, allowed: u64 }
         => NAME_TOO_LONG, InvalidArgument, Request;
-    /// A value is too large. For an append, the size includes the stored value.
+    /// A value is too large. For an append, the size is that of the stored value plus the appended data.
     #[error("value is {} bytes; the limit is {}", grouped(.actual), grouped(.allowed))]
     ValueTooLarge { actual: u64, allowed: u64 } of "value"
         => VALUE_TOO_LARGE, InvalidArgument, Outcome;
@@ -115,7 +115,7 @@ refusals! {
     /// The lease has ended permanently.
     #[error("lease {lease} has ended; open a new one")]
     LeaseLost { lease: u64 as lease_id } => LEASE_LOST, FailedPrecondition, Outcome;
-    /// The writer no longer holds the claim that it relied on.
+    /// The write carries the fencing token of a claim that the writer no longer holds.
     #[error("token {token} no longer holds change source {changesource}; claim it again")]
     StaleFence { changesource: i64 as changesource_id, token: u64 }
         => STALE_FENCE, FailedPrecondition, Outcome;
@@ -141,8 +141,8 @@ refusals! {
     )]
     TooManyPlaces { lease: u64 as lease_id, actual: u64, allowed: u64 }
         => TOO_MANY_PLACES, ResourceExhausted, Outcome;
-    /// The change source is owned. A change source must be free before it can change its group, and before other
-    /// sources can join that group.
+    /// The change source is owned, or leases wait for it. Until the source is free, it cannot move to another group,
+    /// and no other source can join its group.
     #[error(
         "change source {changesource} is owned, or leases wait for it; its group can only change \
          while it is free"
@@ -172,7 +172,7 @@ refusals! {
     /// The lease was opened without a grace period for broken connections.
     #[error("lease {lease} was opened without a connection grace")]
     NoGrace { lease: u64 as lease_id } => NO_GRACE, FailedPrecondition, Outcome;
-    /// The given renewal is not the lease's latest.
+    /// The request names a renewal that is not the latest renewal of the lease.
     #[error("renewal {renewal} is not the latest renewal of lease {lease}")]
     LeaseRenewed { lease: u64 as lease_id, renewal: u64 }
         => LEASE_RENEWED, FailedPrecondition, Outcome;
@@ -193,11 +193,11 @@ refusals! {
     /// There is no open upload with this id in the namespace. The upload has ended, or never existed.
     #[error("upload {upload} is not open; open a new one and stage everything again")]
     UnknownUpload { upload: u64 as upload_id } => UNKNOWN_UPLOAD, NotFound, Outcome;
-    /// An object refers to a chunk that its upload has not staged.
+    /// An object in an upload refers to a chunk that has not been staged in that upload.
     #[error("chunk {hash} of object {id} is not staged; stage it first")]
     MissingChunk { id: u64 as object_id, hash: String }
         => MISSING_CHUNK, FailedPrecondition, Outcome;
-    /// The upload does not have the number of objects that its client expects.
+    /// The number of objects staged in the upload differs from the number that the commit request expects.
     #[error("upload {upload} has {actual} staged objects, but the commit expects {expected}")]
     IncompleteUpload { upload: u64 as upload_id, actual: u64, expected: u64 }
         => INCOMPLETE_UPLOAD, FailedPrecondition, Outcome;
@@ -228,10 +228,10 @@ refusals! {
     /// A client sent a command that only nodes may send.
     #[error("only nodes may send this request")]
     NodesOnly => NODES_ONLY, InvalidArgument, Request;
-    /// The feature level can only increase, and only by one at a time.
+    /// The requested feature level is not the next one. The level can only increase, and only by one at a time.
     #[error("feature level {level} does not follow the current level {present}")]
     LevelOutOfOrder { present: u32, level: u32 } => LEVEL_OUT_OF_ORDER, FailedPrecondition, Outcome;
-    /// The request adds to a stored value that is not a number.
+    /// The request tries to add a number to a stored value, but the stored value is not a 64-bit integer.
     #[error("the value is not a whole number of 64 bits; only such a number can be added to")]
     NotANumber => NOT_A_NUMBER, FailedPrecondition, Outcome;
     /// Adding to the stored number would overflow an `i64`.
@@ -248,7 +248,7 @@ refusals! {
     #[error("lease {lease} already has {} locks; the limit is {}", grouped(.actual), grouped(.allowed))]
     TooManyLocks { lease: u64 as lease_id, actual: u64, allowed: u64 }
         => TOO_MANY_LOCKS, ResourceExhausted, Outcome;
-    /// The requested slots or capacity differ from those that the lock's current holders or waiters use.
+    /// The lock has holders or waiters, and they specified other slots or another capacity than this request does.
     #[error(
         "lock {lock} has {present} while it is in use, not {asked}; use the same slots or \
          capacity everywhere, or wait until it is free"
@@ -281,12 +281,12 @@ refusals! {
         grouped(.actual), grouped(.allowed)
     )]
     TooManyKeys { actual: u64, allowed: u64 } => TOO_MANY_KEYS, ResourceExhausted, Copy;
-    /// The caller has no session, and its credential no longer exists.
+    /// The caller writes without a session, using a credential that no longer exists.
     #[error("the credential was removed or renewed")]
     CredentialRemoved => CREDENTIAL_REMOVED, FailedPrecondition, Copy;
 }
 
-/// What the refusal of one attempt of a write implies for its other attempts, whose answers may have been lost.
+/// What a refusal of one attempt implies for other attempts of the same write, whose answers may have been lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// The refusal depends only on the request, so every attempt is refused.
@@ -333,7 +333,7 @@ pub enum Field {
     TtlMs,
     /// How long a caller is willing to wait in a queue.
     WaitMs,
-    /// The grace period of a lease after a broken connection.
+    /// The grace period that a lease gets after its holder's connection breaks.
     GraceMs,
     /// How many rows an import has.
     Rows,
@@ -355,7 +355,7 @@ pub enum Field {
     MetadataBytes,
     /// How many chunks an object has.
     Chunks,
-    /// The size of a chunk, or of a body that is a single chunk.
+    /// The size of a chunk, or of an object's body if the body consists of a single chunk.
     ChunkBytes,
     /// How long an upload stays open while its client sends no data.
     IdleMs,

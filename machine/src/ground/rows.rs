@@ -2,9 +2,9 @@
 //!
 //! # Invariants
 //!
-//! - After every step, the header's digest and the size match the rows.
-//! - A step, such as applying one request, is atomic. It raises the revision by one if it changed rows, unless it is
-//!   only bookkeeping.
+//! - After every step, the digest in the header and the recorded size both match the rows.
+//! - A step, such as applying one request, is atomic. A step that changes rows raises the revision by one, unless the
+//!   changes are only bookkeeping.
 //! - The header row is not listed among the changes. A caller that stores the changes must also store
 //!   [`State::header_row`].
 
@@ -28,7 +28,7 @@ pub struct State {
 /// One row that an entry changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The revision of the change. Bookkeeping does not raise the revision, so its changes carry the current one.
+    /// The revision of the change. A bookkeeping change does not raise the revision, and carries the current revision.
     pub revision: u64,
     /// The row's key.
     pub key: Bytes,
@@ -120,7 +120,7 @@ impl State {
         self.rows.is_empty()
     }
 
-    /// The total size of all keys and values, and of the bodies that rows refer to. The header row does not count.
+    /// The total size of all keys and values, plus the object bodies that rows refer to. Excludes the header row.
     pub fn bytes(&self) -> u64 {
         self.size.rows + self.size.bodies
     }
@@ -134,7 +134,7 @@ impl State {
         View { rows: &self.rows, clock_ms: self.header.clock_ms }
     }
 
-    /// Runs `run` atomically, like `step`, for work that never returns a refusal.
+    /// Calls the closure `run` as one atomic step. Unlike in `step`, the closure cannot return a refusal.
     pub(crate) fn unrefused_step(
         &mut self,
         wall_ms: u64,

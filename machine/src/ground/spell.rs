@@ -35,7 +35,7 @@ pub(crate) fn spell_item(object: i64, name: &str, value: &[u8]) -> String {
     format!("{} of object {object} = {}", shorten(name), spell_value(value))
 }
 
-/// Truncates a text, so that a refusal that quotes several texts is small enough to be stored in the session.
+/// Truncates a text. A refusal can quote several texts, and must stay small enough to be stored in the session.
 fn shorten(text: &str) -> String {
     const SHOWN_CHARS: usize = 60;
     match text.char_indices().nth(SHOWN_CHARS) {

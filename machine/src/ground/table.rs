@@ -28,7 +28,7 @@ use crate::ground::encoding::{self, CodecError, DecodeKey, EncodeKey};
 use crate::ground::fault::{Fault, spell_key};
 use crate::ground::limits::ROW_BYTES_MAX;
 
-/// All rows except the header. A clone shares everything with the original.
+/// The map of all rows except the header. A clone of the map shares its memory with the original.
 pub(crate) type Rows = imbl::OrdMap<Bytes, Bytes>;
 
 /// A human-readable description of a row; `None` if the row belongs to another table.
@@ -40,7 +40,7 @@ pub(crate) trait Value {
     const VERSION: u8;
     /// The maximum size of a stored value, in bytes.
     const BYTES_MAX: usize = ROW_BYTES_MAX;
-    /// The type that is written and read. It may borrow from the row.
+    /// The Rust type in which the value is written and read. It may borrow from the row's bytes.
     type At<'a>: Serialize + Deserialize<'a> + Debug;
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct View<'a> {
     pub(crate) clock_ms: u64,
 }
 
-/// A transaction on the rows. It covers one step, such as a request; its writes are kept or undone together.
+/// A transaction for one step, such as applying a request. The step's writes are either all kept or all undone.
 pub(crate) struct Txn<'a> {
     rows: &'a mut Rows,
     /// The previous and current value of each touched row.
@@ -149,7 +149,7 @@ impl<'a> Txn<'a> {
     }
 }
 
-/// Maximum overhead of a row beyond its names and value, in bytes: prefix, version, numbers and lengths.
+/// Maximum bytes that a row needs for its prefix, version, numbers and lengths, on top of its names and its value.
 const ROW_EXTRA_BYTES: usize = 64;
 
 /// Estimates the bytes that `rows` new rows add to the state, if their names and values total `text_bytes`.
@@ -213,7 +213,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         txn.delete(&self.bytes(&key))
     }
 
-    /// The rows whose keys begin with these leading parts, in order.
+    /// Returns, in key order, the rows whose keys begin with `leading`.
     pub(crate) fn scan<'a>(
         &self,
         view: View<'a>,
@@ -224,7 +224,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         rows_between::<K, V>(view, Bound::Included(&leading), end)
     }
 
-    /// The rows whose keys begin with these leading parts and sort after `after`, in order.
+    /// Returns, in key order, the rows whose keys begin with `leading` and sort after `after`.
     pub(crate) fn scan_after<'a>(
         &self,
         view: View<'a>,
@@ -250,7 +250,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         between(view, Bound::Included(&[self.prefix]), behind(&[self.prefix])).count() as u64
     }
 
-    /// The keys that begin with these leading parts, in order.
+    /// Returns the keys that begin with `leading`, in order.
     pub(crate) fn keys(
         &self,
         view: View<'_>,
@@ -266,7 +266,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         key.first() == Some(&self.prefix)
     }
 
-    /// Decodes a row or its removal; `None` if the key belongs to another table.
+    /// Decodes a row (`value` is `None` for a removed row). Returns `None` if the key belongs to another table.
     pub(crate) fn row<'a>(
         &self,
         key: &[u8],
@@ -278,7 +278,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         })
     }
 
-    /// Describes a row or its removal; `None` if the key belongs to another table.
+    /// Formats a row as text (`value` is `None` for a removed row). Returns `None` if the key belongs to another table.
     pub(crate) fn describe(&self, key: &[u8], value: Option<&[u8]>) -> Described
     where
         K: Debug,
@@ -343,7 +343,7 @@ fn decode_key<K: DecodeKey>(key: &[u8]) -> Result<K, Fault> {
     }
 }
 
-/// The end of the range of keys that begin with `leading`.
+/// Returns the upper bound for a range scan over all keys that begin with `leading`.
 fn behind(leading: &[u8]) -> Bound<Vec<u8>> {
     let mut end = leading.to_vec();
     while let Some(last) = end.pop() {
@@ -371,7 +371,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     COUNTERS.describe(key, value)
 }
 
-/// One of the counters. Its discriminant is its key, and must never change.
+/// Identifies a counter. The discriminant is the counter's key in `COUNTERS`, and must never change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Counter {
     /// The last issued object id.

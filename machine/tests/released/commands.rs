@@ -1,4 +1,4 @@
-//! A sample of each command variant, including nested variants, with its released encoding, which must never change.
+//! A sample of each command variant, including nested ones, and its released encoding. The encodings must never change.
 
 use holdfast_machine::changesources::{self, Fence};
 use holdfast_machine::objects::{self, Body, Record, Small, Staged};

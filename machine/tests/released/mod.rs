@@ -1,5 +1,5 @@
-//! The bytes that released versions wrote. These bytes must never change, because logs, sessions and forwarded calls
-//! contain them.
+//! The encodings that released versions of Holdfast wrote. These bytes must never change, because logs, sessions and
+//! forwarded calls contain them.
 //!
 //! Each file here has an example of every variant, together with its encoded bytes. A failing test means that a variant
 //! or a field has moved. Move that variant or field back, and add new ones at the end. Never correct the bytes here;
@@ -93,8 +93,8 @@ fn fields_of_refusals_keep_their_numbers() {
     }
 }
 
-/// Ensures that no variant is missing. After a variant is added, this test does not compile until it lists the variant.
-/// The variant must also be added to `all`.
+/// Ensures that every variant has a sample. If you add a variant, this test fails to compile until you list the variant
+/// below. Also add a sample of the variant to `all`.
 #[test]
 fn every_connector_has_its_bytes() {
     let of_command = |command: &Command| match command {

@@ -38,7 +38,7 @@ pub(crate) struct Generator {
     tokens: Vec<u64>,
     /// The change sources that clients have waited for, each with the waiting lease.
     places: Vec<(String, i64, u64)>,
-    /// The items for which a client requested the right to create, each with the client's token.
+    /// The values that clients have asked to create, each with the token that the client received.
     creations: Vec<(String, i64, String, u64)>,
     revisions: Vec<u64>,
     stored: Clients,
@@ -220,7 +220,7 @@ impl Generator {
         let origin = (!is_of_nodes && !self.random.one_in(200)).then_some(origin);
         let mut request = Request { origin, command };
         if self.random.one_in(2) {
-            // Half of all requests pass through `State::admit`, as on a leader, which may record a revision in them.
+            // As on a leader, `State::admit` may record a revision in the request. Half of all requests take this path.
             let _ = state.admit(&mut request);
         }
         let client = self.client(slot);
@@ -302,7 +302,7 @@ impl Generator {
                 values::Command::Edit { namespace, object, name, edit, fence }
             }
             6 => {
-                // `Edit::Add` mostly gets separate keys, because the values of the other keys are rarely numbers.
+                // `Edit::Add` needs a stored number, which the usual keys rarely hold. So it mostly uses separate keys.
                 let kind = if self.random.one_in(6) { "key" } else { "number" };
                 let (name, edit) = (self.name(kind, 2), Edit::Add(1));
                 values::Command::Edit { namespace, object, name, edit, fence }
@@ -364,7 +364,7 @@ impl Generator {
         }
     }
 
-    /// Generates an import of rows that often exist already. Most match the existing row, and some conflict with it.
+    /// Generates an import. Its rows often exist already; most of those match the stored row, and some conflict.
     fn import_command(&mut self) -> import::Command {
         let (namespace, count) = (self.namespace(), 1 + self.random.below(3));
         let rows = (0..count).map(|_| {

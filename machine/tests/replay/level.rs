@@ -5,8 +5,8 @@ use holdfast_machine::{Request, sessions};
 
 use crate::replay::random::Random;
 
-/// A request to raise the state to the next level, or to an out-of-order level. The level is always one that this build
-/// knows, because an unknown level would stop a node.
+/// Generates a request to raise the feature level, either to the next level or to one that is out of order. An unknown
+/// level would stop a node, so the request always names a level that this build knows.
 pub(crate) fn raise(random: &mut Random, present: u32) -> Request {
     let levels = if present == level::FIRST { 1..=3 } else { 1..=level::KNOWN };
     let levels: Vec<_> = levels.collect();

@@ -75,7 +75,7 @@ impl Clients {
         }
     }
 
-    /// Picks the lock and token of a recent grant, to use or release. Falls back to `lock` if there was no grant yet.
+    /// Picks the lock and token of a recent grant, for a fenced write or a release. If there is none, uses `lock`.
     pub(crate) fn grant(&self, random: &mut Random, lock: Lock) -> (Lock, u64) {
         let late = self.grants.len().saturating_sub(4);
         random.pick(&self.grants[late..]).cloned().unwrap_or((lock, 1))
@@ -99,7 +99,7 @@ impl Clients {
 /// A reference model of locks, independent of how the state machine stores them.
 #[derive(Default)]
 pub(crate) struct Model {
-    /// The holders after the last entry: the lease for each lock and token.
+    /// The lock holders after the last log entry, as a map from a lock and a token to the holder's lease.
     held: BTreeMap<(Lock, u64), u64>,
     /// The lock and token of each grant that was once held and has since ended.
     ended: BTreeSet<(Lock, u64)>,
@@ -173,7 +173,7 @@ impl Model {
         assert!(!self.ended.contains(&grant), "{command:?} was carried out");
     }
 
-    /// L1, L2: there are never more holders than slots, an ended grant never returns, and tokens increase.
+    /// L1, L2: checks that no lock has more holders than slots, no ended grant is held again, and tokens increase.
     pub(crate) fn check_state(&mut self, state: &State, is_live: impl Fn(u64) -> bool) {
         let (mut held, mut queues) = (BTreeMap::new(), BTreeMap::new());
         for namespace in ["default", "other"] {

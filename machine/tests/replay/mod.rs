@@ -3,8 +3,8 @@
 //!
 //! Three replicas apply each history. The first replica applies the entries as they were generated. The second applies
 //! the entries after encoding and decoding them. The third is discarded at random points, and rebuilt from the
-//! accumulated changes and the header row. Responses, changes, header, digest and rows must agree. A model that does
-//! not use rows checks the answers.
+//! accumulated changes and the header row. The replicas must agree on responses, changes, header, digest and rows. The
+//! responses are also checked against a reference model, which does not use rows.
 //!
 //! `HOLDFAST_SEEDS=10000` runs more histories, and `HOLDFAST_SEED=17` runs only the history with that seed.
 
@@ -141,7 +141,7 @@ impl History {
         self.seen.extend(applied.responses.iter().map(kinds::kind));
     }
 
-    /// Checks that the revisions of an entry's changes run from the state's old revision to its new one without a gap.
+    /// Checks that the changes of one log entry skip no revision between `before` and the state's new revision.
     fn check_changes(&self, applied: &Applied, before: u64) {
         let mut revision = before;
         for change in &applied.changes {
@@ -198,7 +198,7 @@ fn check_growth(before: &State, request: &Request, applied: &Applied) {
     let is_counted = |key: &Bytes| matches!(key[0], 0x20..=0x22 | 0x50 | 0x60..=0x66);
     for (key, bytes) in new.into_iter().filter(|(key, _)| is_counted(key)) {
         added += bytes as u64;
-        // Allow for the three variable-length integers in the row, which may get longer when a value is replaced.
+        // The row has three variable-length integers. Allow for them to grow when the row's value is replaced.
         numbers += 3 * 9;
         removed += old.get(key).map_or(0, |value| key.len() + value.len()) as u64;
     }

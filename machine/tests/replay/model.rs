@@ -89,8 +89,8 @@ impl Model {
         self.variables.check_state(state);
     }
 
-    /// M3, M6: a renewal restarts the ttl or the grace period. Shrinking caps a lease's remaining time at its grace
-    /// period, and never extends the lease. Shrinking also requires the number of the last renewal.
+    /// M3, M6: checks lease commands. A renewal restarts the ttl or the grace period. A command to shrink a lease must
+    /// name the last renewal. It caps the lease's remaining time at the grace period, and never extends the lease.
     fn check_lease(&mut self, request: &Request, response: &Response, clock_ms: u64) {
         use masters::Command as Ask;
         if let Command::Locks(holdfast_machine::locks::Command::OpenLease {
@@ -353,8 +353,8 @@ impl Model {
         }
     }
 
-    /// Whether a `Set` must be skipped. With `expected`, it is skipped if the item has a different revision. Otherwise
-    /// it is skipped if another session wrote the item after `noted`, the revision at which the leader admitted it.
+    /// Whether a `Set` must be skipped. If `expected` is given: whether the item's revision differs from it. Otherwise:
+    /// whether another session wrote the item after `noted`, the revision at which the leader admitted the `Set`.
     fn loses(&self, item: &Item, session: u64, expected: Option<u64>, noted: Option<u64>) -> bool {
         let writes = self.items.get(item).map_or(&[][..], |value| &value.writes);
         match (expected, noted) {
@@ -525,7 +525,8 @@ impl Model {
         if let changesources::Reply::Granted { token } = reply {
             let source = (namespace, changesource);
             let highest = self.tokens.entry(source.clone()).or_default();
-            // The reply reports an earlier grant if the claim is repeated, or was granted while the lease was waiting.
+            // A reply can repeat an earlier grant: the lease may have claimed the source before, or got it while
+            // waiting.
             let is_repeatable = matches!(
                 command,
                 changesources::Command::Claim { .. } | changesources::Command::Await { .. }

@@ -98,7 +98,7 @@ fn record(id: u64, random: &mut Random) -> Record {
     Record { id, class_name, metadata }
 }
 
-/// Picks one of only four byte strings, so that different objects often have identical chunks.
+/// Picks the bytes of a chunk. There are only four choices, so that different objects often have identical chunks.
 fn bytes(random: &mut Random) -> Bytes {
     vec![b'a'; 1 + usize::try_from(random.below(4)).expect("small")].into()
 }
@@ -142,7 +142,7 @@ impl Model {
         self.uploads.retain(|_, upload| upload.deadline_ms > clock_ms);
     }
 
-    /// Checks that a reply matches what should have happened.
+    /// Checks that the reply to `command` is the one that the model predicts.
     pub(crate) fn check(&mut self, command: &Command, reply: &Reply, at: (u64, u64)) {
         let (revision, clock_ms) = at;
         match (command, reply) {
@@ -243,7 +243,7 @@ impl Model {
         }
     }
 
-    /// Checks that exactly the expected objects are visible, and that exactly their bodies are kept.
+    /// Checks that the visible objects and the stored bodies are exactly those that the model expects.
     pub(crate) fn check_state(&mut self, applied: &Applied, state: &State) {
         for body in &applied.bodies {
             match &body.bytes {

@@ -1,4 +1,4 @@
-//! N6: checks the first state of a restored cluster. It keeps the data, and drops all that can expire, like leases.
+//! N6: checks the first state of a restored cluster. A restore keeps the data, but drops expiring items such as leases.
 
 use holdfast_machine::{Bytes, State, Succession, level, masters, objects, sessions};
 

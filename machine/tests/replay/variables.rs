@@ -9,7 +9,7 @@ use crate::replay::model::NAMESPACES;
 /// A variable: its namespace and key.
 type Key = (String, Bytes);
 
-/// The revisions of all writes to a variable since it was created, and the value of the last write.
+/// A variable in the model: its current value, and the revision of each write since the variable was created.
 struct Variable {
     writes: Vec<u64>,
     codec: stm::Codec,
@@ -84,7 +84,7 @@ impl Model {
         assert!(is_from_future && (*found == here || *found == last), "{refusal}: {request:?}");
     }
 
-    /// T5: reads return what was committed, and the version counts the writes.
+    /// T5: checks that reads return the committed values, and that a variable's version equals its number of writes.
     pub(crate) fn check_state(&self, state: &State) {
         for namespace in NAMESPACES {
             let page = stm::list(state, namespace, b"", b"").expect("no fault");

@@ -142,7 +142,7 @@ impl Runner {
         })
     }
 
-    /// Shows the result of the leader's check of a request, without applying it or consuming a sequence number.
+    /// Shows how the leader's admission check treats a request. Does not apply the request or use up a sequence number.
     fn admit(&self, request: &mut Request) -> String {
         match self.state.admit(request) {
             Admission::Propose => format!("propose{}", show::note(request)),

@@ -77,7 +77,7 @@ impl Args {
     }
 }
 
-/// Expands script shorthand: `x.5` becomes `xxxxx`, and `_n` becomes `nth`, the repetition count of the command.
+/// Expands script shorthand: `x.5` becomes `xxxxx`, and `_n` becomes `nth`, the number of the current repetition.
 fn expand(word: &str, nth: u64) -> String {
     match word.strip_prefix("x.").and_then(|len| len.parse().ok()) {
         Some(len) => "x".repeat(len),

@@ -10,7 +10,7 @@ use holdfast_machine::{
 use super::{Result, parse};
 use crate::support::hex;
 
-/// Whether a change affects a session's own rows. Most scripts do not show such changes.
+/// Whether a change affects the bookkeeping rows of sessions. Most scripts do not show such changes.
 pub(super) fn is_bookkeeping(change: &Change) -> bool {
     matches!(change.key.first(), Some(0x10..=0x1f)) || *change.key == [0x01, 4]
 }
@@ -94,7 +94,7 @@ pub(super) fn response(response: &Response) -> String {
     format!("{} {outcome}", response.revision)
 }
 
-/// Formats the revision that `State::admit` has recorded in a `Set` to detect concurrent writes.
+/// Formats the `noted_revision` of a `Set`. `State::admit` records that revision to detect concurrent writes.
 pub(super) fn note(request: &Request) -> String {
     if let Command::State(values::Command::Set { noted_revision: Some(note), .. }) =
         &request.command
@@ -121,7 +121,7 @@ fn state_reply(reply: &values::Reply) -> String {
     }
 }
 
-/// Formats a transaction's reply. A conflict lists the indices of the failed comparisons, truncated if many.
+/// Formats a transaction's reply. For a conflict, lists the indices of the failed comparisons, and cuts a long list.
 fn stm_reply(reply: &stm::Reply) -> String {
     match reply {
         stm::Reply::Conflict { failed, total } if failed.len() > 20 => {

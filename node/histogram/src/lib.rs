@@ -1,7 +1,7 @@
 //! A stub for the crate `base2histogram` that records nothing.
 //!
-//! openraft always fills histograms, but they can only be read with its feature `runtime-stats`, which we do not use.
-//! The real crate (up to 0.2.4 at least) builds 25 MiB of tables for its first histogram. Delete this stub and its
+//! openraft always fills histograms, but reading them needs its feature `runtime-stats`, which we do not use. The real
+//! `base2histogram` (up to 0.2.4 at least) builds 25 MiB of tables for the first histogram. Delete this stub and its
 //! `[patch]` once the real crate builds only the table that it needs.
 //!
 //! The stub has only the items that openraft uses without `runtime-stats`.

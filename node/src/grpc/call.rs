@@ -54,7 +54,7 @@ impl Call {
         self
     }
 
-    /// Returns the deadline for a read or write that starts now, based on the call's timeout.
+    /// Computes, from the call's timeout, the deadline for a read or write that starts now.
     pub(super) fn deadline(&self) -> Instant {
         header::deadline(&self.metadata)
     }
@@ -139,7 +139,7 @@ impl Call {
         submit(&self.node, request, deadline).await
     }
 
-    /// Refuses the call if the cluster's feature level is below `level`: some node might not be able to execute it.
+    /// Refuses the call if the cluster's feature level is below `level`, because some node might not support the call.
     pub(super) async fn check_level(&self, level: u32) -> Result<()> {
         // This node's state may be lagging, so check an up-to-date state before refusing.
         if level == level::FIRST

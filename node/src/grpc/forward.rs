@@ -1,4 +1,4 @@
-//! Forwards leader-only calls, such as membership changes, to the leader's client port.
+//! Forwards calls that only the leader can serve, such as membership changes. They go to the leader's client port.
 
 use tonic::Request;
 use tonic::metadata::MetadataValue;
@@ -35,7 +35,7 @@ impl Call {
         })
     }
 
-    /// Builds the request for the leader, including the caller's token.
+    /// Builds the request to forward to the leader. The request keeps the original caller's token.
     pub(super) fn forwarded<Q>(mut self, message: Q) -> Request<Q> {
         self.metadata.insert(FORWARDED, MetadataValue::from_static("1"));
         Request::from_parts(self.metadata, Default::default(), message)

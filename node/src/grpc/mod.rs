@@ -1,7 +1,7 @@
-//! The gRPC services of both ports, and who may call them.
+//! The gRPC services on the client port and the peer port, and the access control for those services.
 //!
 //! A client's call enters at `routes`, passes `screen` and `access`, and reaches its function in `services`. That
-//! function reads and writes through `call`, and `status` maps each failure. `peer` answers other nodes.
+//! function reads and writes through `call`. `status` maps failures to gRPC statuses. `peer` answers other nodes.
 //!
 //! The API and the log use separate formats. Only this module converts between them.
 

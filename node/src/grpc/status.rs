@@ -32,7 +32,7 @@ enum Applied {
 
 /// Why the node ended a watch.
 pub(super) enum WatchEnded {
-    /// This node no longer has the changes from the requested revision. Its history starts at revision `oldest`.
+    /// This node has discarded changes that the watch asked for. The node's history starts at revision `oldest`.
     Compacted {
         oldest: u64,
     },
@@ -44,7 +44,7 @@ pub(super) enum WatchEnded {
     TooMany {
         allowed: usize,
     },
-    /// This node has not heard from a leader for so long that other nodes may be ahead.
+    /// This node has not heard from a leader for a long time, so other nodes may have newer changes.
     OutOfTouch,
     Stopping,
 }
@@ -58,7 +58,7 @@ struct Failure {
 }
 
 impl Failure {
-    /// Creates the error for a call that was rejected before execution, so no session has recorded an outcome.
+    /// Creates the error for a call that was rejected before execution. No session stores a result for such a call.
     fn new(code: Code, reason: &'static str, message: impl Into<String>) -> Failure {
         let reach = if code == Code::InvalidArgument { Reach::Request } else { Reach::Copy };
         let applied = if code == Code::Unavailable { Applied::NotHere } else { Applied::No(reach) };
@@ -113,8 +113,8 @@ impl Node {
         self.status_here(Failure::new(code, reason, message))
     }
 
-    /// The status of a write in another credential's session. If a client's credential file was replaced, this status
-    /// makes the client open a new session.
+    /// Builds the error for a write whose session belongs to another credential. If a client's credential file was
+    /// replaced, this error makes the client open a new session.
     pub(super) fn foreign_session(&self, message: String) -> Status {
         let failure = Failure::new(Code::PermissionDenied, "UNKNOWN_SESSION", message);
         self.status_here(Failure { applied: Applied::No(Reach::Forgotten), ..failure })
@@ -262,7 +262,7 @@ impl Node {
         self.status_here(Failure { fields, ..Failure::new(code, reason, message) })
     }
 
-    /// The status of a load that needs a body whose local copy is damaged. Clients then try another node.
+    /// Builds the error for loading an object whose body is damaged on this node. Clients then try another node.
     pub(super) fn copy_damaged(&self, object: u64, cause: &std::io::Error) -> Status {
         let node = self.peers.own().node_id;
         let message = format!("object {object} cannot be read on n{node}: {cause}");
@@ -270,7 +270,7 @@ impl Node {
         self.status_here(Failure { fields: vec![("object_id", object.to_string())], ..failure })
     }
 
-    /// The status of a backup that this node cannot read from its disk.
+    /// Builds the error for a backup that fails because this node cannot read the data from its disk.
     pub(super) fn backup_failed(&self, cause: &std::io::Error) -> Status {
         let node = self.peers.own().node_id;
         let message =
@@ -278,7 +278,7 @@ impl Node {
         self.rejected(Code::DataLoss, "COPY_DAMAGED", message)
     }
 
-    /// The status of an export or a listing whose reader does not keep up.
+    /// Builds the error that ends a stream, such as an export or a listing, when the client reads too slowly.
     pub(super) fn cut_off(&self, what: &str) -> Status {
         let message = format!("the {what} was read too slowly and was closed; start it again");
         self.rejected(Code::ResourceExhausted, "SLOW_READER", message)

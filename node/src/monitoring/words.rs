@@ -21,7 +21,7 @@ pub fn human(duration: Duration) -> String {
     }
 }
 
-/// Text such as "12 s ago", from two wall-clock times since 1970. A future time is treated as now.
+/// Formats the age of `unix_ms`, as in "12 s ago". Both arguments count from 1970. A future time is treated as now.
 pub fn ago(unix_ms: u64, now: Duration) -> String {
     format!("{} ago", human(now.saturating_sub(Duration::from_millis(unix_ms))))
 }

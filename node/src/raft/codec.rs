@@ -17,7 +17,7 @@ use super::types::{Batch, Entry, LogId, Membership};
 const VERSION: u8 = 1;
 /// The size of a log record's header: version, kind and term.
 const RECORD_HEADER_BYTES: usize = 10;
-/// Maximum size of a decoded value. It only keeps a corrupt length prefix from exhausting memory.
+/// Maximum size of a decoded value. The limit exists only so that a corrupt length prefix cannot exhaust memory.
 const VALUE_BYTES_MAX: usize = 16 << 20;
 
 const BLANK: u8 = 0;

@@ -12,7 +12,7 @@ use openraft::raft::{
 use super::codec;
 use super::types::{Batch, Entry, LogId, TypeConfig, Vote};
 
-/// A message that lacks something that the protocol requires.
+/// The error for a peer's message that lacks something required by the protocol.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed peer message: {0}")]
 pub(crate) struct Malformed(String);

@@ -42,8 +42,8 @@ impl Caller {
         if let Who::Client(credential) = &self.who { Some(credential) } else { None }
     }
 
-    /// Whether the caller's token is still valid. If the token is retired, this function also closes the connection, so
-    /// that the client reconnects and rereads its credential file.
+    /// Whether the caller's token is still valid. If a rotation of the credential has retired the token, this function
+    /// also closes the connection, so that the client reconnects and rereads its credential file.
     pub(super) fn is_present(&self, state: &holdfast_machine::State) -> bool {
         let Some((credential, token)) = self.credential().zip(self.token) else { return false };
         let is_valid = tokens::is_valid(state, token, trust::id_of(&credential.hash));
@@ -118,7 +118,7 @@ async fn admit(
     let mut found = node.checked(find(node, secret, key))?;
     if let (None, Some(token)) = (&found, &secret) {
         link.cut_if_retired(&node.applied.state(), trust::id_of(token));
-        // The token may be so new that this node has not applied it yet. Catch up with the leader and look again.
+        // A new token's log entry may not be applied here yet. Catch up with the leader and look again.
         let message = "this node does not know the token, and has no leader to ask";
         let read = node.read(false, runtime::now() + node.reads.round_max()).await;
         read.map_err(|_| to_stranger(Code::Unavailable, "NO_LEADER", message))?;

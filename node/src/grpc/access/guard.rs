@@ -126,7 +126,7 @@ impl Check {
         })
     }
 
-    /// Records the call in the audit log before it runs, so that disconnecting cannot keep it out of the log.
+    /// Writes the audit record before the call runs, so that a caller cannot avoid the record by disconnecting.
     pub(crate) fn audit(&self) {
         if let (Some(caller), Some(about)) = (&self.caller, &self.rule.audit) {
             let place = self.rule.namespace.as_ref().map(|name| format!(" in {}", quoted(name)));
@@ -144,12 +144,12 @@ impl Check {
         let Some(credential) = caller.credential() else { return Ok(()) };
         let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
         if rule.needs == Needs::Admin && !rule.is_local {
-            // The leader detects a removed credential through the call's session, but these calls have none. This node
-            // may not have applied the removal yet, so catch up and check again.
+            // These calls have no session, through which the leader would notice that the credential was removed. This
+            // node may not have applied such a removal yet, so catch up with the leader and check again.
             state = self.newest().await?;
         }
         self.check_present(&state)?;
-        // An admin may act on other callers' leases, to move claims. Even an admin may only use its own sessions.
+        // An admin may act on other callers' leases in order to move claims, but may not use other callers' sessions.
         let is_bound = credential.role != Role::Admin;
         if let Some(namespace) = &rule.namespace
             && !has_access(credential, namespace)
@@ -199,8 +199,8 @@ impl Check {
         match (node.checked(kind.owner(state, number))?, kind == Owned::Session) {
             (Some(owner), _) if owner == caller => Ok(()),
             (Some(_), true) => Err(node.foreign_session(foreign())),
-            // The owner's credential is gone (as after `trust renew`), so the lease cannot be renewed. This refusal
-            // makes the holder open a new lease.
+            // The credential that owns the lease no longer exists (for example after `trust renew`), so the lease
+            // cannot be renewed. Refuse with `LeaseLost`, which makes the holder open a new lease.
             (Some(owner), _) if kind == Owned::Lease && !trust::has_credential(state, owner) => {
                 Err(node.refused(&Refusal::LeaseLost { lease: number }, state.header().revision))
             }
@@ -223,7 +223,7 @@ impl Check {
             .ok_or_else(|| self.forbidden(&format!("the cluster has not issued {number}")))
     }
 
-    // Boxed because this path is rare, and would otherwise enlarge the future of every call.
+    // The future is boxed because it is rarely needed. Unboxed, it would enlarge the future of every call.
     fn newest(&self) -> BoxFuture<'_, Result<State, Status>> {
         let node = &self.node;
         node.read(false, self.deadline)

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - An RPC without an access rule does not compile. Every URL path needs a credential unless explicitly exempted.
-//! - A connection is closed when a credential or member that used the connection is removed.
+//! - When a credential or a member is removed from the cluster, the connections that used it are closed.
 
 pub(crate) mod caller;
 pub(crate) mod guard;

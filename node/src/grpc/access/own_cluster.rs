@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::request::node::Node;
 
-/// The metadata key for the intended cluster's id, in the format of `ResponseHeader.cluster_id`.
+/// The metadata key under which a caller names the cluster it expects, formatted like `ResponseHeader.cluster_id`.
 pub(crate) const CLUSTER: &str = "holdfast-cluster";
 /// Maximum number of characters of a foreign cluster id that a refusal quotes. A valid id has 36.
 const NAMED_CHARS_MAX: usize = 64;

@@ -18,7 +18,7 @@ use crate::store::Network;
 /// The only call open to unauthenticated callers.
 const HELLO: &str = "/holdfast.peer.v1.Peer/Hello";
 
-/// A caller that has not proved that it is a member. Stored in the extensions of its `Hello` request.
+/// A caller that has not proved that it is a member. This value is stored in the extensions of the `Hello` request.
 #[derive(Clone)]
 pub(crate) struct Stranger {
     link: Arc<Link>,
@@ -33,8 +33,8 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
     let holder = link.key().and_then(|key| gate.peers()?.roster().holder(key));
     let is_hello = request.uri().path() == HELLO;
     if holder.is_some() && holder == claimed {
-        // The caller uses TLS, which proves that the cluster has committed the switch to TLS. Switch this node too,
-        // without waiting for the log entry: a leader that could send it may first need an election over TLS.
+        // The caller's use of TLS proves that the cluster has committed the switch to TLS. Switch this node now. Do not
+        // wait for the log entry, because there may be no leader to send it until one is elected over TLS.
         gate.security().trust(|trust| trust.network = Network::Secured);
         link.passed(Pass::Member);
     } else if !gate.security().is_secured() {
@@ -67,7 +67,7 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
 }
 
 impl Stranger {
-    /// Limits the `Hello` response to a non-member: it learns only whether it was removed or its cluster replaced.
+    /// Trims the `Hello` response so that a non-member learns only whether it was removed or its cluster was replaced.
     pub(crate) fn answer(
         &self,
         greeting: &peer::HelloRequest,

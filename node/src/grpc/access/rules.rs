@@ -1,6 +1,6 @@
 //! The access rules: for each call, the required role, and the namespace and ids that must belong to the caller.
 //!
-//! Every request type in the proto files must have a rule here, because `guard` needs it to check the call.
+//! Every request type in the proto files must have a rule here, because `guard` needs the rule to check the call.
 
 use holdfast_machine::owners::Owned::{self, Creation, Lease, Upload};
 use holdfast_proto::v1::*;
@@ -25,13 +25,13 @@ pub(crate) struct Rule {
     pub(super) needs: Needs,
     /// The minimum role that the call requires, regardless of the request's content.
     least: Needs,
-    /// Whether this admin call must work without a quorum. If so, its credential is checked against local state only.
+    /// Whether this admin call must work without a quorum. If so, only this node's state is used to authorize it.
     pub(super) is_local: bool,
     pub(super) namespace: Option<String>,
     /// The request's session; 0 if the request has none.
     pub(super) session: u64,
     pub(super) owned: Option<(Owned, u64)>,
-    /// The name and token of a lock. One of the caller's leases must hold this lock.
+    /// A lock's name and a fencing token for that lock. One of the caller's leases must hold the lock.
     pub(super) grant: Option<(String, u64)>,
     /// The text after the call's name in the audit line; `None` if the call is not audited.
     pub(super) audit: Option<String>,

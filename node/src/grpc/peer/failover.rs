@@ -1,12 +1,12 @@
 //! Fast failover when the leader's process exits.
 //!
-//! The kernel closes the connections of a process that exits. A follower that sees the leader's connection close probes
+//! When a process exits, the kernel closes its connections. So when the leader's connection closes, a follower probes
 //! the leader's addresses. If the probe is refused or the leader has restarted, the follower stops waiting for the
-//! leader and stands for election. A leader that only lost a connection answers the probe. A leader that is partitioned
-//! or whose machine is down does not respond, and the election timeout applies.
+//! leader and stands for election. If only the connection broke, the leader answers the probe. If the leader is
+//! partitioned or its machine is down, the probe gets no response, and the usual election timeout applies.
 //!
-//! All voters notice the exit at the same time. To avoid a split vote, they stand for election one after another.
-//! Thanks to Raft's pre-vote, a failed attempt does not raise the term.
+//! All voters notice the leader's exit at the same time. To avoid a split vote, they stand for election one after
+//! another. Thanks to Raft's pre-vote, a failed candidacy does not raise the term.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,8 +23,8 @@ use crate::runtime;
 
 /// Timeout for probing a nearby leader's address. A timeout does not prove that the leader has exited.
 const ANSWER_MAX: Duration = Duration::from_millis(50);
-/// Maximum extra wait for a distant leader. The wait stays below the one-second connect timeout, so that a timeout is
-/// not mistaken for a refused connection.
+/// Maximum extra time for probing a distant leader. The probe must give up before the one-second connect timeout,
+/// because that timeout would be mistaken for a refused connection.
 const FAR_MAX: Duration = Duration::from_millis(700);
 /// The delay between one voter's candidacy and the next voter's. An election within one site takes less time.
 const TURN: Duration = Duration::from_millis(20);
@@ -53,7 +53,7 @@ impl Failover {
 async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     let mut lead = node.lead.clone();
     let (term, leader) = (led.term, led.voted_for);
-    // Ignore a stream from a former leader. If its machine died, the stream ends long after the next election.
+    // Ignore a former leader's stream. If that leader's machine died, the stream ends long after the next election.
     let leads = |lead: &Lead| matches!(lead.leader, Leader::Other(id) if id == leader);
     if lead.borrow().term != term || !leads(&lead.borrow()) {
         return;
@@ -69,8 +69,8 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     if vote.leader_id.term != term {
         return;
     }
-    // Simulate a leadership transfer, so that this node stops waiting for the leader. The target is the old leader
-    // itself, so that this node does not stand for election yet.
+    // Make openraft stop waiting for the leader, by simulating a leadership transfer. Name the old leader as the target
+    // of the transfer, so that this node does not stand for election yet.
     let release = TransferLeaderRequest::new(vote, leader, None);
     if node.raft.handle_transfer_leader(release).await.is_err() {
         return;
@@ -94,8 +94,8 @@ async fn succeed(node: &Node, nonce: u64, led: LeaderId) {
     }
 }
 
-/// Whether the leader's addresses refuse connections, or the leader has restarted. An answer from another node proves
-/// nothing, because nodes may share an address.
+/// Whether the leader's process has exited: its addresses refuse connections, or it has restarted. Nodes may share an
+/// address, so an answer from a different node does not prove that the leader has exited.
 async fn has_ended(node: &Node, leader: u64, nonce: u64) -> bool {
     let deadline =
         runtime::now() + ANSWER_MAX + node.peers.roster().distances.trips(leader, 2).min(FAR_MAX);

@@ -1,8 +1,8 @@
 //! The `Gate` holds the state that the peer port needs to answer calls, even before the node has finished starting.
 //!
-//! A node can be called before it belongs to a cluster. Such a node only tells callers its identity, so that a cluster
-//! can verify that it has dialled the node that asked to join. All other calls are refused and recorded, because their
-//! caller has mistaken this node for a member.
+//! A node can be called before it belongs to a cluster. Such a node only tells callers its identity. A cluster uses
+//! that answer to verify that it has reached the node that asked to join. Any other call means that the caller has
+//! mistaken this node for a member, so the node refuses the call and records it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -57,7 +57,7 @@ impl Gate {
         *locked(&self.0.newcomer) = (incarnation, nonce);
     }
 
-    /// Records that the node belongs to a cluster. From now on, `Hello` responses name the cluster and known peers.
+    /// Records that the node belongs to a cluster. Later answers to `Hello` include the cluster and the known peers.
     pub(crate) fn belongs(&self, peers: Peers) {
         // The peers are set only once, because a process runs only one node.
         let _ = self.0.peers.set(peers);
@@ -126,7 +126,7 @@ impl Gate {
         response
     }
 
-    /// Remembers `caller` if it addressed this node as a member although this node has no cluster yet.
+    /// Remembers `caller` if this node has no cluster yet, but the caller has addressed it as a member.
     pub(crate) fn note(&self, caller: Caller) {
         let takes_us_for_a_member =
             !caller.cluster_id.is_empty() && caller.to.is_none_or(|to| to.0 != 0);

@@ -1,4 +1,4 @@
-//! Repairs corrupt bodies of stored objects with copies from other members. Both makes and serves `Peer.Body` calls.
+//! Repairs corrupt bodies of stored objects with copies from other members. Implements both ends of `Peer.Body`.
 //!
 //! The store reports a damaged body when that body is read. The alarm `copy-damaged` stays raised until every damaged
 //! body is repaired or no longer referenced by a row.

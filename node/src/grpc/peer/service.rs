@@ -1,9 +1,9 @@
 //! The peer service: Raft messages, forwarded writes, read indexes and digests.
 //!
-//! Every call except `Hello` is checked first. A call that is meant for another node is refused. A call is also refused
-//! if its sender belongs to another cluster, uses a known id with a different data directory, or runs on a rolled-back
-//! or copied directory. To detect a copy, this node calls the member's registered address, and compares that process's
-//! nonce (its random id) with the sender's.
+//! Every call except `Hello` is checked before it is served. A call that is meant for another node is refused. A call
+//! is also refused if its sender belongs to another cluster, uses a known id with a different data directory, or runs
+//! on a rolled-back or copied directory. To detect a copy, this node calls the address registered for the sender's node
+//! id. It then compares the nonce (random process id) in the answer with the sender's nonce.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -52,7 +52,7 @@ pub(crate) fn new(gate: &Gate) -> PeerServer<PeerCalls> {
 #[derive(Clone)]
 pub(crate) struct PeerCalls {
     gate: Gate,
-    /// By node id, the member's latest process that `make_sure` has accepted, so that it is not checked again.
+    /// For each node id, the latest process that passed `make_sure`. Calls from that process skip the check.
     known: Arc<Mutex<BTreeMap<u64, Start>>>,
     failover: Failover,
 }
@@ -93,7 +93,7 @@ impl PeerCalls {
         Ok(node)
     }
 
-    /// Refuses a caller that runs on a copy of a running member's data directory. Caches a passed check in `known`.
+    /// Refuses a caller that runs on a copy of a running member's data directory. Caches accepted callers in `known`.
     async fn make_sure(&self, peers: &Peers, caller: &Caller) -> Result<(), Unwelcome> {
         let id = caller.node_id;
         if locked(&self.known).get(&id) == Some(&caller.start) {
@@ -120,7 +120,8 @@ impl PeerCalls {
         Ok(())
     }
 
-    /// Handles a peer's greeting, which contains the peer's identity and address, and what it has heard from this node.
+    /// Handles a peer's `Hello`, which has the peer's identity, its address, and what the peer has heard from this
+    /// node.
     fn met(&self, metadata: &MetadataMap, greeting: peer::HelloRequest) -> Result<(), Status> {
         let Some(from) = greeting.from else { return Ok(()) };
         let caller = gate::caller(metadata)?;
@@ -295,7 +296,8 @@ impl Peer for PeerCalls {
                 let (node, answers) = (Arc::clone(&node), answers.clone());
                 runtime::spawn(async move {
                     let response = node.take_forwarded(request).await;
-                    // Ignore a failed send. A disconnected follower tells its clients that the outcome is unknown.
+                    // If the send fails, the follower has disconnected. It tells its clients that the outcome is
+                    // unknown.
                     let _ = answers.send(Ok(response)).await;
                 });
             }

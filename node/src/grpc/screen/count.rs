@@ -56,9 +56,9 @@ struct Tally<'s, 'r> {
     items: u64,
     /// The distinct keys seen in a map field. No more are added once the map exceeds its limit.
     keys: BTreeSet<&'r [u8]>,
-    /// For a non-repeated nested message: its fields' counts, summed if the message occurs repeatedly on the wire.
+    /// If the field is a single nested message: the counts of that message's fields, summed over all its occurrences.
     inner: Vec<Tally<'s, 'r>>,
-    /// The first overlong list found inside an item.
+    /// The first list that is nested in one of this field's items and exceeds its limit.
     nested: Option<Excess<'s>>,
 }
 

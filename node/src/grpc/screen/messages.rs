@@ -1,4 +1,4 @@
-//! Splits a request body into gRPC messages, and hands each to tonic only after checking its list lengths.
+//! Splits a request body into gRPC messages. Checks the lengths of the lists in each message before tonic gets it.
 //!
 //! A message consists of a compression flag, a four-byte length, and the content (gRPC over HTTP/2,
 //! "Length-Prefixed-Message"). Nodes do not accept compression, and tonic refuses a message with that flag.
@@ -43,7 +43,7 @@ struct Messages {
     bytes_max: usize,
     /// The unprocessed bytes of the most recent frame.
     arrived: Bytes,
-    /// The bytes received so far of a message that spans several HTTP/2 frames.
+    /// Buffers a partly received message that spans several HTTP/2 frames.
     begun: BytesMut,
 }
 

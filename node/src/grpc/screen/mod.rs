@@ -1,8 +1,8 @@
 //! Checks the caller's role and the list lengths of a request before the request is decoded.
 //!
-//! Decoding turns an empty two-byte item into a structure of up to 200 bytes, so list items must be counted first.
-//! `count` counts the items in the encoded bytes, `limits` defines each list's limit and refusal, and `messages` splits
-//! a request body into complete messages.
+//! Decoding turns an empty two-byte list item into a structure of up to 200 bytes, so items must be counted before they
+//! are decoded. `count` counts the items in the encoded bytes, `limits` defines each list's limit and refusal, and
+//! `messages` splits a request body into complete messages.
 //!
 //! # Invariants
 //!
@@ -87,8 +87,9 @@ impl Screen {
         guard::admit_role(node, name, needs, caller)
     }
 
-    /// Whether a request of this size is scanned. A very large request is scanned even without lists. Otherwise tonic
-    /// could block the runtime for longer than a heartbeat, decoding millions of fields before a malformed last one.
+    /// Whether a request of this size is scanned. A very large request is scanned even if it has no lists. Otherwise
+    /// tonic could decode millions of fields before it finds a malformed one, blocking the runtime for over a
+    /// heartbeat.
     fn looks_at(&self, bytes: usize) -> bool {
         self.shape.has_lists() || bytes > REQUEST_BYTES_MAX
     }
@@ -116,7 +117,7 @@ impl Screen {
             self.shape.excess(message)
         } else {
             let message = message.clone();
-            // Boxed because this path is rare, and would otherwise enlarge the future of every call.
+            // Box this future, because it is rarely needed. Unboxed, it would enlarge the future of every call.
             Box::pin(runtime::blocking(move || self.shape.excess(&message))).await
         };
         // Use `INTERNAL`, the status code that tonic returns for a request that it cannot decode.

@@ -2,15 +2,15 @@
 //!
 //! # Model
 //!
-//! The holder repeatedly sends the number of its lease's latest renewal on a stream, and the node answers each message.
-//! When the stream breaks or goes silent, the node proposes to *shrink* the lease: to cut its remaining time to its
-//! grace period. The state machine refuses if the lease was renewed after the last reported renewal, so a holder that
-//! has reconnected elsewhere keeps its lease.
+//! On a stream, the holder repeatedly sends the number of its lease's latest renewal. The node answers each message.
+//! When the stream breaks or goes silent, the node proposes to *shrink* the lease: to cut the lease's remaining time to
+//! its grace period. The state machine refuses to shrink a lease that has a newer renewal than the last one reported on
+//! the stream. So a holder that has reconnected to another node keeps its lease.
 //!
 //! # Invariants
 //!
 //! - A lease is shrunk only after its stream has broken, so every answered message was sent before the shrink. The
-//!   holder can therefore safely count the grace period from when it sent the last message that was answered.
+//!   holder can therefore safely count the grace period from the send time of its last answered message.
 //! - If the holder or this node ends a stream cleanly, the lease is not shrunk. A node notifies holders before it
 //!   closes its connections.
 //!
@@ -35,7 +35,7 @@ use crate::request::node::Node;
 use crate::request::propose::{NotProposed, WriteFailed};
 use crate::runtime::{self, watch};
 
-/// How long to keep trying to shorten a disconnected holder's lease. After that, it will probably expire anyway.
+/// How long to keep trying to shrink a disconnected holder's lease. After that, the lease will probably expire anyway.
 const SHRINK_MAX: Duration = Duration::from_secs(10);
 /// Minimum silence after which a stream may be treated as broken, in milliseconds.
 const SILENCE_MS_MIN: u32 = 100;
@@ -131,7 +131,7 @@ impl Stream {
         let (node, closing) = (Arc::clone(&self.node), self.closing.clone());
         // End the stream now, in case the holder is still listening.
         drop(self);
-        // Leave the lease alone if this node is closing its connections, since that may be what broke the stream.
+        // If this node is closing its connections, it may have broken the stream itself, so do not shrink the lease.
         if !*closing.borrow() {
             attached.shrink(&node, &cause).await;
         }
@@ -144,7 +144,7 @@ impl Stream {
         };
         tokio::select! {
             biased;
-            // An error means that the node is gone. Treat that like a node that is closing its connections.
+            // `wait_for` fails if the node has been dropped. Treat that as if the node were closing its connections.
             _ = self.closing.wait_for(|closing| *closing) => Heard::Closing,
             message = message => match message {
                 Some(Ok(Some(message))) => Heard::Message(message),

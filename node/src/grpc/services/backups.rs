@@ -26,7 +26,7 @@ pub(super) async fn take_backup(
     call.read(request.read).await?;
     let permit =
         AT_ONCE.try_acquire().map_err(|_| call.node.read_failed(ReadFailed::Overloaded))?;
-    // The read above caught up with the leader. This state is at least as new; the pin keeps its bodies on disk.
+    // This state is at least as new as the one that was read above. The pin keeps the state's object bodies on disk.
     let (state, pin) = call.node.applied.pinned();
     Ok(feed::stream(call.node, "backup", |feed| async move {
         let _held = (permit, pin);
@@ -51,7 +51,7 @@ pub(super) async fn get_last_backup(
     Ok(v1::GetLastBackupResponse { header: call.header(&state), unix_ms })
 }
 
-/// Streams a backup of `state`. Waits for the thread that writes it, because that thread relies on the caller's pin.
+/// Streams a backup of `state`. The writer thread relies on the caller's pin, so this function waits for it to finish.
 async fn send(feed: &Feed<v1::TakeBackupResponse>, state: State) -> Result<()> {
     let node = &feed.node;
     let head = Head::of(&node.peers.own().cluster_id, &state, runtime::wall_ms());

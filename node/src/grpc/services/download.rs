@@ -20,8 +20,8 @@ use crate::monitoring::alarm;
 use crate::request::node::Node;
 use crate::runtime;
 
-/// Maximum concurrent body reads across all loads. More would not be faster. Each read may use one of the file
-/// descriptors that the node holds back from connections (see `serve::accept`).
+/// Maximum concurrent body reads across all `LoadObjects` calls. More would not be faster. Each read may use one of the
+/// file descriptors that the node reserves for uses other than connections (see `serve::accept`).
 const READS_MAX: usize = 64;
 static READS: Semaphore = Semaphore::const_new(READS_MAX);
 
@@ -33,7 +33,7 @@ pub(super) async fn load_objects(
     request: v1::LoadObjectsRequest,
 ) -> Result<LoadObjectsStream> {
     call.read(request.read).await?;
-    // The read above caught up with the leader. This state is at least as new; the pin keeps its bodies on disk.
+    // This state is at least as new as the one that was read above. The pin keeps the state's object bodies on disk.
     let (state, pin) = call.node.applied.pinned();
     Ok(feed::stream(call.node, "load", |feed| async move {
         let _pin = pin;
@@ -102,7 +102,7 @@ async fn body(node: &Node, object: u64, hash: Hash) -> Result<Vec<u8>> {
     })
 }
 
-/// Streams the objects of this state that pass the filter of the request.
+/// Streams those objects in `state` that match the request's filter.
 async fn list(
     feed: Feed<v1::ListStoredObjectsResponse>,
     state: State,

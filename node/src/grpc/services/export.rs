@@ -24,7 +24,7 @@ pub(super) async fn import(call: Call, request: v1::ImportRequest) -> Result<v1:
     Ok(v1::ImportResponse { header, written })
 }
 
-/// Streams the rows of a namespace as they are in this state.
+/// Streams the rows of `namespace`, as read from the snapshot `state`.
 async fn send_rows(feed: Feed<v1::ExportResponse>, state: State, namespace: String) -> Result<()> {
     let (node, state, namespace) = (&feed.node, &state, &namespace);
     let pack = |header, rows, is_last| v1::ExportResponse { header, rows, is_last };

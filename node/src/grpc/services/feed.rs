@@ -1,4 +1,4 @@
-//! Response streams that a task produces: exports, listings, loads, backups and watches.
+//! Streaming responses for exports, listings, loads, backups and watches. A spawned task produces each stream.
 //!
 //! The task hands the connection one response at a time. If the client leaves a response unread for too long, the task
 //! ends the stream, so that no client can keep an old snapshot in memory. The client then gets the responses already
@@ -51,7 +51,7 @@ pub(super) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 
     what: &'static str,
     run: impl FnOnce(Feed<T>) -> F,
 ) -> Responses<T> {
-    // The channel holds one response, and always has room left for the error that ends the stream.
+    // The channel has two slots: one for a response, and one that is kept free for an error that ends the stream.
     let (responses, taken) = mpsc::channel(2);
     let fed = run(Feed { node, what, responses: responses.clone() });
     runtime::spawn(async move {
@@ -84,7 +84,7 @@ impl<T> Feed<T> {
         reader_gone()
     }
 
-    /// Starts batching items that are read from `state` into responses.
+    /// Returns a `Batches`, which packs items into responses. `state` is the state from which the items are read.
     pub(super) fn batches<I>(&self, state: &State, pack: Pack<T, I>) -> Batches<'_, T, I> {
         let header = Some(self.node.header_of(state));
         Batches { feed: self, header, pack, items: Vec::new(), bytes: 0 }

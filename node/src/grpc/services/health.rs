@@ -31,13 +31,13 @@ pub(crate) fn service(node: &Arc<Node>) -> HealthServer<Health> {
     HealthServer::new(Health { node: Arc::clone(node), services: Arc::new(services()), statuses })
 }
 
-/// Keeps the status up to date until the node closes its connections, which ends all watches.
+/// Keeps the health status up to date. Returns when the node closes its connections, and thereby ends all watches.
 async fn follow(node: Arc<Node>, sender: watch::Sender<ServingStatus>) {
     let mut closing = node.closing.subscribe();
     while !*closing.borrow_and_update() {
         let now = status(&node);
         sender.send_if_modified(|before| std::mem::replace(before, now) != now);
-        // Check readiness again, whether `closing` changed or the wait timed out.
+        // Ignore the result: the loop continues in the same way after a change of `closing` and after a timeout.
         let _ = runtime::until(runtime::now() + LOOK_EVERY, closing.changed()).await;
     }
 }

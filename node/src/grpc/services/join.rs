@@ -2,7 +2,7 @@
 //!
 //! In a secured cluster, the TLS handshake proves that the new node owns its key. The node that receives the call
 //! redeems the invitation for that key, and passes the key to the leader. If the new node presents a seed file's secret
-//! instead, the leader checks it. The response metadata tells the new node which keys to trust.
+//! instead of an invitation, the leader checks the secret. The response metadata lists the keys for the node to trust.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::tasks::members::Joiner;
 
 /// Metadata in which a forwarded call carries the joining node's key. Accepted only from a member.
 const KEY: &str = "holdfast-key";
-/// Request metadata, set if the joining node listens beyond loopback. It cannot run in a loopback-only cluster.
+/// Request metadata, set if the joining node listens beyond loopback and so cannot run in a loopback-only cluster.
 pub(crate) const EXPOSED: &str = "holdfast-exposed";
 /// Response metadata that holds the leader's [`Network`]. Older releases do not send it.
 const NETWORK: &str = "holdfast-network";
@@ -83,7 +83,7 @@ pub(super) async fn join(
     Ok(response)
 }
 
-/// Refuses a node that claims one of the host names that the seed admits, but cannot be reached at that name.
+/// If a joining node claims a host name that the seed lists, refuses the node unless it is reachable at that name.
 async fn check_name(call: &Call, secret: Option<trust::SecretHash>, joiner: &Member) -> Result<()> {
     let seed = call.node.checked(trust::seed(&call.node.applied.state()))?;
     let name = &joiner.client_endpoint;

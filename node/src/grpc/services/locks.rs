@@ -96,8 +96,8 @@ fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Comma
     let state = node.applied.state();
     match want {
         Want::Slots(slots) if state.header().level < level::WEIGHTS => {
-            // The older command has no requester. Validate the requester anyway, so that a request gets the same checks
-            // before and after the upgrade.
+            // The older command has no requester field. Validate the requester anyway, so that a request gets the same
+            // checks before and after the feature level is raised.
             let checked = requester.as_ref().map_or(Ok(()), Requester::validate);
             checked.map_err(|refusal| node.refused(&refusal, state.header().revision))?;
             Ok(Command::Acquire { namespace, name, slots, lease, waits, first_lease })
@@ -112,7 +112,7 @@ fn acquire_command(node: &Node, mut request: v1::AcquireRequest) -> Result<Comma
 fn want(request: &mut v1::AcquireRequest) -> Result<Want, String> {
     let names = std::mem::take(&mut request.slot_names);
     match (request.capacity, request.slots, names.len()) {
-        // Clients send `slots: 0` with a capacity, so that an old node refuses instead of ignoring the capacity.
+        // An old node would ignore `capacity`, so clients add `slots: 0`, which makes such a node refuse the request.
         (Some(capacity), None | Some(0), 0) => {
             Ok(Want::Units { capacity, weight: request.weight.unwrap_or(1) })
         }

@@ -7,7 +7,7 @@ pub(super) use super::attach::{AttachLeaseStream, attach_lease};
 use crate::grpc::call::{Call, Result, namespace};
 use crate::grpc::connector::unexpected;
 
-/// Allowed lengths in bytes of the secret that identifies a master's instance: unguessable, but cheap to store.
+/// Allowed lengths of a master instance's secret, in bytes: too long to guess, but short enough to store cheaply.
 const INSTANCE_BYTES: std::ops::RangeInclusive<usize> = 16..=64;
 
 pub(super) async fn find_master_id(

@@ -7,8 +7,8 @@
 //!
 //! # Invariants
 //!
-//! - At most [`CALLS_MAX`] calls of a stream run at a time. Nothing is read while that limit is reached, or while the
-//!   client leaves answers unread.
+//! - At most [`CALLS_MAX`] calls of a stream run at a time. The node reads no further calls while that many are
+//!   running, or while the client leaves answers unread.
 //! - Every call that was read is answered, unless the stream breaks.
 //! - If a message is refused, the stream ends only after all earlier calls are answered. Otherwise clients would apply
 //!   the stream's error status to those calls too.
@@ -48,7 +48,7 @@ pub(super) async fn exchange(
         running: FuturesUnordered::new(),
         is_open: true,
         refusal: None,
-        // An error means that the node is gone. Treat that like a node that is closing its connections.
+        // `wait_for` fails if the node has been dropped. Treat that as if the node were closing its connections.
         closing: async move { drop(closing.wait_for(|closing| *closing).await) }.boxed(),
     };
     Ok(stream::unfold(exchange, Exchange::next).boxed())
@@ -64,7 +64,7 @@ struct Exchange {
     running: FuturesUnordered<BoxFuture<'static, v1::PipedAnswer>>,
     /// Whether more calls may arrive.
     is_open: bool,
-    /// The error from reading the last message. The stream ends with it once all earlier calls are answered.
+    /// The error from reading the last message. The stream answers all earlier calls, and then ends with this error.
     refusal: Option<Status>,
     /// Resolves when the node closes its connections. Only polled while the stream is open.
     closing: BoxFuture<'static, ()>,
@@ -83,9 +83,9 @@ impl Exchange {
                 }
                 message = self.requests.message(), if has_room => match message {
                     Ok(Some(message)) => self.waiting.extend(message.calls),
-                    // A client that has only closed its side still gets the answers of running calls.
+                    // The client has stopped sending, but it still gets the answers to its running calls.
                     Ok(None) => self.is_open = false,
-                    // The message is too large. End without an error, because its calls may succeed when resent.
+                    // The message is too large. Its calls may succeed if resent, so end the stream without an error.
                     Err(status) if status.code() == Code::OutOfRange => self.is_open = false,
                     Err(status) => (self.is_open, self.refusal) = (false, Some(status)),
                 },

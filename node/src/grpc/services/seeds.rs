@@ -1,4 +1,4 @@
-//! The service `Seeds` on a cluster member. `waiting` implements it for a node that has no cluster yet.
+//! The `Seeds` service of a cluster member. For a node that has no cluster yet, see the module `waiting`.
 
 use holdfast_machine::trust::{self, Command};
 use holdfast_proto::v1;

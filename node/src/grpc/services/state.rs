@@ -220,7 +220,7 @@ fn write(
     call.write_fenced(context, fence, fenced::Write::State(command))
 }
 
-/// Converts a fence that refers to a change source. Returns `None` for a lock's fence; see [`Call::write_fenced`].
+/// Converts a change source's fence from protobuf. Returns `None` for a lock's fence; see [`Call::write_fenced`].
 fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
     fence
         .filter(|fence| fence.lock.is_empty())
@@ -229,8 +229,8 @@ fn claim(fence: Option<&v1::Fence>) -> Option<Fence> {
 
 /// After another write has won a race for `key`, returns the winner's value and whether the key still exists.
 ///
-/// If the competing value did not fit in the reply, the key is read again. That read may return an even newer value,
-/// written after the caller's attempt.
+/// `in_reply` is `None` if the winner's value did not fit in the state machine's reply. The key is then read again,
+/// which may return an even newer value, written after the caller's attempt.
 async fn winning_value(call: &Call, key: Key, in_reply: Option<Bytes>) -> Result<(Vec<u8>, bool)> {
     if let Some(value) = in_reply {
         return Ok((value.to_vec(), true));
@@ -240,7 +240,7 @@ async fn winning_value(call: &Call, key: Key, in_reply: Option<Bytes>) -> Result
     Ok(found.map_or((Vec::new(), false), |found| (found.value.to_vec(), true)))
 }
 
-/// Converts the reply to a request for the right to create a value into its protobuf form.
+/// Converts `reply` to protobuf. The reply answers a caller that asked for the right to create a value.
 async fn creation(
     call: &Call,
     key: Key,
@@ -274,7 +274,7 @@ fn item(listed: &values::Listed<'_>) -> v1::StateItem {
     }
 }
 
-/// Converts a request's page size to `usize`. The state machine treats 0 and too large a size as the maximum.
+/// Converts a page size to `usize`. If the size is 0 or too large, the state machine uses its maximum page size.
 fn page_limit(limit: u32) -> usize {
     usize::try_from(limit).unwrap_or(limits::PAGE_MAX)
 }

@@ -75,7 +75,7 @@ pub(super) async fn list_variables(
     Ok(feed::stream(call.node, "listing", |feed| list(feed, state, request)))
 }
 
-/// Streams the variables of a namespace from this state.
+/// Streams the variables of a namespace, as read from the snapshot `state`.
 async fn list(
     feed: Feed<v1::ListVariablesResponse>,
     state: State,

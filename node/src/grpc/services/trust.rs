@@ -191,7 +191,7 @@ fn named<'a>(call: &Call, tokens: &'a Tokens, name: &str) -> Result<&'a Credenti
     })
 }
 
-/// Refuses a token rotation unless every member supports it, which a member shows by answering with a health report.
+/// Refuses a token rotation unless every member supports rotation. A member does if it can return a health report.
 /// Older releases would give the new token only the monitor role, and would still accept the retired token.
 async fn check_all_rotate(call: &Call) -> Result<()> {
     let (peers, deadline) = (&call.node.peers, call.deadline());

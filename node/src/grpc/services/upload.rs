@@ -1,9 +1,9 @@
 //! `Objects.Upload`: receives objects on one stream. They are *staged*: stored, but invisible until the commit.
 //!
-//! Messages are proposed as they arrive, several at a time, and answered in order once they are durable. The bytes in
-//! flight are limited, and the connection is not read while the limit is reached. A message with objects waits for all
-//! earlier messages, because it may refer to their chunks. The first failed message ends the stream, after the answers
-//! to earlier messages. The client then resends the unanswered messages to any node. Resending a message that was
+//! Messages are proposed as they arrive, several at a time, and answered in order once they are durable. The node stops
+//! reading the stream while the bytes in flight are at their limit. A message that contains objects may refer to chunks
+//! in earlier messages, so it waits for all earlier messages. If a message fails, the node answers the earlier messages
+//! and ends the stream. The client then resends the unanswered messages to any node. Resending a message that was
 //! already staged changes nothing.
 
 use futures::StreamExt as _;
@@ -99,7 +99,7 @@ async fn stage_all(
     }
 }
 
-/// Proposes a message until it is applied or times out. Returns the message's size in bytes, and the answer.
+/// Proposes a message, and retries until it is applied or the deadline passes. Returns its byte size and the answer.
 async fn stage(call: &Call, message: Message) -> Result<(usize, v1::UploadResponse)> {
     let Message { number, bytes, command } = message;
     let request = Request { origin: None, command: command.wrap() };

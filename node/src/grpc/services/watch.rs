@@ -22,7 +22,7 @@ use crate::tasks::readiness::NotReady;
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
 /// Minimum idle time before a progress report, in milliseconds.
 const PROGRESS_MS_MIN: u32 = 100;
-/// How long a node keeps serving watches while it has no contact with a leader, or lags behind it.
+/// How long a node keeps serving watches while it has no contact with a leader, or lags behind the leader.
 pub(crate) const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
 
 pub(super) type WatchStream = feed::Responses<v1::WatchResponse>;
@@ -49,7 +49,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
         0 => call.read(None).await?.header().revision,
         from => from - 1,
     };
-    // Fail before the first response if this node's history lacks the start revision, so the client tries another.
+    // If this node's history lacks the start revision, fail before responding, so that the client tries another node.
     let kept = node.applied.history().behind(cursor, 0);
     kept.map_err(|oldest| node.watch_ended(WatchEnded::Compacted { oldest }))?;
     Ok(feed::stream(call.node, "watch", |feed| async move {
@@ -114,8 +114,8 @@ impl Watcher {
         Err(self.feed.node.watch_ended(ended))
     }
 
-    /// Whether this node has lacked a leader, or lagged behind it, for too long to serve watches. Lag counts because a
-    /// node with a hung disk still hears from the leader, but would never tell a waiting client about a grant.
+    /// Whether this node has had no leader, or has lagged behind the leader, for too long to serve watches. Lag matters
+    /// because a node with a hung disk still hears from the leader, but would never report a grant to a waiting client.
     fn is_out_of_touch(&mut self) -> bool {
         let lags = matches!(
             self.feed.node.readiness(),

@@ -9,7 +9,7 @@ use super::Level::{Note, Problem, Warning};
 use super::{Backup, Cluster, Finding, Level, Member, State, remedies, round_trip};
 use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
 
-/// Up to this round-trip time between nodes, even the shortest allowed lease TTL works.
+/// If a round trip between nodes takes at most this long, even the shortest allowed lease TTL is long enough.
 const NEAR_MAX: Duration = Duration::from_millis(50);
 /// The longest supported round trip (300 ms), plus a tenth for processing on the nodes.
 const FAR_MAX: Duration = Duration::from_millis(330);
@@ -18,7 +18,7 @@ const FAR_MAX: Duration = Duration::from_millis(330);
 const LEASE_TRIPS: u32 = 10;
 const FAIL_OVER_TRIPS: u32 = 30;
 const FAIL_OVER_FIXED: Duration = Duration::from_millis(1500);
-/// Maximum mean time of a disk sync. Above it, the slowest syncs take as long as the default election timeout.
+/// Maximum mean time of a disk sync. With a higher mean, the slowest syncs reach the default election timeout.
 const SYNC_MAX: Duration = Duration::from_millis(50);
 /// Maximum age of the last backup. Allows for a daily backup that takes two hours.
 const BACKUP_AGE_MAX: Duration = Duration::from_secs(26 * 3600);
@@ -165,8 +165,8 @@ fn differing<'a>(values: impl Iterator<Item = (&'a str, String)>) -> Option<Stri
     (nodes.len() > 1).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
-/// Reports a disk that would fill up before the quota is reached. A node stores the state twice while it receives a
-/// snapshot.
+/// Reports a disk that would fill up before the quota is reached. The check allows for twice the quota, because a node
+/// stores the state twice while it receives a snapshot.
 fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
     let leader = reports(cluster).find(|report| Some(report.node_id) == cluster.leader);
     let quota = leader.unwrap_or(report).quota_bytes;
@@ -202,7 +202,7 @@ fn security(security: Security) -> Option<Finding> {
         .then(|| finding(Warning, "security", what, "see holdfast help trust secure"))
 }
 
-/// Reports the members that could not be checked, because they work but send no health report.
+/// Reports members that are working but send no health report, and therefore could not be checked.
 fn unchecked(cluster: &Cluster) -> Option<Finding> {
     let nodes = cluster.nodes.iter().filter(|n| n.state == State::Sound && n.report.is_none());
     let names: Vec<String> = nodes.map(|node| node.name.clone()).collect();

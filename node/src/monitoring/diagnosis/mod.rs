@@ -30,7 +30,7 @@ pub struct Cluster {
     pub nodes: Vec<Member>,
     /// The alarms, each with the id of its node.
     pub alarms: Vec<(u64, String)>,
-    /// Number of failing links between nodes that the leader can still reach.
+    /// Number of failing links between two nodes, counted only if the leader can still reach those nodes.
     pub broken_links: usize,
 }
 
@@ -66,8 +66,8 @@ pub enum State {
     Sound,
     /// The member answers, but cannot serve linearizable calls.
     NotReady,
-    /// The member does not answer the leader. Without a leader, it does not answer the node that computed the verdict
-    /// or, if no node did, the program that asked.
+    /// The member does not answer the observer. The observer is the leader if there is one, otherwise the node that
+    /// computed the verdict. If no node computed a verdict, the observer is the program that asked.
     Silent,
 }
 
@@ -87,7 +87,7 @@ pub enum Backup {
 pub enum Level {
     /// The finding makes the cluster unhealthy.
     Problem,
-    /// The finding puts the cluster or its data at risk.
+    /// The reported problem puts the cluster or its data at risk.
     Warning,
     /// The finding may be intentional.
     Note,
@@ -98,7 +98,7 @@ pub enum Level {
 pub struct Finding {
     /// The severity.
     pub level: Level,
-    /// The name of the check that produced the finding. It is stable, so that scripts can match on it.
+    /// The name of the check that produced the finding. The name is stable, so that scripts can match on it.
     pub check: &'static str,
     /// What was found.
     pub what: String,
@@ -107,7 +107,7 @@ pub struct Finding {
 }
 
 impl Cluster {
-    /// Builds a `Cluster` using only the `health` that the node with the id `judge` has computed.
+    /// Builds a `Cluster` from `health` alone. `judge` is the id of the node that computed `health`.
     pub(crate) fn judged(
         judge: u64,
         health: &ClusterHealth,
@@ -148,7 +148,7 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.voter)
     }
 
-    /// The connections between nodes in all health reports, each with the id of the node that makes the calls.
+    /// Returns the node-to-node connections from all health reports, each paired with the id of the calling node.
     pub(crate) fn links(&self) -> impl Iterator<Item = (u64, &Link)> {
         let reports = self.nodes.iter().flat_map(|node| &node.report);
         reports.flat_map(|report| report.links.iter().map(|link| (report.node_id, link)))

@@ -68,8 +68,8 @@ impl Cluster {
 
     /// Why there is no quorum; `None` if no voter is known.
     ///
-    /// Set `doubt` to an explanation if the unreachable voters may still have a quorum among themselves. The help then
-    /// omits the advice for lost disks, which would lead the user to run `recover`.
+    /// If the unreachable voters may still have a quorum among themselves, pass an explanation in `doubt`. The help
+    /// text then omits the advice for lost disks, because that advice would lead the user to run `recover`.
     pub fn outage(&self, doubt: Option<String>) -> Option<Outage> {
         self.moved().or_else(|| (self.voters().count() > 0).then(|| self.no_quorum(doubt)))
     }

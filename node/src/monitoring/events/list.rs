@@ -1,7 +1,7 @@
 //! Merges the event lists of nodes. If several nodes recorded the same event, `rank` decides which record is kept.
 //!
-//! Invariant: a record is only replaced by a better record, and only dropped in favour of newer records. So the lists
-//! converge as nodes exchange them.
+//! Invariant: a record is only replaced by one with a better `rank`, and only dropped to make room for newer records.
+//! So the lists converge as nodes exchange them.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,7 @@ pub(super) fn kind(event: &Event) -> Option<Kind> {
 pub(super) fn is_same(one: &Event, other: &Event) -> bool {
     let is_same = match (&one.what, &other.what) {
         (Some(What::Election(a)), Some(What::Election(b))) => a.term == b.term,
-        // Overlapping revisions count as a match, because a node that started during a failover saw only part of it.
+        // A node that started during a failover saw only part of it, so records match if their revision ranges overlap.
         (Some(What::FailOver(a)), Some(What::FailOver(b))) => {
             (&a.from, a.planned) == (&b.from, b.planned)
                 && a.first_revision <= b.last_revision
@@ -101,8 +101,8 @@ fn rank(event: &Event) -> [u64; 3] {
     [first, second, event.at_unix_ms]
 }
 
-/// Keeps [`KEPT_MAX`] events of each kind, in order. To make room, it finds the namespace or node with the most events,
-/// and drops the oldest of those events.
+/// Keeps at most [`KEPT_MAX`] events of each kind, in order. While a kind has too many, finds the namespace or node
+/// that has the most events, and drops its oldest event.
 fn trimmed(newest_first: Vec<Event>) -> Vec<Event> {
     let mut newer = BTreeMap::new();
     let mut places: Vec<(usize, usize)> = Vec::new();

@@ -1,7 +1,7 @@
-//! Detects from a log entry's changes that one master has taken over another master's change sources.
+//! Inspects the changes of each log entry to detect that one master has taken over another master's change sources.
 //!
-//! Freeing or granting a change source writes the master's row at the same revision, which identifies the old or new
-//! owner. All times come from the log entries, so every node and every replay finds the same events.
+//! Freeing or granting a change source also writes the master's row at the same revision. That row identifies the old
+//! or new owner. All times come from the log entries, so every node and every replay finds the same events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

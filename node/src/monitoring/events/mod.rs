@@ -23,7 +23,7 @@ use crate::runtime::locked;
 #[derive(Default)]
 pub(crate) struct Events {
     known: Mutex<Known>,
-    /// Has a separate mutex from `known`, so that merging event lists does not delay applying log entries.
+    /// This mutex is separate from that of `known`, so that merging event lists does not delay applying log entries.
     moves: Mutex<masters::Moves>,
 }
 
@@ -50,7 +50,7 @@ impl Events {
         locked(&self.known).merge(events);
     }
 
-    /// Records that a node has stopped or resumed answering, unless its last event already says so.
+    /// Records that a node has stopped or resumed answering, unless the latest event about that node already says so.
     pub(crate) fn note_presence(&self, at_unix_ms: u64, mut presence: Presence, is_silent: bool) {
         let mut known = locked(&self.known);
         let last = known.list.iter().find_map(|event| {
@@ -61,7 +61,7 @@ impl Events {
         if was_silent == is_silent {
             return;
         }
-        // Order this event after the last one, whose timestamp may come from a node whose clock is ahead.
+        // The previous event may have been stamped by a node whose clock is ahead. Make this event sort after it.
         let at_unix_ms = at_unix_ms.max(last_ms.saturating_add(1));
         let what = if is_silent {
             What::Silent(presence)

@@ -10,7 +10,7 @@ use super::masters::{HEIRS_MAX, PAUSE_MS_MAX};
 use super::*;
 use crate::monitoring::plugin::{MASTER_CLASS, STATUS_KEY};
 
-/// The wall clock when the cluster clock is 0.
+/// The wall-clock time that corresponds to time 0 on the cluster clock.
 const EPOCH: u64 = 1_000_000;
 const SHORT_MS: u64 = 2000;
 const LONG_MS: u64 = 600_000;
@@ -76,7 +76,7 @@ impl Log {
         self.state.header().revision
     }
 
-    /// Creates a change source that these leases own or queue for, and returns its id.
+    /// Creates a change source and returns its id. Each lease in `leases` either owns the source or waits for it.
     fn source(&mut self, name: &str, leases: &[u64]) -> i64 {
         let find = changesources::Command::FindId { namespace: namespace(), name: name.to_owned() };
         let Reply::ChangeSources(changesources::Reply::Id(changesource)) =

@@ -74,7 +74,7 @@ impl MasterReport {
         self.status.as_ref().map(|status| status.layout)
     }
 
-    /// The last time that this master took over the work of another master.
+    /// Returns this master's most recent takeover of another master's work.
     pub fn takeover(&self) -> Option<&Takeover> {
         self.status.as_ref()?.takeover.as_ref()
     }

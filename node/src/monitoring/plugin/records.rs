@@ -12,13 +12,13 @@ use crate::monitoring::words::millis;
 
 /// The class name of the object that holds a master's records. The object is named after the master.
 pub const MASTER_CLASS: &str = "holdfast.buildbot.Master";
-/// The key in a master's object that says why the master owns nothing.
+/// The key under which a master's object stores the reason why the master owns no change source.
 pub const IDLE_KEY: &str = "idle";
-/// The key in a master's object for its database layout, active schedulers and change sources, and last takeover.
+/// The key of a master's status record: database layout, active schedulers and change sources, and last takeover.
 pub const STATUS_KEY: &str = "status";
 /// The class name of the object that holds a change source's poll record. The object is named after the source.
 pub const POLL_CLASS: &str = "holdfast.buildbot.Poll";
-/// The key in a change source's object for its [`Poll`].
+/// The key under which a change source's object stores the [`Poll`] record.
 pub const POLL_KEY: &str = "poll";
 
 /// The plug-in reports at most this many schedulers, and this many change sources, for each master.
@@ -35,7 +35,7 @@ pub enum Layout {
     Unknown,
 }
 
-/// A master's report about itself. Its schedulers and change sources are current only while it has a lease.
+/// A master's report about itself. The listed schedulers and sources are current only while the master has a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Status {
     /// Where the master keeps its claims.
@@ -47,7 +47,7 @@ pub(crate) struct Status {
     pub(crate) takeover: Option<Takeover>,
 }
 
-/// The last time that a master took over from another one.
+/// Describes a master's most recent takeover of another master's work.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Takeover {
     /// The master that stopped responding, and whose work was taken over.
@@ -65,7 +65,7 @@ pub struct Poll {
     pub master: Option<String>,
     /// When the last completed poll ended, whichever master ran it.
     pub finished_unix_ms: Option<u64>,
-    /// When the current poll started. Set only once it has run longer than `limit`.
+    /// When the current poll started. This is `None` until the poll has run longer than `limit`.
     pub overdue_since_unix_ms: Option<u64>,
     /// How long a poll may run before it counts as overdue.
     pub limit: Option<Duration>,

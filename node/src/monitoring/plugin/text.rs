@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{MasterReport, NAMES_MAX, SourceReport};
 use crate::monitoring::words::{ago, human};
 
-/// Maximum number of overdue polls that are warned about individually, since one outage can make all polls hang.
+/// Maximum number of overdue polls that get a separate warning. It is limited because one outage can hang all polls.
 pub const WARNINGS_MAX: usize = 5;
 
 /// What to do about an overdue poll, in two lines.
@@ -16,7 +16,7 @@ pub const OVERDUE_HELP: [&str; 2] = [
     "A first clone may only need more time. With poll_limit set in master.cfg, another master takes over.",
 ];
 
-/// A poll that has exceeded its time limit and still runs, so that its change source cannot poll again.
+/// A poll that is still running after its time limit. Its change source cannot poll again until this poll ends.
 #[derive(Debug)]
 pub struct Overdue<'a> {
     /// The change source.
@@ -38,7 +38,7 @@ pub fn overdue<'a>(
         .collect();
     overdue.sort_by_key(|(since, ..)| *since);
     let described = overdue.into_iter().map(|(since, source, poll)| {
-        // Never show less than the limit. `age` comes out too small if the master's clock is ahead of ours.
+        // `age` is too small if the master's clock is ahead of ours, so show at least the poll's time limit.
         let age = now.saturating_sub(Duration::from_millis(since));
         let running = human(age.max(poll.limit.unwrap_or_default()));
         let limit = poll.limit.map(|l| format!(" (limit {})", human(l))).unwrap_or_default();
@@ -54,7 +54,7 @@ pub fn last_poll(source: &SourceReport, now: Duration) -> Option<String> {
     Some(finished.map_or_else(|| "never".to_owned(), |ms| ago(ms, now)))
 }
 
-/// Formats the number of change sources that a master runs, whether or not it shares a database.
+/// Formats the number of change sources that a master runs. Works with both shared and separate databases.
 pub fn owns(report: &MasterReport) -> String {
     let shared = report.change_sources().filter(|names| !names.is_empty());
     shared.map_or_else(|| report.claims.to_string(), count)

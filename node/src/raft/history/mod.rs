@@ -160,7 +160,7 @@ impl History {
         marked
     }
 
-    /// Marks the revisions newer than `after` as unread for watchers whose filters match. Returns the watchers to wake.
+    /// Marks each revision above `after` as unread for the watchers whose filters it matches. Returns those to wake.
     fn mark_behind(&self, after: u64) -> Marked {
         let mut marked = Marked::default();
         if self.watchers.count() == 0 {
@@ -198,8 +198,8 @@ impl History {
         self.revisions.partition_point(|revision| revision.number <= after)
     }
 
-    /// Returns as many revisions after `after` as fit in `bytes_max`, but at least one. If any revision after `after`
-    /// was evicted, the error holds the oldest available revision.
+    /// Returns the revisions above `after`: as many as fit in `bytes_max`, but at least one. If a revision above
+    /// `after` has been evicted, returns the oldest available revision as the error.
     pub(crate) fn behind(&self, after: u64, bytes_max: usize) -> Result<Run, u64> {
         if after + 1 < self.oldest {
             return Err(self.oldest);

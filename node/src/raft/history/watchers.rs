@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     Master,
     ChangeSource,
     StoredObject,
-    /// A transactional variable. Filters match on its key as the name; there is no id.
+    /// A transactional variable. A filter's `name` is matched against the variable's key. Variables have no id.
     Variable,
     /// A lock. Filters match on the lock's name, and on the id of the lease that was granted the lock.
     Lock,
@@ -97,7 +97,7 @@ impl Watcher {
         self.filters.iter().any(|filter| filter.passes(event))
     }
 
-    /// Waits until there may be something to read. A wake-up before the call is not lost.
+    /// Waits until there may be something to read. Returns at once if a wake-up arrived before this call.
     pub(crate) async fn woken(&self) {
         self.wake.notified().await;
     }
@@ -186,7 +186,7 @@ impl Marked {
     }
 
     fn mark(&mut self, watcher: &Arc<Watcher>, revision: u64) {
-        // A watcher that already has an unread revision keeps reading without a wake-up.
+        // A watcher that already has an unread revision will read again anyway, so it needs no wake-up.
         if watcher.unread.fetch_min(revision, Ordering::Relaxed) == NOTHING_UNREAD {
             self.0.push(Arc::clone(watcher));
         }

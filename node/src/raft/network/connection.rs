@@ -1,7 +1,7 @@
 //! Connections that verify which member they have reached.
 //!
 //! A [`Link`] connects to one member, for one kind of traffic. It tries each endpoint that the [`Roster`] has for the
-//! member, with a new DNS lookup each time. It asks the other end to identify itself before it sends anything else.
+//! member, with a new DNS lookup each time. Before sending anything else, the link asks the other end for its identity.
 //!
 //! A [`Connection`] is exactly one TCP connection. It avoids tonic's silent reconnects, which could reach another node.
 //! So the node that identified itself answers all calls, unless a proxy spreads the calls over several nodes. To detect
@@ -60,7 +60,7 @@ pub(super) struct Connection {
     nonce: u64,
     /// Whether the other node puts its identity into the metadata of each response. Older releases do not.
     names_itself: bool,
-    /// Whether this node was secured when it dialled.
+    /// Whether this node was secured at the time when it opened the connection.
     is_secured: bool,
 }
 
@@ -88,8 +88,8 @@ impl Link {
         }
     }
 
-    /// Whether the member is not known to have restarted since `connection` was opened. Always true for older releases:
-    /// they do not identify themselves in responses, so their restarts cannot be detected.
+    /// Returns false if the member is known to have restarted since `connection` was opened. Older releases do not
+    /// identify themselves in responses, so their restarts cannot be detected, and the result for them is always true.
     fn leads_there(&self, connection: &Connection) -> bool {
         let newest = self.roster.nonce(self.to);
         !connection.names_itself || newest.is_none_or(|newest| newest == connection.nonce)

@@ -51,7 +51,8 @@ impl Link {
     ) -> Option<Result<Answer, String>> {
         let answer = runtime::select! {
             answer = answers.message() => answer.transpose()?,
-            // Give up if the member restarts. After a power loss, its old connection hangs instead of closing.
+            // Give up if the member restarts, because a connection to a member that lost power hangs and does not
+            // close.
             () = self.replaced(connection) => Err(Status::unavailable("it has restarted")),
         };
         match &answer {

@@ -49,7 +49,7 @@ impl Peers {
         self.roster.own()
     }
 
-    /// Creates a link to a member with a dedicated connection, unlike `shared_link`.
+    /// Creates a link to a member. Unlike the link from `shared_link`, this one has a dedicated connection.
     pub(crate) fn link(&self, to: u64) -> Link {
         Link::new(to, Arc::clone(&self.roster), self.dialer.clone())
     }
@@ -104,7 +104,7 @@ impl Peers {
         })
     }
 
-    /// Asks another node for the hash that its state had at log `index`; `None` if it no longer remembers it.
+    /// Asks another node for the hash of its state at log `index`. Returns `None` if that node no longer has the hash.
     pub(crate) async fn digest(
         &self,
         node: u64,
@@ -178,7 +178,8 @@ impl Peers {
         self.hello(endpoint, peer::HelloRequest::default(), deadline).await
     }
 
-    /// Sends a member this node's identity and address, and what this node has heard from that member.
+    /// Greets a member. The greeting has this node's identity and address, and what this node has heard from the
+    /// member.
     pub(crate) async fn greet(
         &self,
         member: u64,

@@ -28,10 +28,10 @@ use crate::store::{Building, StateStore};
 
 /// Maximum size of the row data in one frame, in bytes.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of frames queued for sending. It is huge in the simulation, which has only one thread and would
-/// deadlock if the sender blocked.
+/// Maximum number of frames queued for sending. The simulation has only one thread and would deadlock if the sender
+/// blocked on a full queue, so its limit is huge.
 const FRAMES_AHEAD: usize = if cfg!(feature = "sim") { 1 << 20 } else { 4 };
-/// Timeout for the receiver to take the next frame. Between two frames, it writes at most 1 MiB to disk.
+/// Timeout for the receiver to read the next frame. Between two frames, the receiver writes at most 1 MiB to disk.
 pub(super) const FRAME_MAX: Duration = Duration::from_secs(30);
 /// How long the receiver may take after the last frame to build the state and make it durable. The sender delays
 /// purging its log for at most this long ([`Transfers`](crate::raft::replication::transfers::Transfers)).
@@ -60,7 +60,7 @@ pub(super) fn frames(
     ReceiverStream::new(taken)
 }
 
-/// Counts the frames that the receiver reads, to detect a stall. A stalled receiver may still answer HTTP/2 pings.
+/// Detects a stalled receiver by counting the frames it reads. HTTP/2 pings cannot, as it may still answer them.
 pub(super) fn watched(
     frames: impl Stream<Item = peer::SnapshotFrame> + Send + 'static,
 ) -> (impl Stream<Item = peer::SnapshotFrame> + Send + 'static, Taken) {
@@ -73,7 +73,7 @@ pub(super) fn watched(
     (frames, Taken(taken))
 }
 
-/// How many frames a receiver has taken; `None` once the receiver has all frames.
+/// How many snapshot frames the receiver has read; `None` once it has read all of them.
 pub(super) struct Taken(watch::Receiver<Option<u64>>);
 
 impl Taken {

@@ -1,10 +1,10 @@
 //! A leader's stream of Raft `AppendEntries` requests ("appends") to one node, independent of the transport.
 //!
 //! Invariants:
-//! - The transport reads from a bounded channel, never from openraft's own stream. hyper keeps polling a request body
-//!   after the response is dropped, and would disturb state that openraft shares with its next stream.
+//! - The transport reads from a bounded channel, never from openraft's own stream, because hyper keeps polling a
+//!   request body after the response is dropped. That would disturb state that openraft shares with its next stream.
 //! - Answers arrive in the order of the appends. Each answer is paired with the time at which its append was sent.
-//! - An append that fails `check`, for example because its entries have a gap, is neither sent nor accepted.
+//! - If an append fails `check`, for example because its entries have a gap, nodes neither send nor accept it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ pub(crate) const REDIAL_AFTER: Duration = Duration::from_millis(100);
 /// How long a nearby node may stay silent before the stream is abandoned. Sending and syncing a 9 MiB entry takes a
 /// fraction of this time.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Round trips added to `SILENCE_MAX` for a distant node. They cover connecting, the node's call back to verify the
-/// leader, and TCP slow start for a large entry.
+/// Round trips added to `SILENCE_MAX` for a distant node. They allow time for connecting, for the node to verify the
+/// leader by calling it back, and for TCP slow start with a large entry.
 const SILENCE_TRIPS: u32 = 2 * DIAL_TRIPS + 10;
 
 /// An append that Raft's rules do not allow.
@@ -98,7 +98,7 @@ impl Appends {
         Appends { target: target.clone(), requests, answers, unanswered, silent_since }
     }
 
-    /// Waits for space in the send queue. Never resolves if the transport has ended; [`Appends::answer`] reports that.
+    /// Waits for space in the send queue. If the transport has ended, waits forever, and [`Appends::answer`] fails.
     pub(crate) fn room(&self) -> impl Future<Output = ()> + Send + use<> {
         let requests = self.requests.clone();
         async move {

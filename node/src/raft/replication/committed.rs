@@ -11,8 +11,7 @@
 //! entries, so the leader first sends the positions at which the term changed (`terms`).
 //!
 //! Invariants:
-//! - An append that contradicts a committed entry never reaches openraft. The node stops, and accepts no further
-//!   appends.
+//! - An append that contradicts a committed entry never reaches openraft. The node stops and refuses further appends.
 //! - The contradiction is not recorded on disk, so the node can restart once the contradicting leader is gone.
 
 use std::cmp::Ordering;
@@ -31,8 +30,8 @@ use crate::runtime::watch;
 /// What this node knows to be committed.
 pub(crate) struct Committed {
     log: Log,
-    /// The last entry that the stored state had applied at startup, which is therefore committed. The commit index
-    /// stored in the log may be older, because that index is not synced separately.
+    /// The last entry that had been applied to the stored state at startup. Since it was applied, it is committed. The
+    /// commit index stored in the log may be older, because that index is not synced separately.
     stored: Option<LogId>,
     conflict: OnceLock<String>,
     stop_reason: watch::Sender<Option<String>>,

@@ -66,7 +66,7 @@ impl Replication {
 }
 
 impl<'a> Session<'a> {
-    /// Sends openraft's requests until an answer arrives. Also returns the session, unless the session has ended.
+    /// Sends openraft's requests until an answer arrives. Returns the answer, and this `Session` unless it has ended.
     async fn next(mut self) -> Option<(Result<Answer, String>, Option<Session<'a>>)> {
         let answered = loop {
             let Some(requests) = &mut self.requests else {

@@ -22,7 +22,7 @@ const AHEAD: usize = 256;
 pub(crate) struct Heartbeats {
     requests: mpsc::Sender<Append>,
     latest: watch::Receiver<Option<Latest>>,
-    /// How long `beat` waits for the answer to the heartbeat that it sent, before it accepts an earlier one's answer.
+    /// How long `beat` waits for its own heartbeat's answer before it accepts the answer to an earlier heartbeat.
     own_answer_max: Duration,
 }
 

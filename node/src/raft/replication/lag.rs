@@ -19,7 +19,7 @@ pub(crate) struct Lag(Mutex<Option<Rounds>>);
 
 #[derive(Clone, Copy)]
 struct Rounds {
-    /// The highest commit index received. The next field is when a commit index last arrived.
+    /// The highest commit index received from the leader. `heard` is the time at which a commit index last arrived.
     committed: u64,
     heard: Instant,
     /// The index that this node must apply to finish the current catch-up round, which started at `began`.

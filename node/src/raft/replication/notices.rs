@@ -18,7 +18,7 @@ use crate::runtime::{self, Instant, watch};
 const WAIT_MAX: Duration = Duration::from_millis(1);
 /// A burst of entries ends when the gap between two entries exceeds this time.
 const BURST_GAP_MAX: Duration = Duration::from_millis(10);
-/// After this many entries in a row of a burst match no watch, a follower stops asking for immediate commit notices.
+/// A follower stops asking for immediate commit notices once this many consecutive entries of a burst match no watch.
 const UNWATCHED_MAX: u32 = 32;
 
 /// The commit notices that followers are waiting for.
@@ -26,7 +26,7 @@ pub(crate) struct Notices(watch::Sender<Awaited>);
 
 #[derive(Default)]
 struct Awaited {
-    /// The highest index whose commit a follower needs to learn of without delay.
+    /// A follower needs to be told without delay about commits up to this log index.
     index: u64,
     /// The followers that serve watches, and so are told of every commit without delay.
     watched: BTreeSet<u64>,
@@ -73,7 +73,7 @@ impl Notices {
             while next.entries.is_empty() {
                 let later = runtime::select! {
                     later = runtime::until(deadline, appends.next()) => later.flatten(),
-                    // The sender of `awaited` is gone when the node stops.
+                    // Ignore the error, which means that the node is stopping and has dropped the sender.
                     _ = awaited.wait_for(is_due) => None,
                 };
                 match later {

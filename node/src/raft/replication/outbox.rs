@@ -88,8 +88,8 @@ impl Outbox {
         self.node.peers.shared_link(self.target)
     }
 
-    /// Before a snapshot, sends the log ids at which the term changed in the entries that it covers. If the receiver
-    /// has committed different entries, it detects that and shuts down before the snapshot overwrites them.
+    /// Runs before a snapshot is sent. Sends the log id of each term change among the entries that the snapshot covers.
+    /// A receiver that has committed different entries detects that, and shuts down before they are overwritten.
     async fn name_terms(&mut self, vote: Vote, leader_commit: Option<LogId>) -> Result<(), String> {
         let ids = self.node.log.purged_terms();
         let roster = Arc::clone(self.node.peers.roster());

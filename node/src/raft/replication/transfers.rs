@@ -13,7 +13,7 @@ use crate::runtime::{self, Instant, locked};
 /// How long log purging may be delayed for a snapshot's receiver, counted from the start of the transfer. This is
 /// enough to transfer the largest state. Without a limit, the log kept for a slower node could fill the disk.
 const HOLD_MAX: Duration = Duration::from_secs(600);
-/// How long log purging is delayed for a snapshot's receiver that no longer answers. Enough for it to restart.
+/// How long the leader delays log purging after a snapshot's receiver falls silent. Enough for the receiver to restart.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// The snapshot transfers from this node to other nodes, keyed by the receiver's id.

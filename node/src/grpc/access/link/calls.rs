@@ -1,8 +1,8 @@
 //! Limits the concurrent calls on one client connection. A streaming call counts only until its response begins.
 //!
-//! Invariant: an authenticated caller's request is read while the call waits. Otherwise the unread bytes would exhaust
-//! the connection's flow-control window (RFC 9113, section 5.2), and the running calls would never receive the rest of
-//! their requests.
+//! Invariant: while an authenticated call waits for its turn, the node keeps reading the call's request. Otherwise the
+//! unread bytes would exhaust the connection's flow-control window (RFC 9113, section 5.2), and the running calls would
+//! never receive the rest of their requests.
 
 use std::pin::pin;
 
@@ -40,7 +40,7 @@ impl Calls {
     pub(crate) async fn run(&self, request: Request, next: Next) -> Response {
         let (_place, request) = match self.places.try_acquire() {
             Ok(place) => (place, request),
-            // Boxed because waiting is rare, and would otherwise enlarge the future of every call.
+            // Box this future, because calls rarely wait. Unboxed, it would enlarge the future of every call.
             Err(_) => match Box::pin(self.wait(request)).await {
                 Ok(waited) => waited,
                 Err(status) => return status.into_http(),

@@ -36,8 +36,8 @@ pub(crate) struct Link {
     since: Instant,
     /// The deadline for closing a connection that does not use HTTP/2. `None` until a request sets a deadline.
     until: Mutex<Option<Instant>>,
-    /// The tokens or other grounds on which this connection's calls were accepted. There can be several, because a
-    /// proxy sends the calls of several callers on one connection.
+    /// Why this connection's calls were accepted, for example which tokens they presented. There can be several
+    /// reasons, because a proxy sends the calls of several callers on one connection.
     passes: Mutex<BTreeSet<Pass>>,
     is_cut: AtomicBool,
     task: AtomicWaker,
@@ -54,7 +54,7 @@ pub(crate) enum Proof {
     Key(String),
 }
 
-/// The grounds on which a call was accepted. They are rechecked later, to decide whether to close the connection.
+/// The reason why a call was accepted. The node rechecks the reason later, to decide whether to close the connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pass {
     /// The node did not require authentication when the call arrived.
@@ -94,9 +94,9 @@ impl Link {
         self.is_cut.load(Ordering::Acquire)
     }
 
-    /// Closes the connection if it used `token` and a rotation has retired that token, without waiting for the periodic
-    /// `sweep`. The client then reconnects with its new credential file and retries the call. If the node refused the
-    /// call instead, the application would see the error.
+    /// Closes the connection if it has used `token` and a credential rotation has retired that token. Does not wait for
+    /// the periodic `sweep`. The client then reconnects with its new credential file and retries the call. If the node
+    /// refused the call instead, the application would see the error.
     pub(super) fn cut_if_retired(&self, state: &State, token: u64) {
         let is_retired = |pass: &Pass| match *pass {
             Pass::Token { id, of } => {

@@ -78,7 +78,7 @@ async fn ask(
     Ok(SeedsClient::new(channel).init(request).await?.into_inner())
 }
 
-/// Fails unless the step succeeded on all nodes. Reports refusals before unreachable nodes, which may still come up.
+/// Fails unless the step succeeded on all nodes. Refusals are reported first, as an unreachable node may still start.
 fn check_all(answers: &Answers<'_>) -> Result<(), Status> {
     let failed = answers.iter().filter_map(|(name, answer)| Some((name, answer.as_ref().err()?)));
     let (refusing, missing): (Vec<_>, Vec<_>) = failed.partition(|(_, status)| {

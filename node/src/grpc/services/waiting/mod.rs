@@ -68,7 +68,7 @@ impl Waiting {
     }
 
     /// Serves init requests until this node founds a cluster, or until `joining` completes. Returns the node's new
-    /// identity. `pending`, its identity until then, must already be on disk.
+    /// identity. `pending` is the node's identity in the meantime, and must already be on disk.
     pub(crate) async fn until<E>(
         self: &Arc<Self>,
         pending: Identity,
@@ -115,8 +115,8 @@ async fn answer(State(waiting): State<Arc<Waiting>>, request: Request, next: Nex
             Ok(()) => next.run(request).await,
             Err(status) => status.into_http(),
         },
-        // Do not answer with `why`. The caller is also waiting, and quotes this answer in its own `why`, so the texts
-        // would grow with each retry.
+        // Do not answer with this node's `why` text. The caller is another waiting node, which quotes the answer in its
+        // own `why`, so both texts would grow with each retry.
         JOIN => unavailable("it has no cluster either").into_http(),
         _ if is_grpc(request.headers()) => waiting.unavailable().into_http(),
         _ => {

@@ -1,4 +1,4 @@
-//! Executes one step of an init (check, accept or found) on a node that has no cluster yet.
+//! Executes one init step on a node that has no cluster yet: checking, accepting a founder, or founding the cluster.
 //!
 //! Invariants:
 //! - A node accepts only one founder per data directory, and answers only after that choice is synced to disk.
@@ -18,8 +18,8 @@ use crate::runtime::{self, locked};
 use crate::security::audit;
 use crate::store::{DirError, Identity};
 
-/// An init is refused if an existing cluster has called this node as one of its members within this time. The nodes of
-/// a live cluster call several times a second.
+/// An init is refused if, within this time, an existing cluster has called this node and treated it as a member. The
+/// nodes of a live cluster call each other several times a second.
 const CALLED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(
@@ -37,7 +37,7 @@ pub(super) async fn run(
             "its list is {own:.400}, but another node's is {theirs:.400}; start all with the same --join"
         )));
     }
-    // An earlier cluster may still run on nodes outside this init's list. Give it time to call this node.
+    // An earlier cluster may still run on nodes that this init does not list. Wait in case it calls this node.
     runtime::sleep(LISTEN.saturating_sub(waiting.since.elapsed())).await;
     if let Some((caller, at)) = waiting.gate.last_mistaken()
         && at.elapsed() < CALLED_WITHIN
@@ -87,7 +87,7 @@ fn carry_out(waiting: &Waiting, request: &InitRequest) -> Result<InitResponse, S
     Ok(InitResponse { cluster_id: cluster_id.to_string(), founded, ..Default::default() })
 }
 
-/// The refusal text of a node that has accepted another founder.
+/// Returns the text with which a node refuses an init because the node has already accepted another founder.
 pub(super) fn other_founder(seed: &super::Seed) -> String {
     let first = seed.names.first().expect("the list has this node");
     format!(
