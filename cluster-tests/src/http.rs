@@ -23,8 +23,8 @@ pub async fn ask(endpoint: &str, method: &str, path: &str) -> anyhow::Result<Pag
     ask_in("HTTP/1.1", endpoint, method, path).await
 }
 
-/// Fetches a page like [`get`], but with HTTP/1.0. Use it for servers that answer HTTP/1.1 with chunked encoding and
-/// keep the connection open, which this client cannot handle.
+/// Fetches a page like [`get`], but with HTTP/1.0. Some servers answer HTTP/1.1 with chunked encoding and keep the
+/// connection open. This client cannot read such answers, so use this function for those servers.
 pub(crate) async fn get_whole(endpoint: &str, path: &str) -> anyhow::Result<Page> {
     ask_in("HTTP/1.0", endpoint, "GET", path).await
 }

@@ -9,19 +9,19 @@
 //! - [`StandIn`] is a master in a separate process, which can be killed and frozen. [`CreatorProcess`] creates a value
 //!   in such a process, and [`mod@saver`] saves trees of objects.
 //! - [`machines`] simulates hosts with separate IP addresses, to test network faults between hosts.
-//! - [`Faults`] injects random faults from a seed, while a [`Recorder`] records the clients' answers.
+//! - [`Faults`] injects random faults, which a seed determines. A [`Recorder`] records the answers that clients get.
 //! - [`Prometheus`] scrapes nodes and evaluates the alert rules.
-//! - [`scale`] sets a test's workload size and [`bound`] its time limits. [`report`] records its measurements.
+//! - [`scale`] sets a test's workload size, [`bound`] sets its time limits, and [`report`] records its measurements.
 //!
 //! # Invariants
 //! - Processes are killed only through their child handle. Dropping a [`Cluster`] or a [`StandIn`] kills its children
 //!   and waits for them. The processes of [`machines`] are also recorded by pid and start time, so the next run can
 //!   kill them if a test was killed.
 //! - A node keeps its ports across restarts, and no two tests get the same ports ([`ports`]).
-//! - Election timeouts start no elections, unless the test enables them ([`Options::elections`]).
+//! - A node starts no election on a timeout, unless the test enables such elections ([`Options::elections`]).
 //! - Every wait has a timeout, whose error says what was awaited ([`wait_for`]).
-//! - A [`Cluster`] that is dropped without [`Cluster::finish`] belongs to a failed test, and prints the tails of its
-//!   nodes' logs.
+//! - If a [`Cluster`] is dropped without [`Cluster::finish`], it assumes that the test failed, and prints the last
+//!   lines of each node's log.
 //!
 //! # Environment
 //! - `HOLDFAST_BIN`: the program to test. The default is `holdfast` in the build directory.

@@ -33,7 +33,7 @@ const TRIALS_MAX: usize = 5;
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 /// Name prefix of the directories that this module creates: `loopfs-<pid>-<count>`.
 const PREFIX: &str = "loopfs-";
-/// Name of an [`Overlay`]'s mount point. It is next to the mount point of the file system with the upper layer.
+/// Name of an [`Overlay`]'s mount point. It is a sibling of the mount point of the `LoopFs` that has the upper layer.
 const OVERLAY: &str = "overlay";
 
 /// The default number of inodes. It exceeds the number of files that any test creates by storing large values.
@@ -72,7 +72,7 @@ pub fn usable(base: &str) -> Result<Option<&Path>> {
 /// Cuts the power of all these file systems at once.
 ///
 /// # Errors
-/// If the ioctl cannot be called, or the kernel refuses it.
+/// Fails if the shutdown ioctl cannot be called, or if the kernel refuses it.
 pub fn cut(file_systems: &[LoopFs]) -> Result<()> {
     let mounts = file_systems.iter().map(LoopFs::path);
     if run("python3", ["-c", ""]).is_ok() {
@@ -184,7 +184,7 @@ impl LoopFs {
         Ok(made)
     }
 
-    /// Saves a copy of the file system for [`LoopFs::put_back`]. No process may have a file open on it.
+    /// Saves a copy of the file system for [`LoopFs::put_back`]. All files on the file system must be closed first.
     ///
     /// # Errors
     /// Fails for the same reasons as [`LoopFs::reboot`], or if there is no space for a copy.
@@ -214,7 +214,7 @@ impl LoopFs {
     /// Unmounts and remounts the file system, as after a reboot. No process may have a file open on it.
     ///
     /// # Errors
-    /// If the mount point stays busy, or the image cannot be mounted again.
+    /// Fails if the mount point stays busy, or if the image cannot be mounted again.
     pub fn reboot(&mut self) -> Result<()> {
         self.unmount()?;
         self.mount()
@@ -223,7 +223,7 @@ impl LoopFs {
     /// Makes the file system read-only.
     ///
     /// # Errors
-    /// If a file on it is open for writing.
+    /// Fails if a file on this file system is open for writing.
     pub fn read_only(&mut self) -> Result<()> {
         let args = ["-o", "remount,ro"].map(PathBuf::from);
         run("mount", args.into_iter().chain([self.path()])).map(drop)
@@ -233,7 +233,7 @@ impl LoopFs {
     /// cluster, because a process blocked on its disk cannot be killed.
     ///
     /// # Errors
-    /// If fsfreeze(8) is missing or the system refuses.
+    /// Fails if fsfreeze(8) is missing, or if the system refuses to freeze the file system.
     pub fn freeze(&self) -> Result<Frozen> {
         let path = self.path();
         run("fsfreeze", [Path::new("-f"), &path])?;

@@ -52,10 +52,10 @@ impl NodeProcess {
         node.start().map(|()| node)
     }
 
-    /// Starts the process. `more_args` follows the configured arguments, for this start only.
+    /// Starts the process. For this start only, `more_args` is appended to the configured arguments.
     ///
     /// # Errors
-    /// If the process is already running, or cannot be started.
+    /// Fails if the process is already running, or cannot be started.
     pub fn start_with(&mut self, more_args: &[String]) -> anyhow::Result<()> {
         if self.child.is_some() {
             bail!("it runs already: {}", self.log.display());
@@ -100,7 +100,7 @@ impl NodeProcess {
         self.program = program;
     }
 
-    /// Sets the hard limit on file descriptors for future starts.
+    /// Sets the process's hard limit on file descriptors. The limit takes effect at the next start.
     pub fn set_descriptors_max(&mut self, max: Option<u64>) {
         self.descriptors_max = max;
     }
@@ -114,7 +114,7 @@ impl NodeProcess {
     /// Whether the process was started and has not been seen to exit.
     ///
     /// # Errors
-    /// If the process has exited unexpectedly. The error has the exit status and the end of the log.
+    /// Fails if the process has exited unexpectedly. The error includes the exit status and the last log lines.
     pub fn check(&mut self) -> anyhow::Result<bool> {
         let Some(child) = &mut self.child else { return Ok(false) };
         match child.try_wait()? {

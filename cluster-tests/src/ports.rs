@@ -14,8 +14,8 @@ use rustix::fs::{FlockOperation, flock};
 
 /// The lowest port that tests may reserve.
 const FIRST: u16 = 2_000;
-/// The upper end of the ports that tests may reserve. It is below a node's default ports, and below those that
-/// `holdfast up --base-port 0` picks. That command ignores the lock files, so it could otherwise take a reserved port.
+/// The upper bound of the ports that tests may reserve. It is below a node's default ports. It is also below the ports
+/// that `holdfast up --base-port 0` picks, because that command ignores the lock files and could take a reserved port.
 const END: u16 = 7_400;
 
 /// A port that no other test uses while this value lives.
@@ -42,7 +42,7 @@ impl Port {
 /// Reserves `count` free ports.
 ///
 /// # Errors
-/// If too few are free, or the lock files cannot be created.
+/// Fails if fewer than `count` ports are free, or if the lock files cannot be created.
 pub fn reserve(count: usize) -> anyhow::Result<Vec<Port>> {
     let dir = std::env::temp_dir().join("holdfast-test-ports");
     std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;

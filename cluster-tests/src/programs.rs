@@ -43,7 +43,7 @@ pub fn stand_in() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-stand-in")
 }
 
-/// Returns the path of `holdfast-creator`, the test program that creates a value with an exclusive create.
+/// Returns the path of `holdfast-creator`, a test program that obtains the right to create a value, and creates it.
 ///
 /// # Errors
 /// If the program has not been built.
@@ -59,7 +59,7 @@ pub fn saver() -> anyhow::Result<PathBuf> {
     beside_the_tests("holdfast-saver")
 }
 
-/// Finds a program built by cargo. Test executables are in the `deps` subdirectory of the program's directory.
+/// Finds a program built by cargo. Test executables are in the subdirectory `deps`, so the parent is searched too.
 fn beside_the_tests(name: &str) -> anyhow::Result<PathBuf> {
     let own = std::env::current_exe().context("find our own program")?;
     let dirs = own.ancestors().skip(1).take(2);

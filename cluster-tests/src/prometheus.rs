@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::ports::{self, Port};
 use crate::{HANG, NodeProcess, http, wait_for};
 
-/// The scrape and evaluation interval. It also replaces the duration of each `for:` in the rules.
+/// How often Prometheus scrapes nodes and evaluates rules. Each rule's `for:` duration is also set to this value.
 const EVERY: &str = "1s";
 
 /// A Prometheus process that scrapes some nodes. Dropping this value ends the process.
@@ -41,7 +41,7 @@ impl Prometheus {
     /// Starts Prometheus, and waits until it has scraped all these endpoints.
     ///
     /// # Errors
-    /// If the endpoints are not scraped within [`HANG`]. The error has the end of the Prometheus log.
+    /// Fails if the endpoints are not scraped within [`HANG`]. The error includes Prometheus's last log lines.
     pub async fn start(program: &Path, endpoints: &[String]) -> anyhow::Result<Prometheus> {
         let dir = tempfile::tempdir()?;
         let shorten = |line: &str| match line.split_once("for: ") {
@@ -89,7 +89,7 @@ impl Prometheus {
         Ok(Prometheus { _process: process, port, _dir: dir })
     }
 
-    /// The firing alerts, each as its name followed by its `node` label, if any: `HoldfastMemberSilent n3`.
+    /// Lists the firing alerts. An entry is the alert's name and its `node` label, if any: `HoldfastMemberSilent n3`.
     ///
     /// # Errors
     /// If Prometheus does not answer.

@@ -1,8 +1,8 @@
 //! A TCP proxy that injects faults on command.
 //!
 //! The proxy runs on a dedicated thread, so that a busy test does not delay traffic. The two directions are controlled
-//! separately. It shares its relay code with the proxy between the nodes of a local cluster
-//! ([`holdfast_network::relay`]). Unlike that proxy, it has no timeout: it buffers bytes until the test releases them.
+//! separately. The relay code ([`holdfast_network::relay`]) is shared with the proxy that connects the nodes of a local
+//! cluster. Unlike that proxy, this one has no timeout: it buffers bytes until the test releases them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -108,7 +108,7 @@ impl Proxy {
         self.control.send_modify(|control| control.down = flow);
     }
 
-    /// Holds all bytes in both directions, without breaking connections.
+    /// Buffers all bytes in both directions instead of forwarding them. The connections stay open.
     pub fn stall(&self) {
         self.up(Flow::Stall);
         self.down(Flow::Stall);
@@ -120,7 +120,7 @@ impl Proxy {
         self.down(Flow::Pass);
     }
 
-    /// Permanently discards further bytes from clients. The server receives only the bytes that are already held.
+    /// Discards all future bytes from clients. Only bytes that the proxy has already buffered can reach the server.
     pub fn deafen(&self) {
         self.control.send_modify(|control| control.deaf = true);
     }
@@ -193,7 +193,7 @@ impl Carrier {
     }
 
     async fn until(&mut self, wanted: impl FnMut(&Control) -> bool) -> Control {
-        // The channel cannot close: the `Proxy` owns the sender, and joins this thread before dropping it.
+        // The channel cannot close: the `Proxy` owns the sender, and drops the sender only after joining this thread.
         *self.controls.wait_for(wanted).await.expect("the proxy lives")
     }
 

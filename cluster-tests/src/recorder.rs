@@ -28,7 +28,7 @@ pub struct Record {
 /// Collects records from many tasks.
 #[derive(Debug, Default)]
 pub struct Recorder {
-    // A std lock: held for a push, never across an await.
+    // This is a std lock. It is held briefly to add a record, and never across an await.
     record: Mutex<Record>,
 }
 
@@ -123,7 +123,7 @@ pub async fn ask(state: &State, object: i64, key: &str, op: &Op) -> Outcome {
     outcome(answer)
 }
 
-/// Converts a call's result to an outcome. Call it as soon as the result arrives, because it takes the timestamp.
+/// Converts a call's result to an `Outcome` stamped with the current time. Call this as soon as the result arrives.
 pub fn outcome(result: Result<Answer, Error>) -> Outcome {
     match result {
         Ok(answer) => Outcome::Returned { at_us: boot_us(), answer },

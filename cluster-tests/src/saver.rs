@@ -11,7 +11,7 @@ use holdfast_client::persistence::{Id, Listed, Object, Tree};
 use crate::child::Child;
 use crate::programs;
 
-/// How long to wait for the saver's next line of output. This is far above the usual wait, and only ends a hung test.
+/// Timeout for the saver's next line of output. It far exceeds the usual wait, and serves only to end a hung test.
 const SAY_MAX: Duration = Duration::from_secs(120);
 /// The class name of the root object of each saved tree.
 pub const ROOT: &str = "Tree";
@@ -28,7 +28,7 @@ pub fn leaves(round: usize) -> usize {
     if round % WIDE_EVERY == WIDE_EVERY - 1 { 20 } else { 3 }
 }
 
-/// Returns the roots in a listing. The listing must contain exactly the leaves that those roots refer to.
+/// Returns the ids of the root objects in `listing`. Fails unless the listing has as many leaves as those roots need.
 pub fn roots(listing: &[Listed]) -> anyhow::Result<BTreeSet<Id>> {
     let (roots, others): (Vec<_>, Vec<_>) = listing.iter().partition(|it| it.class_name == ROOT);
     let mut expected = 0;
@@ -53,7 +53,7 @@ pub fn tree(name: &str, round: usize) -> Object {
 /// Checks that a tree is exactly what a saver saved in one round.
 ///
 /// # Errors
-/// If the tree differs. The error describes the difference.
+/// Fails if `tree` differs from the saved tree. The error describes the difference.
 pub fn check(tree: &Tree) -> anyhow::Result<()> {
     let root = tree.root();
     let name = root.metadata.get("saver").context("a root says who saved it")?;
@@ -102,7 +102,7 @@ impl SaverProcess {
         if line == "done" { Ok(None) } else { parse(&line).map(Some) }
     }
 
-    /// Kills the saver with SIGKILL and waits for it. Returns the saves that it printed but the test had not yet read.
+    /// Kills the saver with SIGKILL and waits for the exit. Returns the saves reported in the saver's unread output.
     ///
     /// # Errors
     /// Fails if the saver printed a line that is neither a save report nor `done`.

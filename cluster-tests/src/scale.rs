@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The common timeout for detecting hangs. The timeout is far longer than even a loaded machine needs.
 pub const HANG: Duration = Duration::from_secs(60);
 
-/// Environment variable and value that let a command without `--timeout` wait up to [`HANG`] for the cluster.
+/// An environment variable, as (name, value). It sets the default `--timeout` of commands to [`HANG`].
 pub const PATIENCE: (&str, &str) = ("HOLDFAST_TIMEOUT", "60s");
 
 /// Whether tests run their workloads at full size (`HOLDFAST_SCALE=full`).
@@ -53,8 +53,8 @@ pub fn timed<T>(timed: T, ci: T) -> T {
     if is_timed() { timed } else { ci }
 }
 
-/// Chooses a ttl, grace period or timeout for a test that waits for its expiry. Returns `promised` in a timed run.
-/// Other runs get at least 4 s, so that it does not expire by accident when a CPU-starved process renews late.
+/// Chooses a ttl, grace period or timeout that a test lets expire. Returns `promised` in a timed run. Otherwise returns
+/// at least 4 s, so that a late renewal by a CPU-starved process does not cause an accidental expiry.
 #[must_use]
 pub fn lasting(promised: Duration) -> Duration {
     timed(promised, promised.max(Duration::from_secs(4)))

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 
 /// Ends a test that this machine cannot run: `return skip("a loop mount needs root")`.
 ///
-/// The test and the reason are printed, and appended to the file that `HOLDFAST_SKIPS` names.
+/// Prints the test's name and the reason, and appends both to the file named by `HOLDFAST_SKIPS`.
 ///
 /// # Errors
 /// Fails if the environment has `CI=true`, because no test may be skipped in CI.

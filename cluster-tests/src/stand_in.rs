@@ -29,7 +29,7 @@ pub struct StandInOptions {
     pub sources: Vec<i64>,
     /// How often the stand-in retries the claims that have not been granted yet.
     pub claim_every: Duration,
-    /// If set, the stand-in keeps writing to this object, fenced by its first claim's token, and reports each write.
+    /// An object that the stand-in keeps writing to, with the fencing token of its first claim. Each write is reported.
     pub write_object: Option<i64>,
 }
 
@@ -63,7 +63,7 @@ pub enum Event {
     Attached,
     /// The stand-in saw a renewal succeed. Opening the lease counts as a renewal.
     Renewed {
-        /// When that renewal was sent for the first time.
+        /// When the stand-in sent the first attempt of this renewal.
         sent_us: u64,
     },
     /// The stand-in was granted a change source.
@@ -89,18 +89,18 @@ pub enum Event {
         /// When the stand-in was told of the loss.
         at_us: u64,
     },
-    /// A fenced write through the lease holder has finished.
+    /// The stand-in made a fenced write through its `LeaseHolder`, and the call has returned.
     Wrote {
         /// When the write began.
         began_us: u64,
         /// When the write's result arrived.
         at_us: u64,
-        /// `ok`, the reason of a refusal, `LEASE_LOST`, or another error.
+        /// The write's result: `ok`, the cluster's reason for refusing it, `LEASE_LOST`, or another error.
         result: String,
     },
     /// After losing its lease, the stand-in sent a write with its old fence, bypassing the lease holder's own check.
     StaleWrite {
-        /// `ok`, the reason of a refusal, or another error.
+        /// The write's result: `ok`, the cluster's reason for refusing it, or another error.
         result: String,
     },
     /// Something else went wrong.
@@ -131,7 +131,7 @@ impl StandIn {
     /// Waits for an event that `pick` accepts. Other events are skipped, and can be found in [`StandIn::seen`].
     ///
     /// # Errors
-    /// If no such event arrives within this time, or the process reports a failure.
+    /// Fails if `pick` accepts no event before the timeout `within`, or if the stand-in reports a failure.
     pub async fn next<T>(
         &mut self,
         what: &str,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-/// The clock tick of proc_pid_stat(5), which is the same on every supported Linux.
+/// The unit of the CPU times in proc_pid_stat(5). The unit is the same on every supported Linux.
 const TICK: Duration = Duration::from_millis(10);
 
 /// Total user and system time of these processes since they started (fields 14 and 15 of the `stat` file).
@@ -46,7 +46,8 @@ impl Memory {
         Ok(Memory { now_kib: field("VmRSS:")?, most_kib: field("VmHWM:")? })
     }
 
-    /// Resets a process's peak resident size to its current size, and returns both; see proc_pid_clear_refs(5).
+    /// Resets a process's peak resident size to the current size (proc_pid_clear_refs(5)), and returns the new
+    /// `Memory`.
     pub fn reset_peak(pid: u32) -> anyhow::Result<Memory> {
         std::fs::write(format!("/proc/{pid}/clear_refs"), "5").context("reset the peak")?;
         Memory::of(pid)

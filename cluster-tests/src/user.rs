@@ -70,7 +70,7 @@ impl User {
 impl Drop for User {
     fn drop(&mut self) {
         for cluster in std::fs::read_dir(self.local_clusters()).into_iter().flatten().flatten() {
-            // Ignore errors: this call only has to stop the processes, and a failed test has already reported why.
+            // Ignore errors: this cleanup only has to stop the processes. A failed test has already printed its error.
             let _ = self.run(&format!("down --purge --name {}", cluster.file_name().display()));
         }
     }

@@ -10,13 +10,13 @@ use crate::scale::timed;
 
 /// The initial pause between polls.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// The longest pause between polls. In untimed runs the pause grows, because polls take CPU from other tests.
+/// The longest pause between polls. Polls take CPU from other tests, so the pause grows unless `is_timed()` is true.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Polls a condition until it returns a value. Each poll may itself wait.
 ///
 /// # Errors
-/// If `within` passes first. The error names the awaited condition.
+/// Fails if the condition is not met before the timeout `within`. The error includes the description `what`.
 pub async fn wait_for<T, F: Future<Output = Option<T>>>(
     what: &str,
     within: Duration,

@@ -96,7 +96,7 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         ensure!(have_risen && now.1 > before.1, "{now:?} after {before:?}");
         before = now;
     }
-    // The holder would notice the loss only at its next renewal, which is far off. Make a call under the lease now.
+    // The holder would not notice its lost lease until the next renewal, which is far off. So use the lease now.
     let refused = held.lease().acquire("another", &Slots::Count(1)).await;
     ensure!(refused.is_err(), "a lease of the first cluster got a lock: {refused:?}");
     tokio::time::timeout(HANG, held.lost()).await?;
@@ -125,7 +125,7 @@ async fn the_last_node_is_backed_up_running_or_stopped() -> anyhow::Result<()> {
     }
     // Most of the writes that a killed node has acknowledged are only in the node's log.
     cluster.json("backup @/file --data-dir @/n2")?;
-    // A second recovery would replace the first recovered cluster, so it is refused even if that cluster is down.
+    // A second `recover` would replace the cluster from the first. So it is refused, even while that cluster is down.
     cluster.json("recover @/n2 --into @/first")?;
     cluster.refused("recover @/n3 @/n2 --into @/second", 8, "replaced", "")?;
     cluster.json("recover @/n2 --into @/second --again")?;
@@ -192,7 +192,7 @@ async fn a_large_backup_takes_little_memory() -> anyhow::Result<()> {
     for seed in 0..bodies_mib / 8 {
         store.save(&Object::new("Job", noise(seed, 8 << 20))).await?;
     }
-    // This write lets the last upload settle, that is, replace the older rows of its objects.
+    // This extra write lets the cluster finish the last upload, by replacing the old rows of the uploaded objects.
     cluster.written_everywhere().await?;
     let (node, file) = (cluster.pid(0).context("it runs")?, cluster.dir().join("file"));
     let digest = cluster.status(0).await?.state_digest;

@@ -1,5 +1,5 @@
-//! Malformed frames on both ports of every node. The connection is closed or the call fails, nothing changes, and the
-//! node stays healthy. // G11
+//! Sends malformed frames to the client and peer ports of every node. The node must close the connection or fail the
+//! call, change no state, and stay healthy. // G11
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -135,7 +135,7 @@ impl Unchanged {
         Ok(Unchanged { term: header.term, revision: header.revision })
     }
 
-    /// Checks that there was no election and no change, that all nodes are healthy, and that writes reach all of them.
+    /// Checks that the term and revision are unchanged, that all nodes are healthy, and that a write reaches each node.
     async fn still(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let now = Unchanged::of(cluster).await?;
         ensure!(now.term == self.term, "an election: term {} after {}", now.term, self.term);

@@ -82,7 +82,7 @@ async fn values_are_at_most_1_mib(raw: &mut Raw) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The library must check value sizes itself, because a request above the message limit never reaches a node's checks.
+/// A request above the message size limit never reaches a node's checks, so the client library must check value sizes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_library_refuses_what_no_node_would_take() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -184,7 +184,7 @@ async fn sessions_are_named_numbered_and_alive(raw: &mut Raw) -> anyhow::Result<
     // Then resend the first write.
     let late = raw.set_in(Some(context(100, 100)), object, "key", b"late").await;
     refused(late, Code::FailedPrecondition, "STALE_SEQ", &[("seq", "100")])?;
-    // Session ids are revisions. Try two that never were a session: that of a write, and a future one.
+    // Session ids are revisions. Try two revisions that opened no session: a write's revision and a future revision.
     for session_id in [before, before + 1_000_000] {
         let context = v1::WriteContext { session_id, ..context(1, 1) };
         let answer = raw.set_in(Some(context), object, "key", b"2").await;
@@ -216,7 +216,7 @@ async fn an_expired_session_is_refused() -> anyhow::Result<()> {
     }
     let leader = cluster.leader().await?;
     let used_ms = cluster.status(leader).await?.clock_ms;
-    // There is no live lease, so the leader proposes no tick to advance the cluster clock until the sessions expire.
+    // No lease is live, so the leader's next tick (an entry that advances the clock) comes when the sessions expire.
     cluster
         .wait("the cluster's clock passes the sessions' deadlines", async || {
             let now_ms = cluster.status(leader).await.ok()?.clock_ms;

@@ -77,8 +77,8 @@ async fn an_open_loop_leaves_out_no_call_that_had_to_wait() -> anyhow::Result<()
     let (ops, unfinished) = (number(&run["ops"])?, number(&run["unfinished"])?);
     ensure!(ops + unfinished == 200.0, "{run}: 8 s at 25 calls/s");
     ensure!(unfinished == 0.0 || !is_timed(), "{run}");
-    // A fifth of the calls were due during the stall, and waited for the stall to end. A closed loop would show only
-    // two slow calls, too few to affect the p90.
+    // A fifth of the calls were due during the stall, and waited for it to end. Without `--rate`, each of the two
+    // clients would make only one slow call, which is too few to affect the p90.
     let (p50, p90) = (number(&run["latency_us"]["p50"])?, number(&run["latency_us"]["p90"])?);
     ensure!(p90 > 400_000.0, "{run}");
     ensure!(p50 < p90, "{run}");
@@ -141,7 +141,7 @@ async fn clients_share_the_given_number_of_connections() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Returns `Some` once the benchmark that `user` runs is past its setup, judging by the number of calls made.
+/// Returns `Some` once the call count shows that the benchmark started by `user` has finished its setup.
 async fn is_calling(user: &User) -> Option<()> {
     let dir = std::fs::read_dir(user.local_data()).ok()?.next()?.ok()?.path();
     let cluster = std::fs::read(dir.join("state/cluster.json")).ok()?;

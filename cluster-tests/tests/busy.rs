@@ -1,7 +1,7 @@
 //! A leader stays the leader while other work saturates all CPUs.
 //!
-//! A timed run tests this property with the production timeouts. Untimed runs share the machine and use long timeouts.
-//! They show that load alone, without an expired timeout, never moves leadership, and that every write is applied once.
+//! With `HOLDFAST_SCALE` set, the test uses the production timeouts. Otherwise it shares the machine and uses long
+//! timeouts. It then shows that load alone never changes the leader, and that every write is applied once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 const WRITERS: usize = 64;
 /// Minimum number of writes per writer.
 const WRITES_MIN: u64 = 5;
-/// Buffer size of the CPU-hogging work. It exceeds every CPU cache, so the work also waits for memory, like a compiler.
+/// Buffer size for the CPU load generator. It exceeds every CPU cache, so the load waits for memory as a compiler does.
 const WORK_BYTES: usize = 64 << 20;
 
 // N5

@@ -60,7 +60,7 @@ async fn node_that_was_away_long_comes_back_from_a_snapshot() -> anyhow::Result<
     let leader = cluster.leader().await?;
     let is_sent = async || (cluster.status(leader).await.ok()?.snapshots_sent > 0).then_some(());
     cluster.wait("the leader has counted it", is_sent).await?;
-    // Regression: while the node was down, the leader logged every attempt to reach it, ten times a second.
+    // Regression: the leader logged every attempt to reach the stopped node, ten times a second.
     let log = cluster.log(leader)?;
     let [sent, installed] =
         ["a snapshot", "has installed the snapshot"].map(|it| log.matches(it).count());
@@ -114,7 +114,7 @@ async fn new_node_joins_as_learner_and_becomes_a_voter() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Number of Raft log entries that a node keeps instead of purging them after a snapshot.
+/// Number of Raft log entries that a node keeps when it purges its log after a snapshot.
 fn log_keep() -> u64 {
     scale(100, 25)
 }

@@ -1,5 +1,5 @@
-//! A node stops if its leader lacks entries that the node has committed. The node keeps its data, and suggests a remedy
-//! that works. // N12
+//! A follower stops if the leader lacks entries that the follower has committed. The follower keeps its data, and its
+//! error suggests a remedy that works. // N12
 //!
 //! At commit 1cde42b, such a node either continued with a mixture of both histories, or had its history replaced by a
 //! snapshot.
@@ -32,8 +32,8 @@ async fn a_node_keeps_committed_entries_from_a_leader_that_lacks_them() -> anyho
     for index in FORGETFUL {
         put_back(&snapshot(index), &cluster.data_dir(index))?;
     }
-    // Restart the rolled-back nodes until their term exceeds the witness's term. The witness then cannot detect the
-    // rollback by comparing with what it last heard from those nodes.
+    // Restart the rolled-back nodes until their term exceeds the term of `WITNESS`. That node then cannot detect the
+    // rollback by comparing their state with what it last heard from them.
     while restart(&cluster, &[]).await? <= known_term {}
     restart(&cluster, &[]).await?;
     is_refused(&cluster).await?;

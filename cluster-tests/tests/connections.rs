@@ -1,8 +1,8 @@
-//! A flood of connections cannot bring a node down. With the usual limit of 1,024 file descriptors, the node closes
-//! connections that send nothing or exceed its limit. It stays the leader and keeps storing writes.
+//! A flood of connections cannot bring a node down. The node has the usual limit of 1,024 file descriptors. It closes
+//! connections that send nothing or exceed its connection limit, stays the leader, and keeps storing writes.
 //!
-//! Regression: 1,024 idle connections used up all descriptors, and the accept loop spun on EMFILE. The next value above
-//! 128 KiB needed its own file, so the node exited with advice about disk space.
+//! Regression: 1,024 idle connections used up all descriptors, and the accept loop spun on EMFILE. A value above 128
+//! KiB needs its own file, which the node could not open. The node then exited with advice about disk space.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const CLIENTS_MAX: usize = 768;
 const SILENT: usize = 1100;
 /// How long a node tolerates a new connection that sends nothing, plus 2 s for the node to notice the timeout.
 const OPENING_MAX: Duration = Duration::from_secs(10 + 2);
-/// Maximum share of one core for a leader with silent connections. A spinning accept loop takes a whole core.
+/// Maximum fraction of one CPU core that a leader with idle connections may use. A spinning accept loop would use 1.0.
 const SHARE_MAX: f64 = 0.05;
 /// Like `SHARE_MAX`, but for a debug build. A busy machine only lowers the leader's share, so it cannot fail the check.
 const SHARE_UNOPTIMISED_MAX: f64 = 0.25;

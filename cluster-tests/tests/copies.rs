@@ -11,7 +11,7 @@ use holdfast_cluster_tests::{
     slow_elections, store_at, wait_for,
 };
 
-// Regression: the copies never elected a leader, and the originals then stopped as outdated.
+// Regression: the copied nodes never elected a leader. The original nodes then exited, reporting outdated data.
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_originals()
 -> anyhow::Result<()> {
@@ -121,7 +121,7 @@ async fn one_moved_voter_of_two_continues_with_the_leader_that_kept_running() ->
     cluster.finish().await
 }
 
-// Regression: a node with a deleted HEARD file and a leader with a rolled-back disk both rejoined without an error.
+// Regression: two nodes were wrongly let back in: one whose HEARD file was deleted, and a rolled-back leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_heard_and_a_leader_whose_disk_went_back_are_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;

@@ -20,7 +20,7 @@ const DOWN_FOR: Duration = millis(500);
 #[tokio::test(flavor = "multi_thread")]
 async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     let kills_min = scale(20, 3);
-    // Frequent snapshots and purges, so that kills interrupt them and restarted nodes need a snapshot.
+    // Snapshot and purge the log often, so that kills interrupt this work and restarted nodes need a snapshot.
     let options = Options::electing().with_short_log(scale((300, 50), (60, 10)));
     let cluster = Arc::new(Cluster::start(3, options).await?);
     let object = cluster.client().state().get_object_id("counter", "Test").await?;
@@ -64,8 +64,8 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// When many callers compare-and-set one value at once, all but one fail and must retry. The leader gives those callers
-/// turns, so that their retries do not conflict again.
+/// When many callers compare-and-set one value at once, all but one fail and must retry. The leader lets those callers
+/// retry one after another, so that they do not conflict again.
 // S3
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
@@ -99,8 +99,8 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
     let all = count * each;
     let value = cluster.client().state().get(object, "number").await?.context("no number")?;
     ensure!(value.bytes == all.to_string().into_bytes(), "{value:?} after {all} changes");
-    // If callers did not take turns, each update would be computed once per caller. The leader reserves a turn for only
-    // 5 ms, so this bound depends on timing.
+    // The leader lets conflicting callers retry in turn. Otherwise, every caller would compute every update. A turn is
+    // reserved for only 5 ms, so this bound on `runs` depends on timing.
     if is_timed() {
         ensure!(runs < all * count / 4, "{runs} runs for {all} changes");
     }

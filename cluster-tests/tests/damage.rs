@@ -19,9 +19,9 @@ use rustix::process::Signal;
 
 use crate::damaged_body::load_from;
 
-/// Time limit for a start and its checks, which normally take a fraction of it.
+/// Time limit for starting a node and checking its data. Normally these steps take a fraction of this time.
 const START_MAX: Duration = Duration::from_secs(20);
-/// How long the client retries loading a damaged body. It cannot succeed, because no other node has a copy.
+/// How long the client retries loading a damaged object body. No other node has a copy, so every retry fails.
 const LOAD_MAX: Duration = Duration::from_secs(3);
 /// Number of nodes tested concurrently.
 const AT_ONCE: usize = 3;
@@ -105,7 +105,7 @@ impl Node {
     }
 }
 
-/// All files below a directory that can be damaged, in order.
+/// Lists, in order, the files below `dir` that a test can damage.
 pub(crate) fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -147,7 +147,7 @@ pub(crate) fn damage(random: &mut StdRng, file: &Path) -> anyhow::Result<String>
     Ok(format!("{how} at byte {at} of {used}"))
 }
 
-/// Whether the last error in `log` suggests a remedy, and names `file` or the database directory that contains it.
+/// Whether the last error in `log` suggests a remedy, and names either `file` or that file's database directory.
 pub(crate) fn names(log: &str, file: &Path) -> bool {
     let (_, error) = log.rsplit_once("error[").unwrap_or_default();
     let mut names = file.iter().rev().map(|name| name.to_string_lossy());
@@ -156,7 +156,7 @@ pub(crate) fn names(log: &str, file: &Path) -> bool {
     error.contains(&*name) && error.contains("join a new")
 }
 
-/// Copies the data directory `image`, damages one file, and starts a node on it. Returns whether it refused to start.
+/// Starts a node on a copy of the data directory `image` with one file damaged. Returns true if the start is refused.
 async fn case(image: &Path, kept: &Kept, seed: u64) -> anyhow::Result<bool> {
     let temp = tempfile::tempdir()?;
     let data = temp.path().join("data");

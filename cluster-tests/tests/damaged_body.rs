@@ -1,8 +1,8 @@
-//! The body of a stored object is corrupted on one node's disk. That node refuses reads of that body alone, never sends
-//! the bad copy in a snapshot, and fetches a good one. The other nodes still serve the body.
+//! The body of a stored object is corrupted on one node's disk. That node refuses only the reads of that body, never
+//! sends the bad copy in a snapshot, and fetches a good copy. The other nodes still serve the body.
 //!
-//! Regressions: each read of such a body stopped its node, even after a restart, and named neither the object nor the
-//! file. One such body made every backup fail, although other nodes had it.
+//! Regressions: each read of a damaged body stopped the node, even after a restart, and the error named neither the
+//! object nor the file. One damaged body also made every backup fail, although other nodes had a good copy.
 
 use std::path::{Path, PathBuf};
 
@@ -92,7 +92,7 @@ async fn load(endpoint: &str, id: Id, local: bool) -> anyhow::Result<Result<(), 
     }
 }
 
-/// Returns the node's `copy-damaged` alarm. `Some(None)` means no alarm, and `None` that the node does not answer.
+/// Returns the node's `copy-damaged` alarm, `Some(None)` if there is no such alarm, or `None` if the call fails.
 async fn alarm(cluster: &Cluster, index: usize) -> Option<Option<String>> {
     let alarms = cluster.status(index).await.ok()?.alarms;
     Some(alarms.into_iter().find(|alarm| alarm.starts_with("copy-damaged: ")))

@@ -1,8 +1,8 @@
 //! Three nodes are stopped. One gets a damaged file, and another lacks the latest writes. No acknowledged write may be
 //! lost, either while those two nodes run alone or after the third node returns. // N1, N3
 //!
-//! Regression: the damaged node and the lagging node elected a leader between them, and the good copy was truncated to
-//! 141 of 200 values.
+//! Regression: the damaged node and the lagging node formed a quorum and elected a leader. The intact third node was
+//! then truncated to 141 of 200 values.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -106,7 +106,7 @@ impl Bed {
         Ok(bed)
     }
 
-    /// Damages a node that was up to date; returns whether it refused to start.
+    /// Damages a file of an up-to-date node. Returns whether that node then refused to start.
     async fn case(&mut self, seed: u64) -> anyhow::Result<bool> {
         self.cluster.kill_all();
         self.disk.put_back()?;

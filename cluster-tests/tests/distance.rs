@@ -32,7 +32,7 @@ fn options() -> Options {
     Options { network: true, hide_endpoints: true, env, ..Options::electing() }
 }
 
-/// Adds latency so that a far node's round trip is `round_trip_ms`. Both the sender's and the receiver's delay apply.
+/// Delays traffic so that a round trip to a distant node takes `round_trip_ms`. The delays of both ends add up.
 async fn place(cluster: &Cluster, far: Far, round_trip_ms: u64) -> anyhow::Result<()> {
     let (nodes, by) = match far {
         Far::All => (vec![0, 1, 2], round_trip_ms.div_ceil(4)),
@@ -62,7 +62,7 @@ async fn work(
     Ok(took)
 }
 
-/// Makes calls through each node while the delay starts, and for a minute afterwards. Then kills the leader.
+/// Adds latency while clients call each node, keeps the calls going for a minute, and then kills the leader.
 async fn works_and_fails_over(far: Far, round_trip_ms: u64) -> anyhow::Result<()> {
     let cluster = Cluster::start(3, options()).await?;
     let term = cluster.status(cluster.leader().await?).await?.header.term;
@@ -167,8 +167,8 @@ async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// Regression: a starting node asks its peers what they last heard from it, to detect an outdated directory. It waited
-// only 300 ms for the answers, but connecting to a distant peer takes longer.
+// Regression: to detect that its directory is outdated, a starting node asks what its peers last heard from it. The
+// node waited only 300 ms for the answers, but connecting to a distant peer takes longer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> anyhow::Result<()> {
     // TLS adds a round trip to each connection.

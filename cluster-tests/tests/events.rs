@@ -42,7 +42,7 @@ async fn events_outlast_restarts_and_need_no_quorum() -> anyhow::Result<()> {
         sources.unset_master(source).await?;
         sources.set_master(source, masters.find_id(name).await?).await?;
     }
-    // Wait for the join event to reach all nodes. At first only the leader, which is killed next, may have it.
+    // The leader is killed next, and might be the only node with the join event. So wait until all nodes have it.
     agreed(&cluster, "a node has joined", |it| matches!(it, What::Joined(_))).await?;
     let leader = cluster.leader().await?;
     let (id, term) = (leader as u64 + 1, cluster.status(leader).await?.header.term);

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::raw::Raw;
 
 const TTL: Duration = millis(1000);
-/// Maximum time from when a killed creator's right to create expires until the next creator's callback starts.
+/// Maximum delay before the next caller's callback starts, counted from the expiry of a killed creator's ttl.
 const TAKEN_OVER_MAX: Duration = millis(350);
 
 /// Records when the create callbacks for one value began, and which of them finished.
@@ -98,7 +98,7 @@ async fn call(
     let state = client.state();
     let created = state.create_exclusive(object, &key, options, async |creator| {
         lock().began.push((Instant::now(), creator.token()));
-        // Wait longer than the right to create lasts without a renewal.
+        // Wait longer than the ttl. Without renewals, the creator would lose its right to create the value.
         let lost = tokio::time::timeout(options.ttl * 3 / 2, creator.lost()).await;
         if let Ok(loss) = lost {
             anyhow::bail!("{loss:?}");
@@ -109,7 +109,7 @@ async fn call(
     Ok(created.await?)
 }
 
-// S5: a frozen creator does nothing after it resumes. If it ignores the loss of its right, its value is refused.
+// S5: a frozen creator loses its right to create, and does nothing once resumed. If it writes anyway, it is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn frozen_creator_is_told_and_its_late_value_refused() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
@@ -155,7 +155,7 @@ async fn failures_plain_writes_and_waits() -> anyhow::Result<()> {
     let cluster = Cluster::start_three().await?;
     let [client, other] = [cluster.client_on(0), cluster.client_on(1)];
     let object = client.state().get_object_id("exclusive", "Test").await?;
-    // Use the longest ttl. If the right to create is not released, the next caller then times out before it expires.
+    // The ttl exceeds the wait. So if a failed creator kept its right to create, the next caller would time out.
     let long = ExclusiveOptions { ttl: Duration::from_secs(60), wait: Duration::from_secs(30) };
     let began = Instant::now();
     let failed = client

@@ -1,5 +1,5 @@
-//! Export and import: all rows of one cluster arrive in an empty one with the same ids, whatever they contain.
-//! `transcripts/node/import.txt` tests edited and damaged files.
+//! Tests export and import. All rows of one cluster, regardless of their content, must arrive in an empty cluster with
+//! the same ids. `transcripts/node/import.txt` tests the import of edited and damaged files.
 
 use std::path::Path;
 

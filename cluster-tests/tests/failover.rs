@@ -34,7 +34,7 @@ async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()>
     ensure!(keys == 2 * kills, "{keys} of {} acknowledged writes are there", 2 * kills);
     let took = Percentiles::of(took);
     report("leader kill -9: kill to first acknowledged write", &took);
-    // The followers notice that the leader's process has exited, so fail-over must beat the shortest election timeout.
+    // Followers notice that the leader's process has exited, so fail-over must be faster than any election timeout.
     ensure!(took.median() < bound(millis(100)), "{took}");
     ensure!(took.worst() < bound(Duration::from_secs(1)), "{took}");
     cluster.finish().await
@@ -72,8 +72,8 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
         let read = read.context("an acknowledged write is gone")?.bytes;
         ensure!(read == round.to_string().into_bytes(), "a stale read from the old leader");
         cluster.settled().await?;
-        // Let the nodes measure fresh round-trip times. A freeze looks like a slow round trip, and nodes delay
-        // elections if two of their last three samples were slow.
+        // A freeze looks like a slow round trip, and nodes delay elections if two of their last three round trips were
+        // slow. So give the nodes time to measure new round trips.
         tokio::time::sleep(millis(timed(3000, 0))).await;
     }
     let [took, lags, new] = [took, lags, new].map(Percentiles::of);
@@ -87,7 +87,7 @@ async fn writes_go_around_a_leader_that_is_frozen() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Waits until a node other than `old` claims to lead, and returns the time at which the claim was seen.
+/// Waits until a node other than `old` reports that it is the leader. Returns the time at which the test saw this.
 async fn successor(cluster: &Cluster, old: usize) -> anyhow::Result<Instant> {
     let began = Instant::now();
     loop {

@@ -43,18 +43,18 @@ fn ends_with(ended: &Ended, code: &str, says: &str) -> anyhow::Result<()> {
     let mut lines = page.lines().filter_map(|line| line.strip_prefix("RestartPreventExitStatus="));
     let mut finals = lines.next().context("the unit restarts after every refusal")?.split(' ');
     let is_final = finals.any(|exit| exit.parse().ok() == ended.code);
-    // The exit code must keep systemd from restarting the node. `already-a-member` is exempt: units omit `--form`.
+    // The exit code must prevent a restart by systemd. `already-a-member` is exempt, because units never pass `--form`.
     ensure!(is_final || code == "already-a-member", "the unit restarts after {ended:?}");
     Ok(())
 }
 
-/// Empties the directory of node `index`, which does not run.
+/// Deletes the data directory of the stopped node `index`.
 fn wipe(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(cluster.data_dir(index))?)
 }
 
-/// Removes the disk of node `index`, and tries each way to start the node. `unit` is the error code expected when the
-/// node starts as usual.
+/// Simulates the loss of node `index`'s disk, and tries each way to start the node. `unit` is the error code that the
+/// node must report when it is started as its systemd unit would start it.
 fn without_its_disk(cluster: &Cluster, index: usize, unit: &str) -> anyhow::Result<()> {
     let (dir, others) = (cluster.data_dir(index), cluster.endpoints().join(","));
     let join = ["--join", &others];

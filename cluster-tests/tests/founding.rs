@@ -24,7 +24,7 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
     form()?.refused(9, "cluster-exists", &format!("n1 of cluster {cluster_id}"))?;
 
     let mut node = NodeProcess::new(args.clone(), Vec::new(), &temp.path().join("log"))?;
-    // The first start initialises the cluster, and the next one continues it.
+    // The node's first start initialises the cluster. The second start resumes the same cluster.
     for start in 1..=2 {
         node.start()?;
         let asked = Client::connect(ClientConfig::new([client.clone()]));
@@ -36,7 +36,7 @@ async fn a_cluster_is_founded_once_and_by_no_start() -> anyhow::Result<()> {
         node.kill();
     }
 
-    // Without IDENTITY, the directory still holds the old node's data, so it must not be reused for a new node.
+    // A directory that lacks the IDENTITY file still holds the old node's data, so a new node must not reuse it.
     fs::remove_file(dir.join("IDENTITY"))?;
     serve()?.refused(8, "bad-identity", "restore IDENTITY")?;
     form()?.refused(8, "bad-identity", "restore IDENTITY")?;

@@ -135,7 +135,7 @@ async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
         ensure!(values.set(nth, 0).await?, "there is room");
     }
     wait_for_ballast(&cluster).await?;
-    // Fill the disk twice, to also take the space that the first start frees.
+    // The first restart frees some disk space. Fill the disk a second time to use up that space too.
     for nth in 0..2 {
         cluster.kill(0);
         fill(disk)?;

@@ -81,7 +81,7 @@ async fn holder_keeps_its_lease_while_nodes_stop_and_are_killed() -> anyhow::Res
         cluster.settled().await?;
         ensure!(kept.holder.is_live(), "lost while n{node} was killed and started");
     }
-    // Sleep past the grace period. If the restarts had cut the lease down to that period, it would expire now.
+    // Sleep past the grace period. If a restart had shortened the lease to the grace period, the lease would expire.
     tokio::time::sleep(grace + millis(500)).await;
     kept.end().await?;
     report("all nodes stopped, then killed, one by one, under a lease with a grace", "kept");
@@ -151,7 +151,7 @@ async fn holder_cut_off_knows_before_its_heir_has_it() -> anyhow::Result<()> {
         let ((loss, lost_at), (granted, granted_at)) = both.context("lost and granted")?;
         ensure!(loss == Loss::Expired, "{loss:?}");
         ensure!(owner.lost_at() < granted_at, "round {round}: it was live at its heir's grant");
-        // The holder must learn of its loss before the next grant. Check only in timed runs: load delays timers.
+        // The holder must notice the lost lease before the next grant. Load delays timers, so check only if timed.
         ensure!(
             lost_at < granted_at || !is_timed(),
             "round {round}: {:?} late",
@@ -255,7 +255,7 @@ async fn with_grace(client: &Client, name: &str, grace: Duration) -> anyhow::Res
     }
 }
 
-/// Waits until a node has answered the holder. From then on, the grace period determines the lease's expiry.
+/// Waits until a node has confirmed that the lease is attached. From then on, the grace period determines the expiry.
 pub(crate) async fn attached(holder: &LeaseHolder, grace: Duration) -> anyhow::Result<()> {
     let first = wait_for("a node is told", HANG, || async {
         let until = holder.lost_at();

@@ -35,7 +35,8 @@ const SERVICES: [&str; 12] = [
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
 ];
-/// How soon a leaderless node must report not serving: the longest election timeout (as for `/readyz`) + 2 heartbeats.
+/// Time limit for a node without a leader to report NOT_SERVING. It is the longest election timeout, which also applies
+/// to `/readyz`, plus two heartbeat intervals.
 const NOT_SERVING_WITHIN: Duration = millis(300 + 2 * 50);
 
 fn of(service: &str) -> HealthCheckRequest {
@@ -58,7 +59,7 @@ async fn health_and_readyz_agree_for_every_service() -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     let left = cluster.follower().await?;
     let mut health = health(&cluster, left).await?;
-    // A watch starts with the node's last health check, which may predate its contact with the leader.
+    // A watch first reports the node's last health check. That check might predate the node's contact with the leader.
     let mut first = health.watch(of("")).await?.into_inner();
     while next(&mut first).await? != ServingStatus::Serving {}
     let mut watches = Vec::new();
@@ -135,7 +136,7 @@ async fn both_versions_of_reflection_list_and_describe_every_service() -> anyhow
                 file.service.iter().map(|it| format!("{}.{}", file.package(), it.name()));
             ensure!(names.any(|name| name == *service), "{version}: {service} in {}", file.name());
         }
-        // A request has at most 2,048 bytes. In this request, field keys and lengths take five of them.
+        // A request may have at most 2,048 bytes. Here, protobuf's field keys and lengths take five of those bytes.
         let (longest, too_long) = ("h".repeat(2043), "h".repeat(2044));
         ensure!(reflect(&channel, version, &longest, list()).await?.is_some());
         ensure!(reflect(&channel, version, &too_long, list()).await?.is_none());

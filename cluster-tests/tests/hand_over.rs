@@ -1,9 +1,9 @@
 //! A leader that is told to stop hands over leadership. Linearizable reads continue, both on the other nodes and for
 //! clients of the leader.
 //!
-//! Regression: a stopping node closed its peer port first, so the next leader could not tell it what was committed. The
-//! stopping node's pending reads then waited for one second, longer than after `kill -9`. Also, a just-restarted node
-//! got its entries up to two seconds late, which delayed its reads.
+//! Regression: a stopping leader closed its peer port too early to learn from the next leader what was committed. Reads
+//! pending on the old leader then waited for one second, which is longer than after `kill -9`. Also, a node that had
+//! just restarted got its log entries up to two seconds late, which delayed reads on that node.
 
 use std::time::Duration;
 

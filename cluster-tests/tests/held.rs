@@ -1,5 +1,5 @@
-//! While there is no leader, a node queues (*holds*) calls, and executes them once there is a leader again. It limits
-//! the number of calls per connection, and the total size of the held calls. // G3, G9
+//! While there is no leader, a node queues (*holds*) calls, and executes them once there is a leader again. The node
+//! limits the number of calls per connection, and the total size of the held calls. // G3, G9
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -144,7 +144,7 @@ async fn at_the_limit_of_calls_of_one_stream_and_one_beyond() -> anyhow::Result<
     });
     requests.unbounded_send(v1::ExchangeRequest { calls: calls.collect() })?;
     left.all_held(CALLS_PER_CONNECTION_MAX).await?;
-    // A status call needs no leader. But it exceeds the limit of calls in flight, so it waits for a held call to end.
+    // A status call needs no leader. This one waits for a held call to end, because the in-flight limit is reached.
     let beyond = piped(0, "Cluster/Status", &v1::StatusRequest {});
     requests.unbounded_send(v1::ExchangeRequest { calls: vec![beyond] })?;
     let early = tokio::time::timeout(NO_ANSWER_WITHIN, answers.message()).await;

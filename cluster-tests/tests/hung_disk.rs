@@ -24,7 +24,7 @@ const DISK: u64 = 1 << 30;
 const MOVED_WITHIN: Duration = millis(2_000);
 /// Time limit for the alarm to clear: ten seconds without a hung write, plus one poll.
 const ALARM_OVER_WITHIN: Duration = millis(11_500);
-/// Time limit for a read: the time that it waits at a node with a hung disk, plus time for another node to answer.
+/// Time limit for a read that first waits at a node with a hung disk, and is then answered by another node.
 const READ_MAX: Duration = millis(300);
 /// How long a test waits to confirm that leadership does not move. A hand-over would take less time.
 const STAYS_FOR: Duration = millis(3_000);
@@ -32,8 +32,8 @@ const STAYS_FOR: Duration = millis(3_000);
 const FLOOR_INODES: u64 = 2048 + 64;
 const INODES: u32 = 8_192;
 
-/// Starts three nodes, with n1 as leader. Node `i` stores its data on `disks[i]`, or else in a temporary directory.
-/// Clients do not discover other nodes, and use only the endpoints that they are given.
+/// Starts three nodes, with n1 as leader. Node `i` stores its data on `disks[i]` if that disk exists, and otherwise in
+/// a temporary directory. Clients do not discover other nodes, and use only the endpoints that they are given.
 async fn start(disks: &[LoopFs]) -> anyhow::Result<(Cluster, TempDir)> {
     let others = tempfile::tempdir()?;
     let data_dir = |node: usize| match disks.get(node) {
@@ -157,7 +157,7 @@ async fn leader_whose_disk_hangs_hands_over_and_comes_back() -> anyhow::Result<(
         ensure!(alarms(&cluster, 1).await?.is_empty() && alarms(&cluster, 2).await?.is_empty());
         tokio::time::sleep(millis(timed(0, 100))).await;
     }
-    // W1: n1 must end its watches, or a waiter on n1 would never learn of its grant.
+    // W1: n1 must end its watches. Otherwise a client that waits for a grant through n1 would never hear of the grant.
     let has_ended = async || (cluster.status(0).await.ok()?.watches == 0).then_some(());
     cluster.wait("n1 ends its watches", has_ended).await?;
     drop(frozen);
@@ -188,8 +188,9 @@ async fn two_disks_that_hang_do_not_pass_the_lead_round() -> anyhow::Result<()> 
 
     let follower = disks[1].freeze()?;
     if !is_timed() {
-        // Wait until the follower's disk is reported as slow. In an untimed run the two freezes may be seconds apart,
-        // and the leader would rightly hand over if only its own disk seemed to hang.
+        // The leader would rightly hand over if only its own disk seemed to hang, and in an untimed run the two freezes
+        // can be seconds apart. So wait until the follower's disk is reported as slow before freezing the leader's
+        // disk.
         state.set(object, "first", "1").await?;
         wait_until_slow(&cluster, 1).await?;
     }
@@ -248,7 +249,7 @@ async fn without_inodes_growth_is_refused_and_all_else_goes_on() -> anyhow::Resu
     state.set(object, "more", large.clone()).await.context("the other two have inodes")?;
 
     let second = use_inodes_up(&disks[1], FLOOR_INODES - PASSING_FILES)?;
-    // Only writes that grow the state are refused. Overwriting a value does not grow it, so use new keys.
+    // Only writes that enlarge the state are refused. An overwrite does not enlarge the state, so write new keys.
     let mut news = 0;
     let refused = wait_for("growth is refused", bound(MOVED_WITHIN), || {
         news += 1;

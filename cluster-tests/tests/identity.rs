@@ -102,7 +102,7 @@ async fn a_copied_directory_is_refused() -> anyhow::Result<()> {
     let ports = ports::reserve(2)?;
     let follower = cluster.follower().await?;
     let copy = cluster.dir().join("copy");
-    // Copy a running node, then a stopped one. The node detects the copy either way.
+    // Copy the directory while the node runs, and again while it is stopped. Both must be recognised as copies.
     for is_running in [true, false] {
         if !is_running {
             cluster.kill(follower);
@@ -212,7 +212,7 @@ async fn a_node_that_came_back_on_other_ports_is_found_there() -> anyhow::Result
     cluster.kill(follower);
     let dir = cluster.data_dir(follower);
     let moved_to = cluster.dir().join("renamed");
-    // A rename keeps the inode, so the node does not take the directory for a copy and needs no `--moved`.
+    // A rename keeps the inode, so the node does not treat the directory as a copy. `--moved` is not needed.
     std::fs::rename(&dir, &moved_to)?;
     let args = serve_args(&moved_to, &ports, &[]);
     found_where_it_is_now(&cluster, args).await?;

@@ -20,7 +20,7 @@ type Name = Vec<String>;
 #[derive(Default)]
 struct Source {
     paths: Vec<Name>,
-    /// The file's re-exports. Within one top-level module, a re-export counts as an import by its users, not this file.
+    /// The file's re-exports. Within a top-level module, each counts as an import only in the files that use it.
     exports: Vec<Name>,
     /// What the file's `use` lines bring into scope.
     aliases: BTreeMap<String, Name>,
@@ -127,8 +127,8 @@ impl Crate {
         Ok(())
     }
 
-    /// Resolves `path`, as written in `module`, to the module that defines the item. If the path leads into another
-    /// crate, returns the last module on the way.
+    /// Resolves `path`, as written in `module`, to the module that defines the item. If another crate defines the item,
+    /// returns the last module of this crate that the path passes through.
     fn resolve(&self, module: &[String], path: &[String]) -> Name {
         let Some((first, rest)) = path.split_first() else { return module.to_vec() };
         let child = [module, &path[..1]].concat();
@@ -156,7 +156,7 @@ impl Crate {
         self.files.iter().map(of_file).collect()
     }
 
-    /// Returns the layer and name of `module`'s top-level module, or `None` if unlisted. The crate root is layer 0.
+    /// Returns the layer and name of the top-level module around `module` (`None` if unlisted). The root is layer 0.
     fn level(&self, module: &str) -> Option<(usize, &str)> {
         let Some(room) = module.split("::").nth(1) else { return Some((0, "")) };
         self.levels.get_key_value(room).map(|(room, level)| (*level, room.as_str()))

@@ -23,8 +23,8 @@ async fn late_copy_of_a_set_that_changed_nothing_does_nothing() -> anyhow::Resul
     });
     let object = hedging.state().get_object_id("late", "copy").await?;
     hedging.state().set(object, "key", VALUE).await?;
-    // Connect to both nodes first, so that the proxy holds only the request. The next call goes to the node that
-    // answered last.
+    // Connect to both nodes first, so that the proxy later holds back only the write request. The client sends its next
+    // call to the node that answered last, so ask the leader last.
     hedging.cluster().status(&to_follower.address()).await?;
     let proposed = hedging.cluster().status(&to_leader.address()).await?.requests_proposed;
 

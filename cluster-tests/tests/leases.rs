@@ -1,5 +1,5 @@
 //! A master that dies, freezes or is partitioned loses its change sources when its lease expires. Another master (the
-//! *heir*) gets them soon afterwards, and the old master learns of its loss before that.
+//! *heir*) gets them soon afterwards. The old master must notice its loss before the heir gets them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ async fn heir_of_a_killed_master_holds_all_in_time() -> anyhow::Result<()> {
         let claims = claim_all(&heir, &sources);
         let kill = async {
             owner.next("renewed", HANG, renewed).await?;
-            // Pick a random time before the next renewal, which comes a third of the ttl after the last.
+            // Kill the owner at a random time before its next renewal. Renewals are a third of the ttl apart.
             tokio::time::sleep(millis(rand::random_range(0..800))).await;
             owner.kill_and_hear().await;
             owner.last_renewal_us().context("it was renewed")
@@ -218,7 +218,7 @@ async fn holder_stays_lost_whatever_arrives_late() -> anyhow::Result<()> {
             proxy.pass();
         }
         wait_for("nothing is held", HANG, || async { (held() == 0).then_some(()) }).await?;
-        // Make one more write as a barrier: the delayed renewals that the proxy let through are applied before it.
+        // Use one more write as a barrier. Once it is applied, the renewals that the proxy delayed are applied too.
         cluster.written_everywhere().await?;
         ensure!(!owner.is_live(), "a late {name} revived the holder");
         let claimed = owner.claim(source).await;
@@ -293,7 +293,7 @@ async fn claim_all(holder: &LeaseHolder, sources: &[i64]) -> anyhow::Result<Vec<
     Ok(grants)
 }
 
-/// Checks that each grant of a source has a higher fencing token than the last, which `fences` records.
+/// Checks that each grant has a higher fencing token than the same source's previous grant, recorded in `fences`.
 fn rise(
     fences: &mut BTreeMap<i64, u64>,
     grants: impl IntoIterator<Item = (i64, u64)>,

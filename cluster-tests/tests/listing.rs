@@ -12,8 +12,8 @@ use holdfast_cluster_tests::{Cluster, HANG, Options, timed};
 
 use crate::object_store::reads;
 
-/// Number of objects, about 14 MB with metadata. That is far more than is in flight at once, so killing a node loses
-/// the rest of the listing.
+/// Number of stored objects. Their listing takes about 14 MB with metadata, which is far more than can be in flight at
+/// once. So if the node is killed during the listing, the client has not received all of it.
 const COUNT: usize = 2000;
 const SAVED_AT_ONCE: usize = 100;
 const METADATA_ENTRIES: usize = 7;
@@ -94,7 +94,7 @@ async fn listing_goes_on_at_another_node_while_nothing_is_written() -> anyhow::R
     cluster.finish().await
 }
 
-// P2 P6: this listing must fail. A restart would repeat records, and the revision to resume at is no longer available.
+// P2 P6: the listing must fail. Starting over would repeat records, and resuming needs a revision that is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_says_how_far_it_came_if_the_store_has_changed() -> anyhow::Result<()> {
     let (cluster, store, asked, ids) = filled().await?;

@@ -129,7 +129,7 @@ async fn readers_share_a_lock_and_all_say_who_they_are() -> anyhow::Result<()> {
     ensure!(json["holders"][1]["label"] == "sh" && json["holders"][1]["weight"] == "1", "{json}");
     ensure!(json["waiters"][0]["pid"] == pid && json["waiters"][0]["host"] == host, "{json}");
 
-    // A name that looks like a flag can be shown too.
+    // `lock show` also works for a lock whose name looks like a flag.
     let _odd = locks.lock("-a").hold().await?;
     let stale = cluster.run("lock release --lock=-a --fence 0")?;
     ensure!(stale.stderr.contains("holdfast lock show --lock=-a\n"), "{stale:?}");

@@ -144,7 +144,7 @@ async fn lock_and_unlock_are_three_writes(client: &Client) -> anyhow::Result<()>
         tokens.push(held.grant().token);
         held.release().await?;
     }
-    // Tokens are revisions, so the gap between two counts the writes. Use the smallest: session expiry can widen a gap.
+    // Tokens are revisions, so their difference counts writes. Expiring sessions can add to it, so take the minimum.
     let writes = tokens.windows(2).map(|pair| pair[1] - pair[0]).min();
     ensure!(writes == Some(3), "{tokens:?}");
     Ok(())

@@ -35,7 +35,7 @@ async fn call(endpoint: &str, skew: i64, options: &[&str]) -> anyhow::Result<Out
     Ok(timeout(2 * HANG, command.stdin(Stdio::null()).kill_on_drop(true).output()).await??)
 }
 
-/// Returns the period that the command printed, or `None` if `holdfast lock` skipped the command as already run.
+/// Returns the period that the command printed, or `None` if it was skipped because it had already run in this period.
 fn ran(output: &Output) -> anyhow::Result<Option<String>> {
     let period = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     let is_skipped = String::from_utf8_lossy(&output.stderr).contains("was already started");
@@ -47,7 +47,7 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970")
 }
 
-/// At full scale, each host calls at the start of each period by its own clock. Otherwise all call once, together.
+/// At full scale, each host calls whenever its own clock starts a new period. Otherwise all hosts call once, together.
 #[tokio::test(flavor = "multi_thread")]
 async fn three_hosts_run_each_period_once() -> anyhow::Result<()> {
     if is_full() && !Path::new("/usr/bin/faketime").exists() {

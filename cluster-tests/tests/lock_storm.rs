@@ -91,7 +91,7 @@ async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Resul
     cluster.finish().await
 }
 
-/// Takes the lock repeatedly. Sometimes the worker never releases it, and counts as a holder until the lease expires.
+/// Takes the lock repeatedly. Sometimes skips the release, and then counts as a holder until the lease expires.
 async fn work(lock: NamedLock, worker: usize, storm: Arc<Storm>) -> Result<(), Error> {
     let (lock, weight) = match WEIGHTS[worker % WEIGHTS.len()] {
         Some(weight) => (lock.capacity(CAPACITY).weight(weight), weight),

@@ -1,4 +1,4 @@
-//! A lock never has more holders than slots, and a command under `holdfast lock` never runs on after the lock is lost.
+//! A lock never has more holders than slots. A command under `holdfast lock` never keeps running once the lock is lost.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::grace::attached;
 
 const TTL: Duration = Duration::from_secs(2);
-/// Appends a timestamp to `$0` every `$2` seconds, `$1` times. The clock is CLOCK_BOOTTIME.
+/// A shell script that appends a CLOCK_BOOTTIME timestamp to the file `$0`. It does so `$1` times, `$2` seconds apart.
 const NOTES: &str = r#"n=0
 while [ "$n" -lt "$1" ]; do
   read -r up _ </proc/uptime
@@ -27,7 +27,7 @@ while [ "$n" -lt "$1" ]; do
   n=$((n + 1))
 done"#;
 
-/// A running `holdfast lock`. Dropping this value kills it, and its guard subprocess then ends the locked command.
+/// A `holdfast lock` process, killed on drop. Its guard subprocess then ends the command that ran under the lock.
 struct Holder(Child);
 
 impl Holder {
@@ -166,7 +166,7 @@ async fn lock_can_be_waited_for_and_taken_away() -> anyhow::Result<()> {
 async fn waiter_outlasts_an_outage_longer_than_its_lease() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
     let locks = cluster.client().locks();
-    // The outage lasts until this lease is lost, and so outlasts both the waiter's ttl and its timeout.
+    // The test keeps the outage going until this lease is lost, which takes longer than the waiter's ttl and timeout.
     let short = lasting(TTL / 2);
     let held =
         locks.hold("job", &LockOptions { ttl: short * timed(4, 2), ..Default::default() }).await?;
@@ -264,7 +264,7 @@ enum Fate {
     Killed,
     Frozen,
     CutOff,
-    /// Killed together with the reader of its error output, as in a pipeline or under cron.
+    /// The holder is killed together with the process that reads its stderr, as can happen in a pipeline or under cron.
     KilledWithReader,
     GuardKilled,
     /// The holder and its guard are both killed, as by `pkill -9 -f holdfast`.
@@ -287,7 +287,7 @@ const FATES: [Fate; 7] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
-    // Each round has its own lock, so only a timed run needs to run the rounds sequentially.
+    // Each round has its own lock, so rounds can run concurrently. A timed run still runs them one at a time.
     let rounds = (0..scale(4, 1) * FATES.len()).map(|round| succeed_holder(&cluster, round));
     let took: Vec<Duration> =
         futures::stream::iter(rounds).buffered(timed(1, 3)).try_collect().await?;
@@ -420,7 +420,7 @@ async fn work(
 ) -> anyhow::Result<(usize, Duration)> {
     let (name, slots) = (format!("storm-{slots}"), slots.to_string());
     let options = [&name, "--ttl", "2s", "--slots", &slots];
-    // As soon as the command has the lock, the command signals the holder, which is the parent of its guard.
+    // The locked command starts by signalling `holdfast lock`. That is its grandparent: the guard is in between.
     let to_holder = |signal| {
         format!(
             "read -r _ _ _ holder _ </proc/$PPID/stat\nkill -{signal} $holder\n: >\"$0.{worker}\"\n"

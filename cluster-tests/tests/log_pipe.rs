@@ -1,7 +1,7 @@
 //! A node serves and exits normally when its output is not read.
 //!
-//! Regression: a closed pipe ended a node with exit code 70, or with 0 if the pipe was stdout. A full pipe made the
-//! node hang even after SIGTERM.
+//! Regression: if an output pipe was closed, the node exited with code 70 (or 0, for stdout). If a pipe was full, the
+//! node hung, even after SIGTERM.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -71,7 +71,7 @@ async fn a_closed_stdout_is_logged() -> anyhow::Result<()> {
     says("stopped").context("it did not stop in good order")
 }
 
-/// Tests an error from before logging is set up (a bad flag), and one from after it (a directory without a cluster).
+/// Tests two errors: a bad flag, found before logging is set up, and a directory without a cluster, found afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_has_its_exit_code_whatever_becomes_of_its_message() -> anyhow::Result<()> {
     let (_reader, full) = full()?;

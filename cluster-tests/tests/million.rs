@@ -62,7 +62,7 @@ async fn a_million_keys() -> anyhow::Result<()> {
     ensure!(cluster.status(joined).await?.role != Role::Learner, "it votes");
 
     cluster.kill(joined);
-    // The leader's last index is an upper bound on the end of the killed node's log.
+    // The killed node's last log index is at most the leader's last log index.
     let had = cluster.status(cluster.leader().await?).await?.last_log_index;
     load(&cluster, keys, 1).await?;
     outgrow_log(&cluster, had).await?;
@@ -126,8 +126,7 @@ pub(crate) async fn load(cluster: &Cluster, keys: usize, time: u32) -> anyhow::R
     Ok(())
 }
 
-/// Writes until the log is purged past this index. The number of writes needed varies, because many writes can share
-/// one entry.
+/// Writes until the log is purged past `index`. The number of writes varies, because writes can share a log entry.
 async fn outgrow_log(cluster: &Cluster, index: u64) -> anyhow::Result<()> {
     let state = cluster.client().state();
     let object = state.get_object_id("million", "Log").await?;

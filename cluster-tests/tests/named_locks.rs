@@ -157,7 +157,7 @@ async fn dropped_lock_is_free_after_close(cluster: &Cluster) -> anyhow::Result<(
     Ok(kept.release().await?)
 }
 
-/// Regression: a program's locks stayed taken for their ttl after its `main` returned.
+/// Regression: after a program's `main` returned, its locks stayed held until their ttl expired.
 async fn lock_is_free_after_the_exit(cluster: &Cluster) -> anyhow::Result<()> {
     for builder in [Builder::new_current_thread, Builder::new_multi_thread] {
         let frees = async || {

@@ -16,8 +16,8 @@ async fn long_transfer_has_a_bar_on_a_terminal() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { network: true, ..Options::default() }).await?;
     let leader = cluster.leader().await?;
     std::fs::write(cluster.dir().join("quick"), "soon there")?;
-    // Both pairs of size and network delay make the transfer last over half a second, because at most 2 MiB are in
-    // flight to the followers. A timed run needs the shorter delay: 75 ms is too long for its election timeouts.
+    // At most 2 MiB are in flight to the followers, so with either size and delay the transfer takes over half a
+    // second. A timed run uses the shorter delay, because 75 ms is too long for that run's election timeouts.
     let (mib, by) = if is_timed() { (64, millis(30)) } else { (8, millis(75)) };
     std::fs::write(cluster.dir().join("long"), noise(0, mib << 20))?;
     let endpoints = format!("--endpoints {}", cluster.endpoint(leader));

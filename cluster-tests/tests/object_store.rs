@@ -272,7 +272,7 @@ async fn loader_outlives_an_outage_and_is_told_of_the_end() -> anyhow::Result<()
     cluster.finish().await
 }
 
-// P3: if its node dies, an upload resumes on another node, starting after the last acknowledged piece.
+// P3: if the node that receives an upload dies, the upload resumes on another node after the last acknowledged piece.
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_outlives_its_node() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options::electing()).await?;

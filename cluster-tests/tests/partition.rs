@@ -65,7 +65,7 @@ async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result
     let (took, healed) = (Percentiles::of(took), Percentiles::of(healed));
     report("leader cut off: cut to first acknowledged write", &took);
     report("leader cut off: heal to its first linearizable read", &healed);
-    // The bound is longer than after a kill, because no connection breaks and every wait has to time out.
+    // Allow more time than after a kill: a partition closes no connection, so every wait has to time out.
     ensure!(took.median() < bound(Duration::from_secs(2)), "{took}");
     ensure!(healed.worst() < bound(Duration::from_secs(5)), "{healed}");
     cluster.finish().await

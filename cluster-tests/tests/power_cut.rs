@@ -34,7 +34,7 @@ const LARGE_KEYS: u64 = 3;
 /// writers, which saturate all CPUs.
 const LARGE_SNAPSHOT_MAX: Duration = Duration::from_secs(600);
 
-/// The writes whose value a key may have, by write number: the last acknowledged one, and any later unanswered one.
+/// Which writes may have set a key's current value: the last acknowledged write, or a later unanswered write.
 #[derive(Debug, Default, Clone, Copy)]
 struct Known {
     acked: Option<u64>,
@@ -43,7 +43,7 @@ struct Known {
 
 type Ledger = BTreeMap<String, Known>;
 
-/// The objects whose save was acknowledged, in order: each id with the number from which `body_of` derives the body.
+/// The acknowledged object saves, in order, as (id, number). `body_of(number)` gives the object's body.
 type Objects = Vec<(Id, u64)>;
 
 /// A function that creates a loop-mounted file system, given a parent directory and a size in bytes.
@@ -133,7 +133,7 @@ struct Bed {
     object: i64,
     ledger: Ledger,
     objects: Objects,
-    /// Counter that gives each write a unique number. The written value contains it, and so identifies its write.
+    /// Counter that gives each write a unique number. Each value contains the number of the write that stored it.
     next: Arc<AtomicU64>,
 }
 
@@ -228,7 +228,7 @@ impl Bed {
         Ok(())
     }
 
-    /// Checks that each key has its last acknowledged value or that of a later unanswered write, and records which.
+    /// Checks that each key's value is from its last acknowledged write or a later unanswered one. Updates the ledger.
     async fn compare(&mut self) -> anyhow::Result<usize> {
         let state = self.cluster.client().state();
         let items = state.list(self.object).await.context("read everything back")?;

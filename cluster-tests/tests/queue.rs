@@ -108,8 +108,8 @@ async fn who_waits_gets_what_a_dead_owner_held() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A new leader resumes the cluster clock from the last log entry, so the time since that entry is lost. Regression:
-/// with one tick a second and more frequent leader changes, the clock stood still and a dead owner kept its claims.
+/// A new leader resumes the cluster clock from the last log entry, so the time since that entry is lost. Regression: if
+/// leaders changed faster than the once-a-second tick, the clock stood still and a dead owner kept its claims.
 // M4 M7
 #[tokio::test(flavor = "multi_thread")]
 async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()> {
@@ -122,7 +122,7 @@ async fn claim_of_a_dead_owner_ends_while_the_lead_moves() -> anyhow::Result<()>
     let source = client.change_sources().find_id("wanted").await?;
     let heir = holder(&client, "heir", LONG_TTL).await?;
     let first = Instant::now();
-    // Repeat until leadership moves at least twice within the ttl. Fewer moves, as on a busy machine, prove nothing.
+    // The test needs at least two leader changes within the ttl. A busy machine may manage fewer, so retry until then.
     let (took, elections) = loop {
         let began = claim_and_die(&client, source, TTL).await?;
         let mut elections = Vec::new();

@@ -22,7 +22,7 @@ use crate::status::verdict;
 const QUOTA: u64 = 4 << 20;
 /// Size of a test value, about a twentieth of the quota.
 const VALUE_BYTES: usize = 200 << 10;
-/// The ttl is short in a timed run, so that a master with delayed keep-alives would lose its lease in the test.
+/// The master's lease ttl in a timed run. It is short, so that delayed keep-alives would make the lease expire.
 const TTL: Duration = Duration::from_secs(2);
 /// Free space below which growth is refused: 128 MiB for each of three nodes. At that point, each node may still have
 /// to write up to 32 MiB of rows in its next checkpoint.

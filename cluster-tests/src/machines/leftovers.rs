@@ -25,7 +25,7 @@ const PROCESSES: &str = "processes";
 /// How long processes may take to end after SIGKILL.
 const END_MAX: Duration = Duration::from_secs(5);
 
-/// The temporary directory of one `Site` (a group of simulated machines). Dropping this value deletes it.
+/// The temporary directory of one `Site` (a group of simulated machines). The directory is deleted on drop.
 #[derive(Debug)]
 pub(super) struct Dir {
     name: String,
@@ -75,7 +75,7 @@ pub(super) fn note(site: &Path, pid: u32) -> anyhow::Result<()> {
     let Some(started) = started(pid) else { return Ok(()) };
     let path = site.join(PROCESSES);
     let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    // Write the line in one call, so that it cannot interleave with that of a machine starting at the same time.
+    // Write the line in one call, so that the lines of two machines that start at the same time cannot interleave.
     file.write_all(format!("{pid} {started}\n").as_bytes())?;
     Ok(())
 }
@@ -121,7 +121,7 @@ fn end_noted(site: &Path) {
 /// The start time of a running process, in ticks since boot: field 22 of proc_pid_stat(5).
 fn started(pid: u32) -> Option<String> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may contain spaces. Field 3 follows it.
+    // The process name is in parentheses and may contain spaces, so split after it. The rest starts with field 3.
     let (_, fields) = stat.rsplit_once(") ")?;
     let has_ended = fields.starts_with('Z');
     fields.split(' ').nth(22 - 3).filter(|_| !has_ended).map(str::to_owned)

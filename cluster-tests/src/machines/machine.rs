@@ -18,9 +18,9 @@ use crate::node::NodeProcess;
 use crate::scale::HANG;
 use crate::wait::wait_for;
 
-/// Where a node serves clients unless told otherwise.
+/// The default port on which a node serves clients.
 pub const CLIENT_PORT: u16 = 7480;
-/// Where a node serves other nodes unless told otherwise.
+/// The default port on which a node serves other nodes.
 pub const PEER_PORT: u16 = 7481;
 /// Timeout of a status call.
 const STATUS_MAX: Duration = Duration::from_secs(1);
@@ -52,8 +52,9 @@ impl Machine {
             .ip(&format!("link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n"))?;
         let dir = site.path().join(format!("machine{number}"));
         std::fs::create_dir(&dir)?;
-        // Run without TLS, because certificate checks would hide bugs in the nodes' own identity checks. Use the
-        // environment variable, because the released binary has no such flag. `Machine::shell` still starts TLS nodes.
+        // Run without TLS, because certificate checks would hide bugs in the nodes' own identity checks. The released
+        // binary has no flag for this, so use the environment variable. Nodes started through `Machine::shell` still
+        // use TLS.
         let insecure = vec![("HOLDFAST_INSECURE_NETWORK".to_owned(), "1".to_owned())];
         let node = NodeProcess::new(
             Vec::new(),
@@ -100,7 +101,7 @@ impl Machine {
         self.dir.join("data")
     }
 
-    /// Sets the `holdfast` binary that the machine's node runs from its next start on.
+    /// Sets which `holdfast` binary the machine's node runs. The change takes effect at the node's next start.
     pub fn install(&self, program: &Path) {
         lock(&self.node).set_program(program.to_owned());
     }
@@ -109,7 +110,7 @@ impl Machine {
     /// address and these arguments.
     ///
     /// # Errors
-    /// If the node is already running, or cannot be started.
+    /// Fails if the node is already running, or cannot be started.
     pub fn serve(&self, args: &[&str]) -> anyhow::Result<()> {
         let (data_dir, endpoint) = (self.data_dir(), self.endpoint());
         let mut all = vec!["serve", "--data-dir", data_dir.to_str().context("a path of ours")?];
@@ -139,7 +140,7 @@ impl Machine {
     /// Sends SIGTERM to the machine's node and waits for the exit.
     ///
     /// # Errors
-    /// If no node is running, or the node does not exit.
+    /// Fails if no node is running, or if the node does not exit.
     pub async fn stop(&self) -> anyhow::Result<ExitStatus> {
         lock(&self.node).signal(Signal::TERM)?;
         self.ends(HANG).await
@@ -148,7 +149,7 @@ impl Machine {
     /// Waits for the machine's node to exit by itself.
     ///
     /// # Errors
-    /// If no node is running, or the node has not exited within the given time.
+    /// Fails if no node is running, or if the node has not exited within the given time.
     pub async fn ends(&self, within: Duration) -> anyhow::Result<ExitStatus> {
         let ends = async || lock(&self.node).try_end().transpose();
         wait_for(&format!("the node of {self} ends"), within, ends).await?
@@ -157,7 +158,7 @@ impl Machine {
     /// Whether the machine's node is running.
     ///
     /// # Errors
-    /// If the node has exited unexpectedly. The error includes the end of the node's log.
+    /// Fails if the node has exited unexpectedly. The error includes the last lines of the node's log.
     pub fn check(&self) -> anyhow::Result<bool> {
         lock(&self.node).check()
     }

@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //! - No packet reaches the host's network, because neither the machines nor the test's sockets are on that network.
-//! - Test processes never interfere: names include the pid, and each process has its own switch.
+//! - Test processes never interfere: each has its own switch, and puts its pid in directory and namespace names.
 //! - Dropping the [`Site`] removes everything, even if a test fails. Leftovers of a killed test process are removed
 //!   when the next site is created.
 //!
@@ -58,7 +58,7 @@ pub const fn address(host: u8) -> Ipv4Addr {
 /// reports the test as skipped, with the reason.
 ///
 /// # Errors
-/// If the test fails or a node panicked. If the test fails, the logs of all nodes are printed.
+/// Returns an error if the test fails or a node panicked. A failed test also prints the logs of all nodes.
 ///
 /// # Panics
 /// If the test panics.
@@ -95,7 +95,7 @@ where
 }
 
 impl Site {
-    /// The machine whose initial address was 10.77.0.`number`. Numbers start at 1.
+    /// Returns the machine whose initial address was `10.77.0.<number>`. Numbers start at 1.
     ///
     /// # Panics
     /// If there is no such machine.

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Where `ip netns` keeps the namespaces, by name.
+/// The directory in which `ip netns` keeps one file for each named namespace.
 const NAMED: &str = "/run/netns";
 
 /// A network namespace. Dropping this value removes the name. The namespace disappears when its last process exits.

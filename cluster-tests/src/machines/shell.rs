@@ -15,7 +15,7 @@ use super::leftovers;
 use super::machine::Machine;
 use crate::programs;
 
-/// The directories that are private to a machine, as pairs of backing subdirectory and mount point.
+/// Each machine's private directories, as (subdirectory that stores the files, path at which it is mounted).
 const OWN: [(&str, &str); 4] =
     [("etc", "/etc"), ("lib", "/var/lib"), ("bin", "/usr/local/bin"), ("home", "/root")];
 /// The path at which scripts on a machine find the binary under test.
@@ -54,7 +54,7 @@ impl Machine {
         for (own, place) in OWN {
             shell.arg(root.join(own)).arg(place);
         }
-        // Bind-mount the binary. A symlink would point into the build directory, which other users may not see.
+        // Bind-mount the binary. A symlink would point into the build directory, which may be closed to other users.
         shell.arg(programs::holdfast()?).arg(PROGRAM);
         shell.args(["--", script]).envs([("HOME", "/root"), crate::PATIENCE]).stdin(Stdio::null());
         shell.envs(crate::slow_elections()).stdout(out.try_clone()?).stderr(out);
@@ -75,7 +75,7 @@ fn furnish(root: &Path) -> anyhow::Result<()> {
     let copied = Command::new("cp").args(["-a", "/etc"]).arg(root.join("etc")).status()?;
     ensure!(copied.success(), "cp -a /etc");
     let bin = root.join("bin");
-    // The program is mounted over this empty file.
+    // Create an empty file as the mount point for the `holdfast` binary.
     File::create(bin.join("holdfast"))?;
     let systemctl = bin.join("systemctl");
     std::fs::write(&systemctl, SYSTEMCTL)?;

@@ -18,13 +18,14 @@ pub(super) struct Ledger(Arc<Mutex<Book>>);
 
 #[derive(Default)]
 struct Book {
-    /// Number of draws begun. A draw gets one new id or fence of each kind, for items named after the draw's index.
+    /// Number of draws started. In a draw, a client gets one new id or fence of each kind. The names that the client
+    /// uses contain the draw's index.
     begun: u64,
-    /// Maps each issued id or fence, as kind and number, to the draw that received it.
+    /// For each issued id or fence, keyed by (kind, number): the index of the `draw` call that received it.
     given: BTreeMap<(&'static str, u64), u64>,
-    /// Maps each draw whose object creation was acknowledged to the id of the acknowledging cluster, if known.
+    /// The objects whose creation was acknowledged. Maps the `draw` index to the acknowledging cluster's id, if known.
     objects: BTreeMap<u64, Option<String>>,
-    /// The draws whose objects the last `check` found, and the number of the first draw since that check began.
+    /// Two results of the last `check`: the draws whose objects it found, and the value of `begun` when it started.
     checked: (BTreeSet<u64>, u64),
     violations: Vec<String>,
 }
@@ -45,8 +46,8 @@ impl Ledger {
         }
     }
 
-    /// Checks that the cluster still has every object whose creation it acknowledged. `is_orderly` means that the last
-    /// acts must lose no data. Then, even if the cluster id changed, the previous cluster's objects must exist too.
+    /// Checks that the cluster still has every object whose creation it acknowledged. If `is_orderly` is set, the last
+    /// operator actions must not have lost data, so a cluster with a new id must also have its predecessor's objects.
     pub(super) async fn check(&self, client: &Client, is_orderly: bool) -> anyhow::Result<()> {
         let next = self.book().begun;
         let cluster = self.draw(client).await?;

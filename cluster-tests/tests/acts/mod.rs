@@ -1,6 +1,6 @@
-//! A seeded search over operator actions (*acts*) on real nodes. Nodes are stopped, copied, moved, started from old
-//! copies or beside their originals, and their disks are filled. The cluster must either serve or suggest a remedy that
-//! works. No id or fence is issued twice, and orderly acts lose nothing. // N1 N6 N12 G9
+//! Tests random sequences of operator actions (*acts*) on real nodes. Acts stop, copy and move nodes, fill their disks,
+//! and start old copies or run a copy beside its original. The cluster must either serve or suggest a remedy that
+//! works. No id or fence is issued twice, and orderly acts lose no data. // N1 N6 N12 G9
 //!
 //! The run for one seed has several rounds. Each round is a few acts (`plan`, `site`), after which the `operator`
 //! follows the program's advice until the cluster is healthy. Throughout, clients request new ids and fences from every
@@ -40,7 +40,7 @@ const AT_A_TIME: usize = 4;
 /// Number of lines that a failed seed prints from the end of each log.
 const TAIL_LINES: usize = 30;
 
-/// A text log of the acts and the operator's repair steps in the run for one seed.
+/// A text log of one seed's test run. It lists the random operator actions and the repair steps that followed.
 struct Journal {
     began: Instant,
     text: String,

@@ -6,7 +6,7 @@ use anyhow::{bail, ensure};
 use holdfast_cluster_tests::{HANG, NodeProcess, copy_dir, slow_elections};
 use rustix::process::Signal;
 
-/// Node flags. A low free-space floor and quota allow small disks. A short Raft log makes lagging nodes need snapshots.
+/// Node flags. The low limits let nodes run on small disks. The Raft log is short, so a lagging node needs a snapshot.
 const SETTINGS: [&str; 4] = [
     "--disk-floor-bytes=67108864",
     "--quota-bytes=16777216",
@@ -27,7 +27,7 @@ pub(super) struct Node {
     pub(super) seat: Seat,
     /// Whether the node was last started with `--moved`.
     pub(super) is_moved: bool,
-    /// The error that the node printed when it exited by itself. A restart clears it.
+    /// The error that the node printed when it exited by itself. Restarting the node resets this field to `None`.
     pub(super) refusal: Option<String>,
     process: NodeProcess,
 }
@@ -41,7 +41,7 @@ impl Node {
         Ok(Node { dir, seat, is_moved: false, refusal: None, process })
     }
 
-    /// Starts the node unless it is running. It always gets the other nodes' endpoints, as in the docs' systemd unit.
+    /// Starts the node if it is not running. Like the docs' systemd unit, always passes the other nodes' endpoints.
     pub(super) fn start(&mut self, endpoints: &[String], moved: bool) -> anyhow::Result<()> {
         if self.runs()? {
             return Ok(());
@@ -92,7 +92,7 @@ impl Node {
 
 /// Copies a directory as an operator would. The directory `to` may already exist.
 pub(super) fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    // A node that was stopped immediately may not have created its directory.
+    // If the node was stopped right after its start, its directory `from` might not exist yet.
     std::fs::create_dir_all(from)?;
     copy_dir(from, to)
 }

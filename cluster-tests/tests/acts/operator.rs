@@ -58,7 +58,7 @@ impl Operator<'_> {
                 .await;
             operator.read_refusals()?;
             let status = operator.site.run(&["status"])?;
-            // A node that has switched clusters needs time, so also restart the wait when a node identity changes.
+            // A node needs time after it switches clusters. So restart the `since` timer when an identity changes, too.
             let identities: Vec<_> = operator.site.nodes.iter().map(Node::identity).collect();
             let seen = Some((status.code, identities));
             if verdict != seen {
@@ -94,7 +94,7 @@ impl Operator<'_> {
                 self.step(&format!("free space on machine {index}, and start it"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("stop the original first") {
-                // The error came from running a node and its copy at once. One has stopped since, so just restart.
+                // The node failed because a copy and its original both ran. One of them has stopped, so just restart.
                 self.step(&format!("start machine {index} again"), &said)?;
                 self.site.start(&[index], is_moved)?;
             } else if help.contains("--moved") && !is_moved {
@@ -229,7 +229,7 @@ impl Operator<'_> {
         all[1..].iter().try_for_each(|index| self.join(*index))
     }
 
-    /// The machines of the cluster with the most running nodes. A tie goes to the cluster with more directories.
+    /// Picks the cluster with the most running nodes (on a tie, the most data directories), and returns its machines.
     fn largest_cluster(&self) -> anyhow::Result<Vec<usize>> {
         let mut clusters: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (index, node) in self.site.nodes.iter().enumerate() {

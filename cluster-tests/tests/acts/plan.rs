@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 /// The indexes of some machines.
 pub(super) type Machines = Vec<usize>;
 
-/// One operator action. It does not wait for the cluster to react, so the next act may interrupt that reaction.
+/// One operator action. The test does not wait for the cluster to react, so the next action may interrupt the reaction.
 #[derive(Clone, Debug)]
 pub(super) enum Act {
     /// Stops nodes with SIGTERM.
@@ -28,7 +28,7 @@ pub(super) enum Act {
     /// Starts nodes on copied data directories, with `--moved` and at other addresses, so that they run at the same
     /// time as the original nodes. Then stops either the copies or the originals.
     Beside { machines: Machines, age: Option<usize>, copies_first: bool, keep_copies: bool },
-    /// Fills disks until `leave` bytes are left, and overwrites large values.
+    /// Fills disks until only `leave` bytes are free, and then repeatedly overwrites a large value in the cluster.
     Fill { machines: Machines, leave: u64 },
 }
 
@@ -55,8 +55,8 @@ impl Plan {
     /// Generates one round: the acts to perform before the operator next checks the cluster.
     pub(super) fn round(&mut self) -> Vec<Act> {
         let mut acts: Vec<Act> = (0..self.rng.random_range(1..=4)).map(|_| self.act()).collect();
-        // A single-node cluster gets only orderly acts. A copy of its only voter keeps the voter's counters, so the
-        // copy and the original would issue the same ids and fences.
+        // A copy of a cluster's only voter keeps the counters, so it would issue the same ids and fences as the
+        // original. A single-node cluster therefore gets only the acts for which `is_orderly` is true.
         acts.retain(|act| self.size > 1 || act.is_orderly());
         acts
     }

@@ -23,7 +23,7 @@ const DISK_BYTES: u64 = 1 << 30;
 const TRIAL: Duration = Duration::from_secs(4);
 /// Maximum number of 1 MB overwrites after a disk is filled.
 const OVERWRITES: u8 = 24;
-/// Timeout of one overwrite. A cluster with full disks need not answer.
+/// Timeout of one overwrite of the large value. A cluster with full disks is allowed to leave the call unanswered.
 const OVERWRITE_MAX: Duration = Duration::from_secs(3);
 /// How long a node may take to notice that its free disk space has changed.
 const NOTICED_WITHIN: Duration = Duration::from_secs(3);
@@ -171,7 +171,7 @@ impl Site {
         Ok(is_filled)
     }
 
-    /// Replaces the stopped node with `node`. The stopped node is kept as the machine's original.
+    /// Replaces the stopped node of machine `index` with `node`. The old node is kept in the machine's `original`.
     fn change(&mut self, index: usize, node: Node) -> anyhow::Result<()> {
         let original = std::mem::replace(&mut self.nodes[index], node);
         let forgotten = self.machines[index].original.replace(original);
@@ -186,8 +186,8 @@ impl Site {
         Ok(())
     }
 
-    /// Chooses the directory to copy from: the saved copy at position `age` (0 is the newest), or the oldest if there
-    /// are too few. If `age` is `None` or no copy was saved, returns the node's current directory.
+    /// Chooses the directory to copy from: the saved copy at position `age` (0 is the newest), or the oldest copy if
+    /// `age` is out of range. If `age` is `None` or no copy was saved, returns the node's current directory.
     fn source(&self, index: usize, age: Option<usize>) -> PathBuf {
         let shelf = &self.machines[index].shelf;
         let old = age.and_then(|age| shelf.get(shelf.len().saturating_sub(age + 1)));
@@ -266,7 +266,7 @@ impl Site {
         let room = statvfs(self.machines[index].disk.path())?;
         let take = (room.f_bavail * room.f_frsize).saturating_sub(leave).max(1);
         match fallocate(&filler, FallocateFlags::empty(), 0, take) {
-            // ENOSPC means that a node took some space meanwhile. The filler file has taken the rest.
+            // ENOSPC is fine: a node used some space meanwhile, and the filler file has taken all remaining space.
             Ok(()) | Err(rustix::io::Errno::NOSPC) => Ok(()),
             Err(error) => Err(error.into()),
         }

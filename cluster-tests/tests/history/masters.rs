@@ -24,7 +24,7 @@ const WRITES: std::ops::Range<usize> = 0..4;
 const PAUSE_MS: std::ops::Range<u64> = 0..60;
 /// How long a master waits in a change source's queue before it gives up.
 const LINE_MAX: Duration = Duration::from_secs(10);
-/// Extra time for which owners rely on their claims under [`Lie::LateOwners`], in microseconds.
+/// With [`Lie::LateOwners`]: how many microseconds an owner keeps relying on its claims after its lease has expired.
 const LATE_US: u64 = 1_500_000;
 /// The lowest client number that masters use in the recorded history. Plain writers have the numbers below it.
 const FIRST_CLIENT: usize = 100;
@@ -123,7 +123,7 @@ impl Master {
         }
         let dies = failed.is_some() || self.random.random_ratio(1, 4);
         let mut until_us = match dies {
-            // Renewals stop here, but the master may rely on the lease until its local expiry.
+            // A dying master stops renewing, but may rely on the lease until it expires by the master's own clock.
             true => micros(holder.lost_at()),
             false => believed_until(holder),
         };
@@ -236,13 +236,13 @@ impl Master {
     }
 }
 
-/// Returns the time until which the holder believed it owned its claims: now if its lease is live, else the loss time.
+/// Returns until when the holder believed that it owned its claims: the time it lost its lease, or else now.
 fn believed_until(holder: &LeaseHolder) -> u64 {
     let now_us = boot_us();
     if holder.is_live() { now_us } else { micros(holder.lost_at()) }
 }
 
-/// Fails unless injected faults could cause `error`. They cause unanswered calls and expired leases, but no refusals.
+/// Fails unless injected faults explain `error`. Faults can cause unanswered calls and expired leases, not refusals.
 fn during_faults(error: &Error) -> anyhow::Result<()> {
     match error {
         Error::NotApplied { .. }

@@ -31,7 +31,7 @@ const SOURCES: usize = 4;
 const GROUPED: usize = 2;
 /// A write must succeed within this time after the last fault is healed.
 const PROGRESS_MAX: Duration = Duration::from_secs(5);
-/// Time limit for all clients to be served again after the last fault. It allows for calls in flight to time out first.
+/// All clients must be served again this soon after the last fault. This includes time for pending calls to time out.
 const ALL_PROGRESS_MAX: Duration = Duration::from_secs(10);
 /// The call timeout. It is short, so that some calls go unanswered.
 const CALL_MAX: Duration = Duration::from_secs(3);
@@ -97,7 +97,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     let count = usize::try_from(rounds)?;
     let is_enough =
         |record: &Record| record.calls.len() > 500 * count && record.tenures.len() > 10 * count;
-    // A timed run must have recorded enough calls and claims during the faults. Other runs may wait for more.
+    // In a timed run, enough calls and claims must be recorded by now. An untimed run is allowed to wait for more.
     let within = timed(Duration::ZERO, HANG);
     wait_for("there are enough calls and tenures", within, || async {
         run.recorder.look(is_enough).then_some(())
@@ -129,7 +129,7 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Maximum number of runs that are tried to detect a [`Lie`].
+/// Maximum number of times that the test runs the workload to let the checker detect one [`Lie`].
 const LIE_ATTEMPTS: usize = 5;
 
 /// When a client misbehaves on purpose (a `Lie`) on a real cluster, the history checker must name the broken rule.
@@ -185,7 +185,7 @@ async fn lies_of_clients_are_caught() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Checks only the rule that `lie` should break, as it may break others too. Without a lie, checks all rules.
+/// Checks only the rule that `lie` is meant to break, since a lie can break several. If `lie` is `None`, checks all.
 fn judge(record: &Record, lie: Option<Lie>) -> Result<u64, holdfast_history::Error> {
     use holdfast_history::{STEPS_MAX, check_keys, check_sightings, check_streams, check_tenures};
     match lie {

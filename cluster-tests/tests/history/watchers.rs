@@ -64,7 +64,7 @@ impl Watcher {
         self.client.watch(options).await
     }
 
-    /// Handles a `COMPACTED` error by skipping the changes that the nodes discarded. Another watcher must cover them.
+    /// Handles a `COMPACTED` error by skipping the discarded changes. Another watcher must have recorded those changes.
     fn skip(&mut self, error: Error, through: u64) -> anyhow::Result<()> {
         let Error::Refused { reason, fields, .. } = &error else { return Err(error.into()) };
         ensure!(reason == "COMPACTED", "{error}");
@@ -74,7 +74,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Records a change. Returns its revision if it is the write that marks the end of the run.
+    /// Records a change. If the change is the test's final write, returns the revision of that write.
     fn take_in(&mut self, change: Change) -> anyhow::Result<Option<u64>> {
         let Change { revision, event } = change;
         let (name, value) = match event {

@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Lie, Run};
 
-/// Number of keys. There are so few that calls on the same key overlap.
+/// Number of keys. It is small on purpose, so that calls on the same key overlap.
 const KEYS: usize = 6;
 /// Pause between two calls of a client at full scale.
 const PAUSE_MS: std::ops::Range<u64> = 0..30;
@@ -34,7 +34,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer. If `stale` is given, that node answers its reads.
+    /// Creates a writer. If `stale` is the index of a node, the writer sends its reads to that node.
     pub(super) fn new(run: &Run, number: usize, stale: Option<usize>) -> Writer {
         let only = |node| {
             let endpoints = vec![run.cluster.endpoint(node)];

@@ -1,4 +1,5 @@
-//! Nodes refuse malformed requests, other key-value stores' URLs, and cross-site requests. Nothing changes. // H1 H2
+//! Nodes must refuse malformed requests, URLs meant for other key-value stores, and cross-site requests. A refused
+//! request must not change the state. // H1 H2
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Options};

@@ -41,7 +41,7 @@ async fn a_retry_runs_once_after_an_unknown_outcome_and_a_new_leader() -> anyhow
     expect(&first, 200, "GET /v1/lock?name=deploy&local=true", &[], "")?;
     followers.iter().try_for_each(|index| cluster.resume(*index))?;
 
-    // If the write ran twice, the second run would find the value from the first run and fail its condition.
+    // If the write were applied twice, its condition would fail the second time, because the value would exist.
     let created = expect(&second, 201, put, &key, "1")?;
     expect(&second, 200, put, &[], "2")?;
     cluster.term(leader)?;

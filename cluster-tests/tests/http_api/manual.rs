@@ -163,7 +163,7 @@ impl Drop for Holder {
     }
 }
 
-/// Tests the manual's `with-lock` script: the first run loses the lock, the next is told to stop, the last finishes.
+/// Runs the manual's `with-lock` script three times: one run loses the lock, one is told to stop, and one finishes.
 async fn script(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let script = blocks("sh")?.into_iter().find(|it| it.starts_with("#!")).context("a script")?;
     ensure!(script.lines().count() <= 10, "the script has more than ten lines");

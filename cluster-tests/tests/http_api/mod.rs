@@ -72,7 +72,7 @@ struct Answer {
 }
 
 impl Caller {
-    /// A caller with the cluster's credential, if it has one.
+    /// Creates a caller for node `index`. If the cluster has a credential, the caller uses it.
     fn of(cluster: &Cluster, index: usize) -> Caller {
         let file = cluster.credential().map(|it| it.file().clone());
         let (ca, token) = file.map(|file| (file.ca, file.token.into())).unzip();
@@ -138,7 +138,7 @@ impl Answer {
         serde_json::from_str(&self.body).with_context(|| format!("{self:?}"))
     }
 
-    /// Checks that the answer has `status` and is a complete error saying that nothing was applied. Returns its code.
+    /// Checks that the answer is an error with `status`, a cause, a help text and `applied: no`. Returns its code.
     fn refusal(&self, status: u16) -> anyhow::Result<String> {
         ensure!(self.status == status, "not {status}: {self:?}");
         let error = self.json()?;

@@ -15,7 +15,8 @@ enum May {
     Write,
 }
 
-/// Requests, each with the access it needs. With that access they succeed in order. `FENCE` stands for a lock's fence.
+/// Pairs of a required access level and a request. Given that access, the requests succeed if they are sent in this
+/// order. `FENCE` is a placeholder for a lock's fence.
 const REQUESTS: [(May, &str); 16] = [
     (May::SeeCluster, "GET /v1/openapi.json"),
     (May::SeeCluster, "GET /v1/status"),
@@ -65,7 +66,8 @@ async fn each_role_uses_only_its_routes() -> anyhow::Result<()> {
         try_all(&caller, may, fence.to_owned()).context(name)?;
         ensure!(may == May::Write || admin.revision()? == before, "{name} has changed something");
     }
-    // Only the credential that took a lock may renew or release it. The namespace defaults to the credential's.
+    // A lock may be renewed or released only by an admin or by the credential that took it. These requests name no
+    // namespace, so they use the namespace of the credential.
     for line in ["POST /v1/lock/renew", "DELETE /v1/lock"] {
         writer.ask(&format!("{line}?name=secret&fence={fence}"), &[], "")?.refusal(403)?;
     }

@@ -115,7 +115,7 @@ async fn queue(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends two requests on one connection. At full scale, the first outlasts the time limit on health-probe connections.
+/// Sends two requests on one connection. At full scale, the first waits longer than a probe's connection may stay open.
 fn one_connection(caller: &Caller) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(&caller.endpoint)?;
     stream.set_read_timeout(Some(HANG))?;

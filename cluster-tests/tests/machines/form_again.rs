@@ -12,7 +12,7 @@ fn an_empty_directory_beside_living_members_forms_nothing() -> anyhow::Result<()
         let first = site.machine(1);
         first.holdfast(&["state", "create", "site", "once", "1"])?.ok()?;
         first.kill();
-        // Wait for a new leader. Only a leader calls a member that is down, and that call reveals the existing cluster.
+        // Wait for a new leader. Only a leader calls a stopped member, and its call tells n1 that a cluster exists.
         leader(site).await?;
         let (mounted, away) = (first.data_dir(), first.data_dir().with_extension("away"));
         std::fs::rename(&mounted, &away)?;

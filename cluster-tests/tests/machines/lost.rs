@@ -1,4 +1,4 @@
-//! The leader's machine vanishes silently. Its connections close only later, which must not depose the new leader.
+//! The leader's machine vanishes silently. When its connections finally close, the new leader must not be deposed.
 
 use anyhow::ensure;
 use holdfast_cluster_tests::{HANG, machines, millis, scale, wait_for};

@@ -24,7 +24,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The system calls that mark the end of a migration step.
 const STEPS: &str = "/^(fsync|fdatasync|rename.*|unlink.*|mkdir.*|rmdir)$";
 
-/// Four ids: the lease that owns a change source, the lease that waits for it, an open upload, and its object.
+/// The ids of: a lease that owns a change source, a lease queued for that source, an open upload, the upload's object.
 type Open = [u64; 4];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,8 +37,8 @@ async fn a_migration_of_1cde42b_survives_a_kill_at_each_step() -> anyhow::Result
     killed_at_each_step("1cde42b", hold_lock).await
 }
 
-/// A checked-in directory would hold keys and certificates that expire, so the old release creates the directory anew
-/// for each run.
+/// Keys and certificates expire, so the data directory cannot be checked in. Instead, the old release creates the
+/// directory each time that the test runs.
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<()> {
     let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
@@ -153,7 +153,7 @@ async fn killed_at_each_step(
     Ok(())
 }
 
-/// Starts a slowed-down node, and kills it after `steps` steps. Returns whether it began serving before the kill.
+/// Starts a slowed node, and kills it after `steps` migration steps. Returns whether it was serving by then.
 fn kill_after(steps: usize, data: &Path) -> anyhow::Result<bool> {
     let mut strace = Command::new("strace");
     strace.args([
@@ -167,7 +167,7 @@ fn kill_after(steps: usize, data: &Path) -> anyhow::Result<bool> {
     strace.args(["--client-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"]);
     let mut strace = strace.stderr(Stdio::piped()).process_group(0).spawn()?;
     let (mut done, mut outcome, mut said) = (0, None, String::new());
-    // Read until the end, which comes when the node exits.
+    // Read strace's output to the end. The output ends when the node exits.
     for line in BufReader::new(strace.stderr.take().context("a pipe")?).lines() {
         let line = line?;
         done += usize::from(line.contains("(DELAYED)"));

@@ -61,7 +61,7 @@ fn restart(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
     machine.serve(&[&["--peer-addr", &machine.peer_endpoint()], more].concat())
 }
 
-/// Returns the `--peer-addr` flag for this machine. The old release needs it, because it does not derive the address.
+/// Returns the `--peer-addr` flag for this machine. The old release cannot work out its peer address without the flag.
 fn peer_addr(machine: &Machine) -> Vec<String> {
     vec!["--peer-addr".to_owned(), machine.peer_endpoint()]
 }
@@ -117,7 +117,7 @@ fn voters(status: &NodeStatus) -> Vec<&Member> {
 /// Runs `test`, and meanwhile polls the nodes to check that no Raft term has two leaders.
 ///
 /// # Errors
-/// If the future fails, or if two machines led in one term.
+/// Fails if `test` fails, or if two machines were leader in the same term.
 async fn one_leader_a_term<T>(
     site: &Site,
     test: impl Future<Output = anyhow::Result<T>>,

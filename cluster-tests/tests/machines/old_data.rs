@@ -1,8 +1,8 @@
 //! A data directory written by the first released program (commit ea948bb) opens without loss.
 //!
-//! `cluster-tests/data/ea948bb.tar.gz` is such a directory, as a killed node left it, and `ea948bb.txt` lists its
-//! contents. These files never change, and each release gets separate files. With `UPDATE_GOLDENFILES=1`, a test
-//! records a missing archive with the released program.
+//! `cluster-tests/data/ea948bb.tar.gz` holds the data directory of a killed node of that release, and `ea948bb.txt`
+//! lists the data in it. These files never change, and each release gets separate files. If an archive is missing and
+//! `UPDATE_GOLDENFILES=1` is set, the test runs the released program to create the archive.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use crate::raw::Raw;
 const NOWHERE: &str = "127.0.0.1:1";
 /// Values and bodies above 128 KiB are stored as files beside the database.
 const LARGE_BYTES: usize = 200 << 10;
-/// Idle timeout of the session in the archived directory. The session must still be alive when a test opens it.
+/// Idle timeout of the archived session. It must keep the session alive until a test opens the archived directory.
 const SESSION_IDLE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Name and class of the object that the session in the archived directory writes to.
 const OBJECT: (&str, &str) = ("scheduler-1", "Scheduler");
@@ -47,7 +47,7 @@ async fn a_directory_of_the_first_release_opens_whole() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `format-1.backup` is a backup of the archived directory. Its timestamp is 0, so that every clock is ahead of it.
+/// `format-1.backup` is a backup of the archived directory. Its timestamp is 0, which is in the past on every clock.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_the_first_format_is_restored_whole() -> anyhow::Result<()> {
     let (data, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("data"), tempfile::tempdir()?);

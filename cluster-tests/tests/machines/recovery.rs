@@ -47,7 +47,7 @@ fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::R
         on_all(site, everywhere)?;
         let restore = &blocks_of(PAGE, "Restoring a backup", "sh")?[0];
         run(first, &format!("{EXPORT}{restore}rm -r /var/lib/holdfast/*"))?;
-        // Regression: the service could not open what root had restored.
+        // Regression: after root had run the restore, the service's user could not open the restored files.
         let said = first.shell(&restore.replace("runuser -u holdfast -- ", ""))?;
         ensure!(said.success && said.text.contains("are valid again"), "{said:?}");
         run(first, start)?;
@@ -77,7 +77,7 @@ fn an_old_majority_stops_when_it_meets_the_recovered_node() -> anyhow::Result<()
         let ended = survivor.holdfast(&["serve", "--data-dir", &old])?;
         ensure!(ended.stderr.contains("was recovered from it"), "{ended:?}");
 
-        // Restart the nodes that were presumed dead. They elect a leader before the recovered node starts.
+        // Restart the nodes that were presumed dead. Let them elect a leader before the recovered node is started.
         others().try_for_each(|machine| machine.serve(&[]))?;
         let client = site.client();
         write(&client, "in vain", 1).await?;

@@ -33,7 +33,7 @@ fn nodes_of_ea948bb_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
         for number in 1..=3 {
             replace(site, number, &new).await.with_context(|| format!("machine {number}"))?;
             load.go_on().await?;
-            // Older nodes cannot read the entries for `add` and locks, so both are refused until all are upgraded.
+            // Older nodes cannot read `add` or lock entries, so both calls are refused until every node is upgraded.
             let client = client_of(site, &[number]);
             if number < 3 {
                 let added = client.state().add(object, "sum", 1).await.map(drop);
@@ -95,7 +95,7 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 let is_new = version == env!("CARGO_PKG_VERSION");
                 ensure!(is_new == (machine.number() <= number), "{machine} runs {version}");
             }
-            // As the guide says, wait until `status` says that a node can fail. The leader may run either release.
+            // Follow the guide: wait until `status` reports a spare node. The leader may run either release.
             let first = site.machine(1);
             let has_spare = async || {
                 let said = first.holdfast(&["status", "--endpoints", &first.endpoint()]).ok()?;
@@ -270,7 +270,7 @@ async fn replace(site: &Site, number: u8, program: &Path) -> anyhow::Result<()> 
     has_everything(site).await
 }
 
-/// Waits until every voter has everything that the leader had when this function was called.
+/// Waits until every voter has all log entries that the leader had when this function was called.
 async fn has_everything(site: &Site) -> anyhow::Result<()> {
     let last = leader(site).await?.1.last_log_index;
     wait_for("every voter has everything", HANG, async || {

@@ -23,7 +23,7 @@ impl Peak {
     }
 }
 
-/// A child of the test's cgroup (v1 or v2) that limits one process. Dropping it moves that process back to the parent.
+/// A cgroup (v1 or v2) that limits one process. On drop, the process moves back to the parent, the test's cgroup.
 pub(super) struct Cgroup {
     parent: PathBuf,
     dir: PathBuf,

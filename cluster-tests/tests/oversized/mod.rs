@@ -44,7 +44,7 @@ async fn every_call_refuses_its_largest_malformed_requests() -> anyhow::Result<(
     for call in &calls {
         let wire = if call.is_peer() { &peer } else { &client };
         for flaw in &call.flaws {
-            // Below full scale, use small requests. Only those with lists must be large to show their memory cost.
+            // Unless at full scale, use small requests. A request with a list must stay large to show its memory use.
             let small = if matches!(flaw, Flaw::Items { .. }) { 2 * MIB } else { 32 << 10 };
             let request = call.request(flaw, scale(call.bytes_max(), small));
             let what = format!("{} with {flaw}", call.path);
@@ -203,7 +203,7 @@ impl Figures {
         ensure!(peak < MEMORY_LIMIT_BYTES, "{what}: the node took {peak} bytes");
         ensure!(growth < TIMES_MAX * bytes + NOISE_BYTES, "{what}: {bytes} bytes cost {growth}");
         match answer {
-            // A request with bad text may succeed: a read treats that text as a name that does not exist.
+            // A read with control characters may succeed, because it treats the text as a name that does not exist.
             Ok(true) => ensure!(matches!(flaw, Flaw::Text { .. }), "{what}: it was carried out"),
             Ok(false) => {}
             Err(status) => {
