@@ -366,7 +366,7 @@ async fn a_leader_with_a_full_disk_hands_over_the_lead() -> anyhow::Result<()> {
         pile.grow().await.context("the other two have room")?;
         at_work.goes_on(round).await.with_context(|| format!("round {round}"))?;
     }
-    // Make n1 the leader again. Its disk is still low, so it must hand over leadership again.
+    // Make n1 the leader again. It is still short of disk space, so it must hand over leadership again.
     admin.move_lead(Some(1)).await?;
     cluster.leader_other_than(0, bound(NOTICED_WITHIN)).await?;
     std::fs::remove_file(filler)?;

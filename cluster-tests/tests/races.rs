@@ -61,7 +61,7 @@ struct Race {
     number: usize,
     between: Barrier,
     released: Barrier,
-    /// The start and end time of the first client to finish.
+    /// When the first client to finish this race started it, and when that client finished.
     span: OnceLock<(Instant, Instant)>,
 }
 

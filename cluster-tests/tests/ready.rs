@@ -1,4 +1,4 @@
-//! A node that cannot reach a leader reports the problem and its cause at `/readyz` within one election timeout.
+//! If a node cannot reach a leader, its `/readyz` must report the problem and the cause within one election timeout.
 //! `/livez` only says whether the process is alive. // N5, G3
 
 use std::os::unix::net::UnixDatagram;

@@ -1,5 +1,5 @@
-//! A node recognises its data directory after a reboot, which may give its disk another device number
-//! and its directory another inode number. // N1
+//! A node recognises its data directory after a reboot. A reboot can change both the disk's device number and the
+//! directory's inode number. // N1
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! If a cluster's only data directory has minor damage, `--salvage` saves everything except the damaged data. Without
 //! that flag, no data is discarded. // N6, N12
 //!
-//! Regressions: one flipped bit in an old log entry blocked the start, `recover` and `backup --data-dir`. One bad body
-//! made `recover` refuse the whole state.
+//! Regressions: one flipped bit in an old log entry made the node's start, `recover` and `backup --data-dir` all fail.
+//! One damaged object body made `recover` refuse the whole state.
 
 use std::path::Path;
 

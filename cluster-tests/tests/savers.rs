@@ -127,7 +127,7 @@ async fn trees(store: &Arc<dyn Store>) -> anyhow::Result<BTreeSet<Id>> {
     saver::roots(&all)
 }
 
-/// Lists all objects at one revision, restarting if the listing's node fails.
+/// Lists all objects at one revision. Starts the listing again if the node that serves it fails.
 async fn whole_listing(store: &Arc<dyn Store>) -> Result<Vec<Listed>, Error> {
     loop {
         let listed = store.records(Filter::default()).try_collect().await;

@@ -1,7 +1,7 @@
 //! While writes continue, a follower's disk stalls for longer than the leader waits for an answer. // N3 G9
 //!
-//! Regression at commit 1cde42b: a replication stream that the leader had abandoned kept consuming entries meant for
-//! its replacement. The follower exited with "entry 240 does not follow the log", or the leader stopped purging.
+//! Regression at commit 1cde42b: the leader replaced a replication stream, but the old stream kept consuming the new
+//! stream's entries. The follower exited with "entry 240 does not follow the log", or the leader stopped purging.
 
 use std::time::Duration;
 

@@ -88,7 +88,7 @@ impl Raw {
         Ok(self.state.get_object_id(request).await?.into_inner().object_id)
     }
 
-    /// Returns how many callers are queued to create a value, by briefly joining the queue.
+    /// Counts the callers that are queued to create a value. To get the count, this method briefly joins the queue.
     pub async fn queue_to_create(&mut self, object_id: i64, name: &str) -> anyhow::Result<u64> {
         let (context, namespace, name) = (self.context(), self.namespace.clone(), name.to_owned());
         let request = v1::AskToCreateRequest {

@@ -22,7 +22,7 @@ rm -rf $root && mkdir -p $root/usr $root/dev $root/proc $root/etc $root/image
 ln -s usr/bin usr/lib usr/lib64 $root && touch $root/image/holdfast $root/etc/hosts
 echo 'hosts: files' >$root/etc/nsswitch.conf";
 
-/// The containers of one compose file or StatefulSet, and the user's working directory, with the seed under `trust`.
+/// The containers of one compose file or StatefulSet, and a working directory whose `trust` folder holds the seed.
 pub(super) struct Engine<'a> {
     site: &'a Site,
     pub(super) containers: Vec<Container>,

@@ -93,7 +93,7 @@ async fn start_empty(engine: &Engine<'_>, nodes: &[usize]) -> anyhow::Result<()>
 async fn inits_fail(engine: &Engine<'_>, nodes: [usize; 2], away: usize) -> anyhow::Result<()> {
     let names_it =
         |said: &Ended| said.code == Some(4) && said.stderr.contains(&engine.containers[away].name);
-    // Retry with longer time-outs, because on a loaded machine a short one can end before the first answer.
+    // On a loaded machine, a short timeout can expire before the first answer. So retry with longer timeouts.
     let mut timeout = Duration::from_secs(2);
     loop {
         let init = format!("admin init --timeout {}s", timeout.as_secs());

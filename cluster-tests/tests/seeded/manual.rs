@@ -56,7 +56,7 @@ async fn lose_a_volume(engine: &Engine<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A rolling update: each new pod has a new address, and the next pod stops once the new pod is ready.
+/// Does a rolling update: replaces each pod with one at a new address, and waits until it is ready before going on.
 async fn restart_at_new_addresses(site: &Site, engine: &Engine<'_>) -> anyhow::Result<()> {
     engine.succeed(0, block("Upgrading")?).await?;
     for node in engine.all().rev() {
@@ -71,7 +71,7 @@ async fn restart_at_new_addresses(site: &Site, engine: &Engine<'_>) -> anyhow::R
     engine.one_cluster().await.map(drop)
 }
 
-/// All volumes are lost, and the backup is restored into one of the new volumes.
+/// Wipes all volumes, and restores the backup into one of the new volumes.
 async fn restore(engine: &Engine<'_>) -> anyhow::Result<()> {
     engine.all().try_for_each(|node| engine.wipe(node))?;
     engine.publish(engine.all())?;
@@ -82,7 +82,7 @@ async fn restore(engine: &Engine<'_>) -> anyhow::Result<()> {
     engine.one_cluster().await.map(drop)
 }
 
-/// Adds two nodes. Their list of nodes names all five, while the three running nodes keep their old list.
+/// Adds two nodes, configured with a list of all five nodes. The three running nodes keep their old node list.
 async fn grow(engine: &mut Engine<'_>) -> anyhow::Result<()> {
     let last = engine.containers[2].clone();
     let (stem, number) = last.host_name.rsplit_once('-').context("no number")?;

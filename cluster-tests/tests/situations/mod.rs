@@ -26,7 +26,7 @@ struct Stage {
     cluster: Cluster,
     prometheus: Prometheus,
     rows: Vec<Row>,
-    /// The alerts that the table names. Others may fire on a busy machine.
+    /// The alerts named in the situations table. On a busy machine, other alerts can fire too.
     alerts: BTreeSet<String>,
     /// The length of n1's log when the current situation began.
     log_begin: usize,

@@ -54,7 +54,7 @@ impl Cell {
         self.0.split("; ").find(names).map(|part| Cell(part.to_owned()))
     }
 
-    /// Checks that an output contains each text. A text must not span lines.
+    /// Checks that `output` contains each backquoted text of this cell. Each text must be found within one line.
     pub(super) fn check(&self, output: &str) -> anyhow::Result<()> {
         for text in self.texts() {
             let has_it = |line: &str| {

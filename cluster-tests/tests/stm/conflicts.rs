@@ -1,5 +1,5 @@
-//! Tests which transactions conflict. Transactions on different variables never do. With `Writes::Changed`, neither do
-//! those that only read a shared variable. In all other cases the isolation level decides. // T1 T2 T3 T4
+//! Tests which transactions conflict. Transactions on different variables never conflict. With `Writes::Changed`,
+//! sharing a variable that is only read causes no conflict. Otherwise the isolation level decides. // T1 T2 T3 T4
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -225,7 +225,7 @@ async fn only_what_is_common_and_written_conflicts() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Commits, and retries after transient errors, such as those on a busy machine. A conflict is still an error.
+/// Commits `value`, and retries after transient errors, which a busy machine can cause. A conflict is not retried.
 async fn certainly(value: &mut Value) -> anyhow::Result<()> {
     while let Err(error) = value.commit().await {
         ensure!(is_passing(&error), "{error}");
@@ -354,7 +354,8 @@ async fn serializable_runs_see_one_revision() -> anyhow::Result<()> {
         let (runs, is_torn) = (seen.len(), is_torn.load(Ordering::Relaxed));
         let may_tear = matches!(isolation, Isolation::RepeatableReads | Isolation::ReadCommitted);
         ensure!(is_torn == may_tear, "{isolation:?}: a run saw two revisions: {is_torn}");
-        // The first attempt aborts on reading y if serializable. With repeatable reads it finishes, but is not applied.
+        // At a serializable level, the first attempt aborts when it reads y. With repeatable reads, the first attempt
+        // runs to its end, but is not applied.
         let expected =
             if isolation == Isolation::ReadCommitted { ((0, 1), 1) } else { ((1, 1), 2) };
         ensure!((sum, runs) == expected, "{isolation:?}: {sum:?} in {runs} runs");
@@ -392,7 +393,7 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
                 sum += content.map_or(0, |content| u64::from(content.bytes()[0]));
             }
             if run == 1 {
-                // The run's reads were consistent, but this write makes its commit fail.
+                // This attempt's reads were consistent, but the write below makes the attempt's commit fail.
                 write(0, 1).commit().await.expect("nobody else writes");
             }
             transaction.put(&key("sum"), &sum)?;
@@ -464,8 +465,8 @@ async fn retry_waits_for_a_change_of_what_was_read() -> anyhow::Result<()> {
     });
     let giving = async {
         has_read.notified().await;
-        // A transaction is not woken by changes to variables that it has not read. It also keeps waiting beyond a
-        // commit's timeout.
+        // A waiting transaction is not woken by changes to variables that it has not read. The timeout for commits does
+        // not end the wait either.
         for n in 0..5 {
             tokio::time::sleep(millis(100)).await;
             put(&store, "other", n).await?;
