@@ -1,5 +1,5 @@
-//! Two concurrent clerks move money between two accounts, each with a different API. The total stays the same. The
-//! example needs a running local cluster: start one with `holdfast up`.
+//! Two concurrent clerks move money between two accounts. Each clerk uses a different API. The total stays the same.
+//! The example needs a running local cluster: start one with `holdfast up`.
 
 #![expect(clippy::print_stdout, reason = "it shows what came of it")]
 
@@ -64,7 +64,7 @@ async fn by_copies(store: &Store, from: &Key, to: &Key) -> Result<(), Box<dyn Er
                     Err(CommitError::ConcurrentUpdate(_)) => break,
                     // Nothing was written.
                     Err(CommitError::BusyRetry { .. }) => {}
-                    // The commit may have been applied. A retry finds out, and never applies it twice.
+                    // A retry finds out whether the commit was applied, and never applies it twice.
                     Err(CommitError::CommitUncertain { .. }) => {}
                     Err(CommitError::Refused(error)) => return Err(error.into()),
                 }

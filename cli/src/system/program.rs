@@ -17,8 +17,8 @@ pub(crate) fn runtime(builder: &mut Builder) -> Outcome<Runtime> {
     runtime.map_err(|error| Failure::bug(format!("cannot start the runtime: {error}")))
 }
 
-/// Raises the limit of open files to the hard limit, and returns the limit in force (`None` if unlimited). Each
-/// connection needs a descriptor, and the usual soft limit is low only for the sake of programs that call `select`.
+/// Raises the soft limit of open files to the hard limit, because each connection needs a descriptor. Returns the
+/// resulting limit (`None` if unlimited). The usual soft limit is low only to protect programs that call `select`.
 pub(crate) fn raise_descriptor_limit() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_or(current, |()| maximum)

@@ -4,7 +4,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::output::{Exit, Failure, Outcome};
 
-/// Catches SIGINT and SIGTERM. The signal handlers stay installed until the process ends, even if this is dropped.
+/// Catches SIGINT and SIGTERM. The handlers stay installed until the process ends, even if this struct is dropped.
 pub(crate) struct StopSignals {
     interrupt: Signal,
     terminate: Signal,

@@ -41,7 +41,7 @@ impl fmt::Display for NodeRef {
 /// A command-line argument that names an object, written `class/name`. A bare `name` means `cli/name`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ObjectName {
-    /// The class; `cli` if it was left out.
+    /// The object's class. Defaults to `cli` if the argument has no `class/` prefix.
     pub(crate) class: String,
     /// The object's name, which may contain further slashes.
     pub(crate) name: String,

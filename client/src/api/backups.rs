@@ -21,7 +21,7 @@ pub struct Backup(Parts<proto::TakeBackupResponse>);
 pub struct BackupPart {
     /// The bytes to append to the file.
     pub data: Vec<u8>,
-    /// Number of bytes of the state that have arrived, measured before compression.
+    /// How many bytes of the cluster's state have arrived so far, counted at their uncompressed size.
     pub done_bytes: u64,
     /// The size of the state, before compression.
     pub total_bytes: u64,
@@ -46,7 +46,7 @@ impl Backups {
         Ok(Backup(Parts::new("the backup", opened, self.client.pool())))
     }
 
-    /// Records that a backup has been stored, for the cluster's status and metrics. Safe to repeat.
+    /// Tells the cluster that a backup has been stored, so that its status and metrics show this. Safe to repeat.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UPGRADE_PENDING` while a node runs an older release.
@@ -54,7 +54,7 @@ impl Backups {
         self.client.administer(proto::NoteBackupRequest {}).await.map(drop)
     }
 
-    /// The time of the last [`Backups::note`], in milliseconds since 1970; `None` if there was none.
+    /// Returns when [`Backups::note`] was last called, in milliseconds since 1970; `None` if it was never called.
     ///
     /// # Errors
     /// The common read errors (see `Client`).
@@ -66,7 +66,7 @@ impl Backups {
 }
 
 impl Backup {
-    /// The next part; `None` when the file is complete.
+    /// Returns the next part of the backup file, or `None` when the file is complete.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the stream broke; refused as `SLOW_READER` if the stream was not read for 10 s, or as

@@ -59,7 +59,7 @@ pub enum Claimed {
     AlreadyClaimed(Claimant),
 }
 
-/// The result of a claim that queues if the change source is already owned.
+/// The result of a claim request that waits in a queue if the change source already has an owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Awaited {
     /// The caller now owns the change source.
@@ -96,8 +96,8 @@ impl ChangeSources {
         Ok(self.client.write(request).await?.changesource_id)
     }
 
-    /// Gives a change source to a master without requiring a lease, as Buildbot's own claim does. Changes nothing if
-    /// the change source is already owned, even by the same master.
+    /// Gives a change source to a master. Like Buildbot's own claim, this needs no lease. Changes nothing if the change
+    /// source is already owned, even by the same master.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE` or `UNKNOWN_MASTER`.
@@ -195,8 +195,8 @@ impl ChangeSources {
         Ok(self.client.write(request).await?.released)
     }
 
-    /// Claims a change source under a lease, or queues the lease for it. Repeating the call keeps the position in the
-    /// queue. Returns at once: a later grant appears in a watch. [`LeaseHolder::await_claim`] also waits for the grant.
+    /// Claims a change source under a lease, or queues the lease. Repeating the call keeps the position in the queue.
+    /// Returns at once; use a watch to learn of a later grant. [`LeaseHolder::await_claim`] waits for the grant.
     ///
     /// [`LeaseHolder::await_claim`]: crate::LeaseHolder::await_claim
     ///
@@ -232,7 +232,7 @@ impl ChangeSources {
         }
     }
 
-    /// Removes the lease from the queue, and returns whether it was queued. A claim already granted is not released.
+    /// Removes the lease from the change source's queue, and returns whether it was queued. Releases no granted claim.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE`.
@@ -251,7 +251,7 @@ impl ChangeSources {
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CHANGE_SOURCE` or `TOO_MANY_MEMBERS`. Refused as
-    /// `CHANGE_SOURCE_IN_USE` if the change source or the group to join is owned.
+    /// `CHANGE_SOURCE_IN_USE` if the change source has an owner, or if the target group has one.
     pub async fn set_group(&self, change_source: i64, group: Option<&str>) -> Result<bool, Error> {
         let request = proto::SetGroupRequest {
             context: None,

@@ -1,7 +1,7 @@
 //! Cluster status and membership.
 //!
-//! Membership changes are idempotent, so the client retries them, without a session, until it gets an answer. A refused
-//! retry is reported as an unknown outcome, because an earlier unanswered attempt may have taken effect.
+//! Membership changes are idempotent, so the client retries them without a session until it gets an answer. If a retry
+//! is refused, an earlier unanswered attempt may still have taken effect, so the client reports an unknown outcome.
 
 use std::time::Duration;
 
@@ -153,8 +153,8 @@ impl Cluster {
     /// nodes' reports. Needs no quorum. Asks once, like [`Cluster::status`].
     ///
     /// # Errors
-    /// [`Error::Unavailable`] with the reason why the node did not answer; refused as `UNIMPLEMENTED` by a release
-    /// before 0.3.
+    /// [`Error::Unavailable`] with the reason why the node did not answer. A node that runs a release before 0.3
+    /// refuses the call as `UNIMPLEMENTED`.
     pub async fn health(&self, endpoint: &str) -> Result<proto::ClusterHealth, Error> {
         let response = self.client.ask(endpoint, proto::GetHealthRequest {}).await?;
         Ok(response.health.unwrap_or_default())
@@ -276,7 +276,7 @@ impl From<proto::Member> for Member {
 numbered! {
     OpenSessionRequest {}
     OpenSessionResponse {}
-    // Session ids are not listed: these requests go only to the cluster that opened the session, so need no check.
+    // These requests go only to the cluster that opened the session, so their session ids are not listed for checking.
     KeepSessionRequest {}
     KeepSessionResponse {}
     CloseSessionRequest {}

@@ -1,4 +1,4 @@
-//! Fences: proof of a claim or a lock, which the cluster checks when it applies a write.
+//! A fence proves that a writer holds a claim or a lock. The cluster checks the fence when it applies the write.
 
 use holdfast_proto::v1 as proto;
 

@@ -1,15 +1,15 @@
 //! A secret that identifies one installation of a master, so that the cluster can tell a restart from a second copy.
 //!
-//! A restarted master takes over the lease for its name at once, by presenting the secret that opened that lease.
-//! Another installation with the same name must wait until the lease ends. Two running programs must never share a
-//! secret, or they could take each other's lease. This holds even if one runs in the other's directory or a copy of it.
+//! A restarted master presents the secret that opened its earlier lease, and so takes that lease over at once. Another
+//! installation with the same name must wait until the lease ends. Programs with the same secret could take each
+//! other's lease. So two running programs must never share a secret, even if they use one directory or copies of it.
 //!
-//! The secret file records where it was created: machine id, device and inode. The program holds an exclusive lock
-//! (`flock(2)`) on the file while it runs. If the file is locked by another program, or is not where it was created,
-//! the program gets a new secret.
+//! The secret file contains the machine id, device and inode with which it was created. A running program holds an
+//! exclusive lock (`flock(2)`) on the file. If another program has locked the file, or if those three values no longer
+//! match, the program gets a new secret.
 //!
-//! The file is human-readable text: magic and version, five fields, and a checksum of the preceding content. It is
-//! never changed in place. A temporary file is written, locked, synced and renamed over it.
+//! The file is human-readable text: magic and version, five fields, and a checksum of the preceding content. The
+//! program never edits it in place, but writes, locks and syncs a temporary file and renames that over the old file.
 //!
 //! Two machines with the same machine id, device number and inode number cannot be told apart. This happens with a
 //! virtual machine and its running clone, so give a clone its own `/etc/machine-id`.
@@ -31,8 +31,8 @@ const FILE_BYTES_MAX: u64 = 4096;
 const TRIES_MAX: u32 = 16;
 const MAGIC: &str = "holdfast-instance 1";
 
-/// The secret of one running installation. Clones share the secret and the lock on its file, which is held
-/// until the last clone is dropped.
+/// The secret of one running installation of a master. Clones of this struct share the secret. The secret's file stays
+/// locked until the last clone is dropped.
 #[derive(Clone)]
 pub struct Instance {
     secret: [u8; SECRET_BYTES],
@@ -49,7 +49,7 @@ pub enum Origin {
     Random,
     /// The program passed the secret to `Instance::from_bytes`.
     Given,
-    /// Read from the file, and unchanged since the previous run.
+    /// The secret was read from the file, and is the same as when the program last ran.
     Kept,
     /// The secret is new, because the file did not exist.
     Created,
@@ -90,8 +90,7 @@ impl Instance {
         Instance { secret: rand::random(), origin: Origin::Random, _file: None }
     }
 
-    /// Uses a secret that the program stores itself. The program must make sure that no two running programs use the
-    /// same secret.
+    /// Uses a secret that the caller stores itself. The caller must ensure that no two running programs share a secret.
     #[must_use]
     pub fn from_bytes(secret: [u8; SECRET_BYTES]) -> Instance {
         Instance { secret, origin: Origin::Given, _file: None }
@@ -123,7 +122,7 @@ impl Instance {
                 return Ok(Instance { origin: Origin::Unlocked, ..Instance::random() });
             }
             let place = Place::of(&file, machine).map_err(|e| failed("look at", path, e))?;
-            // Another program may have replaced the file between our opening and locking it.
+            // Another program may have replaced the file after we opened it and before we locked it.
             if !place.is_at(path) {
                 continue;
             }
@@ -221,7 +220,7 @@ fn parse(text: &str) -> Option<Found> {
 }
 
 fn open(path: &Path) -> Result<File, InstanceError> {
-    // Reject a device or a pipe: storing a new secret would rename a regular file over it.
+    // Storing a new secret renames a regular file over this path, so the path must not be a device or a pipe.
     if path.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(failed("open", path, std::io::Error::other("it is not a regular file")));
     }
@@ -248,7 +247,7 @@ fn replace(path: &Path, machine: &str, secret: &[u8; 32]) -> Result<File, Instan
         Ok(file)
     });
     written.map_err(|e| {
-        // Ignore a failed removal: a leftover file is harmless, and the earlier error matters more.
+        // Ignore a failure to remove the temporary file: it is harmless, and the error `e` matters more.
         let _ = std::fs::remove_file(&aside);
         failed("write", path, e)
     })

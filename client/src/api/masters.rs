@@ -50,7 +50,7 @@ pub struct Lease {
 /// A renewal of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Renewal {
-    /// How long the lease now lasts. The caller must count this from a time before it sent the renewal request.
+    /// The lease's new time to live. The caller must count it from just before sending the request, not from the reply.
     pub ttl: Duration,
     /// The sequence number of the renewal. The first renewal of each lease has number 1.
     pub number: u64,
@@ -139,9 +139,9 @@ impl Masters {
         Ok(response.masters.into_iter().map(Master::from).collect())
     }
 
-    /// Opens a lease for the named master, which is active while the lease is live. If the same instance already has a
-    /// lease for the name, that lease ends at once, with all its claims. If another instance has one, the call returns
-    /// `HeldBy` until that lease ends. `ttl` is 500 ms to 24 h, in whole milliseconds.
+    /// Opens a lease for the named master. The master is active while the lease is live. If `instance` already has a
+    /// lease for the name, the old lease ends at once, with all its claims. While another instance has a lease for the
+    /// name, the call returns `HeldBy` instead. `ttl` is 500 ms to 24 h, in whole milliseconds.
     ///
     /// To compute when the lease may expire, count the ttl from before this call was sent, not from the reply.
     ///
@@ -156,9 +156,9 @@ impl Masters {
         self.open_lease_with_grace(name, instance, ttl, Duration::ZERO).await
     }
 
-    /// Like [`Masters::open_lease`], but the lease has a grace period. When the connection to which the lease is
-    /// attached breaks, the node shortens the lease to `grace`. `grace` is 500 ms to `ttl`, in whole milliseconds; zero
-    /// means no grace period. Only a [`LeaseHolder`](crate::LeaseHolder) attaches leases.
+    /// Like [`Masters::open_lease`], but the lease has a grace period. Only a [`LeaseHolder`](crate::LeaseHolder)
+    /// attaches a lease to its connection to a node. When that connection breaks, the node shortens the lease to
+    /// `grace`. `grace` is 500 ms to `ttl`, in whole milliseconds; zero means no grace period.
     ///
     /// # Errors
     /// The same errors as [`Masters::open_lease`]. Refused as `OUT_OF_BOUNDS` if `grace` is out of range.
@@ -206,8 +206,8 @@ impl Masters {
         self.renew(lease, false).await
     }
 
-    /// Renews this lease for its grace period instead of its ttl, even if that shortens the lease. A holder uses this
-    /// while no node monitors its connection, so that the lease still ends within the grace period if the holder dies.
+    /// Renews this lease for its grace period instead of its ttl, even if that shortens the lease. Use this while no
+    /// node monitors the holder's connection. If the holder then dies, the lease still ends within the grace period.
     ///
     /// # Errors
     /// The same errors as [`Masters::keep_alive`]. Refused as `NO_GRACE` if the lease has no grace.

@@ -1,6 +1,6 @@
 //! One facade for each service of the cluster, with the types of its arguments and results.
 //!
-//! The methods defined here only make calls. The `lease` module adds methods that also renew leases in the background.
+//! The methods here only send calls to the cluster. The `lease` module adds those that renew leases in the background.
 
 mod backups;
 mod change_sources;

@@ -10,7 +10,7 @@ use crate::ground::{Error, millis};
 
 /// The calls behind `holdfast clients`, `holdfast trust` and `holdfast members invite`. Cloning is cheap.
 ///
-/// All calls except [`Trust::security`] need an admin credential. A new token is sent only as its hash.
+/// All calls except [`Trust::security`] need an admin credential. A call that sets a new token sends only its hash.
 #[derive(Debug, Clone)]
 pub struct Trust {
     client: Client,
@@ -28,7 +28,7 @@ impl Trust {
     /// Asks one node how that node protects its connections. Makes only one attempt.
     ///
     /// # Errors
-    /// [`Error::Unavailable`]; refused as `UNIMPLEMENTED` by a release without TLS.
+    /// [`Error::Unavailable`]. A node whose release does not support TLS refuses the call as `UNIMPLEMENTED`.
     pub async fn security(&self, endpoint: &str) -> Result<proto::Security, Error> {
         Ok(self.client.ask(endpoint, proto::GetSecurityRequest {}).await?.security())
     }
@@ -54,7 +54,7 @@ impl Trust {
             .map(drop)
     }
 
-    /// Removes a credential. The nodes end all streams, such as watches, that were opened with it.
+    /// Removes a credential. The nodes end all streams, such as watches, that were opened with that credential.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_CREDENTIAL` or `LAST_ADMIN`.
@@ -128,8 +128,8 @@ impl Trust {
         self.client.administer(proto::RenewTrustRequest { authority, token_hashes }).await.map(drop)
     }
 
-    /// Asks one node to create a new cluster of the nodes that its seed file lists. Makes only one attempt. Changes
-    /// nothing if the cluster already exists.
+    /// Asks one node to create a new cluster. The members are the nodes listed in that node's seed file. Makes only one
+    /// attempt. Changes nothing if the cluster already exists.
     ///
     /// # Errors
     /// [`Error::Unavailable`] while any node listed in the seed does not answer; refused as `INIT_REFUSED`. The call is
@@ -141,12 +141,12 @@ impl Trust {
     /// Returns the names of the nodes that may join by presenting the secret in the cluster's seed file. Linearizable.
     ///
     /// # Errors
-    /// The common read errors (see `Client`). Refused as `UNIMPLEMENTED` by a release without seeds.
+    /// The common read errors (see `Client`). Refused as `UNIMPLEMENTED` if the node's release predates seed files.
     pub async fn seed(&self) -> Result<proto::GetSeedResponse, Error> {
         self.client.read(proto::GetSeedRequest {}).await
     }
 
-    /// Adds and removes names of nodes that may join with the seed file. A given `secret` replaces the seed's secret.
+    /// Edits the list of node names that may join with the seed file. If `secret` is set, replaces the seed's secret.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `TOO_MANY_NAMES` or `UPGRADE_PENDING`.

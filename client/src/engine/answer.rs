@@ -1,4 +1,4 @@
-//! One node's answer to one attempt. A node encodes refusals as gRPC statuses, and this module decodes them.
+//! Decodes a node's answer to one attempt (one transmission of a call). Refusals arrive encoded as gRPC statuses.
 //!
 //! Invariants:
 //! - A status is a definite answer only if it carries Holdfast's `ErrorInfo` with `applied = no`, or is `UNIMPLEMENTED`
@@ -15,7 +15,7 @@ use crate::ground::{Error, Header, is_lost_session};
 
 /// The `domain` of every `ErrorInfo` that a Holdfast node attaches.
 const DOMAIN: &str = "holdfast";
-/// The message recorded for an endpoint that has not answered an attempt.
+/// The error message that the client records for an endpoint when an attempt sent there gets no answer.
 pub(crate) const SILENCE: &str = "no answer";
 
 /// The outcome of one unsuccessful attempt at one node.
@@ -31,7 +31,7 @@ pub(crate) enum Answer {
     NotSent { message: String },
 }
 
-/// A node's refusal of one attempt. `reach` says whether it also holds for other attempts of the same write.
+/// A node's refusal of one attempt. `reach` says whether the refusal also applies to other attempts of the same write.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) reach: Reach,
@@ -45,7 +45,7 @@ pub(crate) struct Refusal {
 /// Which attempts a refusal applies to, as reported by the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// The refusal depends only on the request, so every attempt is refused.
+    /// The refusal depends only on the request's content, so every attempt to send that request is refused.
     Request,
     /// The refusal is the result of applying the write. If the refused attempt went through the Raft log, the cluster
     /// stores the refusal under the write's sequence number, and returns it for every attempt. A resent attempt always
@@ -91,7 +91,7 @@ impl Answer {
         Answer::Refused(Refusal { reach, reason, code, message, fields, header })
     }
 
-    /// An unknown outcome for which the node has given no reason.
+    /// Creates an `Answer::Unknown` that has a message, but no reason code from a node.
     pub(crate) fn unknown(message: String) -> Answer {
         Answer::Unknown { reason: None, message, header: None }
     }
@@ -106,8 +106,8 @@ impl Answer {
         }
     }
 
-    /// Converts an answer from a node of the wrong cluster to `FOREIGN_CLUSTER`. A refusal becomes `Elsewhere`, since
-    /// the attempt changed nothing and another node can be tried. An unknown outcome stays unknown.
+    /// Gives the reason `FOREIGN_CLUSTER` to an answer that came from the wrong cluster. A refused attempt changed
+    /// nothing and can be tried at another node, so a refusal becomes `Elsewhere`. An unknown outcome stays unknown.
     pub(crate) fn in_foreign_cluster(self, message: String) -> Answer {
         let reason = "FOREIGN_CLUSTER".to_owned();
         match self {

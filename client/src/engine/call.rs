@@ -7,13 +7,13 @@
 //!
 //! Invariants:
 //! - All attempts of a write carry the same sequence number (seq). All but the first are flagged as resent.
-//! - The leader may answer the first attempt without a log entry. It then has no record of the write, and would apply a
-//!   resent attempt that arrives later. So the answer to the first attempt is final only if no other attempt can be in
-//!   flight. Otherwise the call waits for the answer to a resent attempt.
+//! - The leader may answer the first attempt without writing a log entry. The leader then has no record of the write,
+//!   and would apply a resent attempt that arrives later. So the answer to the first attempt is final only if no other
+//!   attempt can be in flight. Otherwise the call waits for the answer to a resent attempt.
 //! - *Definitely not applied* is reported only if every attempt got a definite answer, or if one refusal holds for all
 //!   attempts (`answer::Reach`). An attempt counts as sent once it is handed to a connection, even if no byte has left.
-//! - No attempt starts after the deadline. Once a node has refused the call, no new attempt starts while others are in
-//!   flight. Shortly before the deadline, a write is sent again only if an attempt was lost.
+//! - No attempt starts after the deadline. Once a node has refused the call, no new attempt starts while earlier
+//!   attempts are in flight. Shortly before the deadline, a write is sent again only if an attempt was lost.
 //! - A call that is bound to one cluster ends when the client switches to another cluster. The call is refused as
 //!   `OTHER_CLUSTER` if it certainly changed nothing; otherwise its outcome is unknown.
 
@@ -36,19 +36,19 @@ use super::retry::backoff;
 use super::rpc::{self, Call};
 use crate::ground::{Deadline, Error};
 
-/// Largest request, in bytes, that gets an early parallel attempt when slow. Larger ones may be slow due to size alone.
+/// A request above this many bytes may be slow just because of its size, so its second attempt is not sent early.
 const SMALL_BYTES_MAX: usize = 64 << 10;
-/// The timeout given to nodes in a `Run::First`, as a fraction of the run's duration. A node without a leader holds an
-/// attempt for almost this whole timeout, and then answers "not applied". The rest of the run leaves time for that
-/// answer to arrive. Without it, the outcome would be unknown.
+/// The fraction of a `Run::First`'s duration that nodes get as their timeout. A node without a leader holds an attempt
+/// for almost its whole timeout, and then answers "not applied". The remaining fraction gives that answer time to reach
+/// the client. If the answer came too late, the client would have to report an unknown outcome.
 const FIRST_SHARE: f64 = 0.8;
-/// Length of the quiet period before a run's deadline, as a fraction of the run, capped at `CLOSING_MAX`. In this
-/// period, a write is resent only if an attempt was lost. The rejection of a late attempt might arrive after the
-/// deadline, which would make the outcome *unknown* instead of *definitely not applied*.
+/// In this last fraction of the time until the deadline (at most `CLOSING_MAX`), a write is resent only if an attempt
+/// was lost. If a node rejected such a late attempt, the rejection might arrive after the deadline. The client would
+/// then report *unknown* instead of *definitely not applied*.
 const CLOSING_SHARE: f64 = 0.1;
 const CLOSING_MAX: Duration = Duration::from_millis(100);
 
-/// A run is one execution of the retry loop, with its own deadline. This says which of a call's runs is being made.
+/// A *run* is one execution of a call's retry loop, with its own deadline. This enum tells a first run from later ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Run {
     /// The call's only run, which keeps trying until the deadline.
@@ -70,16 +70,16 @@ pub(crate) async fn run<C: Call>(
 ) -> Result<C::Response, Error> {
     let started = Instant::now();
     let result = run_again(pool, kind, Run::Only, cluster, deadline, request, |_, _| {}).await;
-    // Only reads check here that the endpoints belong to one cluster. Other calls check before they are sent.
+    // A read checks after its answer that all endpoints belong to one cluster. Other calls check before they are sent.
     if kind == Kind::Read && matches!(result, Ok(_) | Err(Error::Refused { .. })) {
         pool.check_one_cluster(started.elapsed()).await?;
     }
     result
 }
 
-/// Like [`run`], for a call that may take several runs. `Run::Further` treats the earlier runs as one lost attempt: it
-/// flags all attempts as resent, and assumes that the call may already have been applied. `stamp(attempt, resent)`
-/// fills in each attempt when it is sent.
+/// Like [`run`], for a call whose retry loop may be started several times. With `Run::Further`, the earlier loops count
+/// as one lost attempt: all new attempts are flagged as resent, and the call may already have been applied.
+/// `stamp(attempt, resent)` is called to complete each attempt's request just before it is sent.
 pub(crate) async fn run_again<C: Call>(
     pool: &Pool,
     kind: Kind,
@@ -184,7 +184,7 @@ pub(crate) async fn run_at<C: Call>(
     }
 }
 
-/// Returns the class of calls with comparable latency. `None` for admin, streaming and large calls, which vary widely.
+/// Classifies a call by its expected latency. `None` for admin, streaming and large calls, whose latency varies widely.
 fn class<C: Call>(kind: Kind, request: &C) -> Option<Class> {
     let class = match kind {
         Kind::Read => Class::Read,

@@ -6,7 +6,7 @@ use tonic::service::interceptor::{InterceptedService, Interceptor};
 /// Maximum response size in bytes. Large enough for the largest read: 256 values of 1 MiB, plus their names.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 260 << 20;
 
-/// A connection whose calls carry the client's token, if it has one.
+/// A connection that adds the client's token to each call, if the client has a token.
 pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
 
 /// An interceptor that puts the client's token into the `authorization` header of each request.

@@ -17,7 +17,7 @@ use super::rpc::{Call, Write};
 use super::session::{Session, Sessions};
 use crate::ground::{BootTime, ClientConfig, Deadline, Error, locked};
 
-/// Maximum number of sessions kept from closed leases. A new lease reuses such a spare instead of opening a session.
+/// Maximum number of spare sessions. When a lease is closed, the client keeps its session for a new lease to reuse.
 const SPARES_MAX: usize = 16;
 
 /// A client of one cluster. Clones are cheap, and share connections and the session.
@@ -33,10 +33,9 @@ const SPARES_MAX: usize = 16;
 /// The *common read errors* are `Error::Unavailable` and `Error::Refused`. The *common write errors* are
 /// `Error::NotApplied`, `Error::OutcomeUnknown`, `Error::SessionExpired` and `Error::Refused`.
 ///
-/// Dropping the future of a write cancels it. Nothing more is sent, and the outcome is unknown if the write was already
-/// sent. The cluster may still apply a cancelled write that is in flight. That risk ends once a later write is
-/// answered, provided that no other write was pending when the later write began. From then on, the cluster refuses the
-/// cancelled write as stale.
+/// Dropping the future of a write cancels the write, and the client sends no further attempts. If an attempt was
+/// already sent, the outcome is unknown: the cluster may still apply that attempt. To end that risk, begin a new write
+/// while no other write is pending. Once the new write is answered, the cluster refuses the cancelled write as stale.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -55,7 +54,7 @@ struct Shared {
     spares: Mutex<Vec<Arc<Session>>>,
     /// Tracks the tasks that are freeing locks. Each such task holds a receiver.
     closing: watch::Sender<()>,
-    /// When runtime shutdown was first noticed, which happens when the runtime drops a task that is freeing a lock.
+    /// When the client first noticed a runtime shutdown. The sign is that the runtime drops a lock-freeing task.
     exit_began: OnceLock<BootTime>,
 }
 
@@ -127,7 +126,7 @@ impl Client {
         Client { shared: Shared::new(pool, sessions, self.shared.queue.clone()), ..self.clone() }
     }
 
-    /// Saves the session of `own` (made by [`Client::with_own_session`]) for reuse, unless `SPARES_MAX` are saved.
+    /// Keeps the session of `own` (from [`Client::with_own_session`]) as a spare, unless the list of spares is full.
     pub(crate) fn keep_session_of(&self, own: &Client) {
         let mut spares = locked(&self.shared.spares);
         if spares.len() < SPARES_MAX {
@@ -140,12 +139,12 @@ impl Client {
         self.shared.closing.subscribe()
     }
 
-    /// Returns when runtime shutdown began, which is taken to be the first call of this method.
+    /// Returns the time of the first call of this method. That time counts as the start of the runtime's shutdown.
     pub(crate) fn exit_began(&self) -> BootTime {
         *self.shared.exit_began.get_or_init(BootTime::now)
     }
 
-    /// Moves this client's session to a new client for use on another tokio runtime. It talks only to `cluster`.
+    /// Moves the session to a new client, for use on another tokio runtime. The new client talks only to `cluster`.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Client {
         let pool = Arc::new(self.shared.pool.reconnected(cluster));
         let sessions = Sessions::new(pool.config().session_idle, self.shared.sessions.take());
@@ -170,10 +169,10 @@ impl Client {
         self.shared.pool.addresses()
     }
 
-    /// Waits until all dropped locks are free, and ends the client's sessions. Otherwise the cluster would keep the
-    /// sessions until they expire. Call this method at the end of a short-lived program, when all writes have returned.
-    /// A later write opens a new session. A [`HeldLock`](crate::HeldLock) that still exists stays held until it is
-    /// dropped.
+    /// Waits until the cluster has freed all locks that the program dropped, then ends the client's sessions. Without
+    /// this call, the sessions stay until they expire. Call it at the end of a short-lived program, when all writes
+    /// have returned. A later write opens a new session. A [`HeldLock`](crate::HeldLock) that still exists stays held
+    /// until it is dropped.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no node answered: the sessions then expire by themselves.

@@ -1,6 +1,6 @@
 //! A client's credential, and the connections that use it.
 //!
-//! Invariant: the token is sent only over TLS, to a node verified against the CA in the token's credential file.
+//! Invariant: the client sends its token only over TLS, after verifying the node with the same credential file's CA.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -57,9 +57,9 @@ impl Credential {
         &self.first
     }
 
-    /// Opens one connection. The channel never reconnects, so that every new connection reads the file again.
+    /// Opens one connection. The channel never reconnects by itself, so each connection rereads the credential file.
     pub(crate) async fn connect(&self, address: &str, target: &Endpoint) -> io::Result<Channel> {
-        // Reuse the cached content if the path is a pipe, which can be read only once, or if the file is missing.
+        // Use the content from the first read if the file is missing or is a pipe. A pipe can be read only once.
         let file = match self.path.is_file() {
             true => CredentialFile::read(&self.path)?,
             false => self.file().clone(),

@@ -30,8 +30,8 @@ const AVOID_MAX: Duration = Duration::from_secs(10);
 /// Flow-control window of a stream, in bytes. Large enough to receive a page of values, each up to 1 MiB, without a
 /// window update.
 const STREAM_WINDOW_BYTES: u32 = 3 << 19;
-/// HTTP/2 flow-control window of a connection: the maximum of RFC 9113, section 6.9.1. Unread streams use up the
-/// window. At this size, responses still arrive when 1,024 watches and 256 other streams are left unread.
+/// HTTP/2 flow-control window of a connection, set to the maximum (RFC 9113, section 6.9.1). Unread data on any stream
+/// uses up this window. At this size, responses still arrive when 1,024 watches and 256 other streams are left unread.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const _: () = assert!((1024 + 256 + 1) * STREAM_WINDOW_BYTES < CONNECTION_WINDOW_BYTES);
 
@@ -70,11 +70,11 @@ struct State {
     connecting: Option<Range<Instant>>,
     /// Total time that calls have waited for an answer since the endpoint last answered or was marked as failed.
     silence: Duration,
-    /// The time at which a call last stopped waiting without an answer.
+    /// The most recent time at which a call gave up waiting for this endpoint's answer.
     silent_until: Option<Instant>,
     /// The cluster that last answered at this address.
     cluster: Option<ClusterId>,
-    /// The last cluster that answered at this address while it was the client's current cluster.
+    /// Like `cluster`, but updated only when the answer comes from the cluster that the client uses at that moment.
     own_cluster: Option<ClusterId>,
 }
 
@@ -172,7 +172,7 @@ impl Endpoint {
         connection.boxed().shared()
     }
 
-    /// Records when connecting began and ended. If several calls waited for the connection, only the first counts.
+    /// Records when connecting began and ended. If several calls report this for one connection, the first wins.
     pub(crate) fn note_connecting(&self, connecting: Range<Instant>) {
         locked(&self.state).connecting.get_or_insert(connecting);
     }
@@ -225,8 +225,8 @@ impl Endpoint {
         }
     }
 
-    /// Records a failure or timeout, so that other endpoints are preferred for a while. Failures while the endpoint is
-    /// already avoided do not extend that period, because they come from calls that began earlier.
+    /// Records a failure or timeout, so that calls avoid this endpoint for a while. Further failures during that period
+    /// come from calls that began before it, so they do not extend the period.
     pub(crate) fn mark_bad(&self) {
         let now = Instant::now();
         let mut state = locked(&self.state);
@@ -251,12 +251,12 @@ impl Endpoint {
         is_other
     }
 
-    /// The cluster that last answered at this address.
+    /// Returns the id of the cluster that last answered at this address.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         locked(&self.state).cluster.clone()
     }
 
-    /// Returns the last cluster that answered at this address while it was the client's current cluster.
+    /// Like `cluster`, but ignores answers from a cluster that the client was not using when they arrived.
     pub(crate) fn own_cluster(&self) -> Option<ClusterId> {
         locked(&self.state).own_cluster.clone()
     }

@@ -5,8 +5,8 @@
 //! slow disks the delay is longer, which avoids most needless attempts.
 //!
 //! Invariants:
-//! - `attempt_timeout` determines when each further attempt is due. Only at its default value may one be sent sooner.
-//! - Measured latency can bring forward only the second attempt, which is then called an *early* attempt.
+//! - `attempt_timeout` sets the delay between attempts. The delay is shortened only if that setting has its default.
+//! - A low measured latency shortens only the delay before the second attempt, which is then called an *early* attempt.
 //! - An endpoint is marked as failed only after `attempt_timeout` without an answer.
 
 use std::sync::{Arc, Mutex};
@@ -19,13 +19,14 @@ use crate::ground::{ATTEMPT_TIMEOUT, locked};
 
 /// Maximum number of concurrent attempts of one call. Enough to get around two hung nodes.
 const ATTEMPTS_MAX: usize = 4;
-/// Shortest delay before an early attempt. A shorter delay would not help, because a follower holds the attempt until a
-/// new leader is elected.
+/// Shortest delay before a call's second attempt. Sending it sooner would not help: if the leader hangs, the follower
+/// that receives the attempt holds it until a new leader is elected.
 const EARLY_MIN: Duration = Duration::from_millis(350);
-/// The second attempt is sent early once the first has waited this many times the highest recent latency.
+/// The second attempt is sent early once the first attempt has waited for `MARGIN` times the highest recent latency.
 const MARGIN: u32 = 3;
-/// Each answer lowers the recorded peak latency by 1/`DECAY`, so recurring slow answers cause an extra attempt at most
-/// once in 35 calls. Time alone does not lower the peak, or an idle client would forget that its nodes are distant.
+/// Each answer lowers the recorded peak latency by 1/`DECAY`. At this rate, recurring slow answers cause an extra
+/// attempt at most once in 35 calls. The peak does not decay with time. If it did, an idle client would forget that its
+/// nodes are distant.
 const DECAY: u32 = 32;
 
 /// A class of calls with similar latency.
@@ -51,7 +52,7 @@ struct Peaks {
 }
 
 impl Latencies {
-    /// The highest recent latency of this class, or of the other class if this class has no measurement.
+    /// Returns the highest recent latency of `class` (reads or writes). If it was never measured, uses the other class.
     fn peak(&self, class: Class) -> Option<Duration> {
         let peaks = locked(&self.peaks);
         match class {
@@ -78,7 +79,8 @@ impl Latencies {
 /// The attempts of one call that are in flight, and when the next one is due.
 pub(crate) struct Hedge<'a> {
     latencies: &'a Latencies,
-    /// Which measured latency to expect for this call; `None` if its duration depends on its size or its work.
+    /// Selects the latency to expect: that of reads or of writes. `None` if the call takes longer with more data or
+    /// work.
     class: Option<Class>,
     attempt_timeout: Duration,
     /// How many attempts may be in flight.
@@ -114,7 +116,7 @@ impl<'a> Hedge<'a> {
         self.since = now;
     }
 
-    /// Records that an attempt has finished. `term` is the Raft term in the node's reply; `None` if there is none.
+    /// Records that an attempt has finished. `term` is the Raft term in the node's reply, or `None` if no term arrived.
     pub(crate) fn land(&mut self, endpoint: &Arc<Endpoint>, term: Option<u64>, now: Instant) {
         let found = self.in_flight.iter().position(|(to, _)| Arc::ptr_eq(to, endpoint));
         let position = found.expect("only an attempt that was sent lands");

@@ -1,9 +1,9 @@
 //! Orders the transactions of one program that touch the same variables.
 //!
 //! Each variable has an in-process read-write lock, granted first come, first served. A transaction locks all variables
-//! that it touched, in key order to avoid deadlock. It normally does so between running its closure and committing,
-//! because only then are its variables known. The exception is the first variable that it reads: if another transaction
-//! has locked that variable for writing, it queues for the lock before reading.
+//! that it touched, in key order to avoid deadlock. Those variables are known only after its closure has run, so it
+//! normally locks them just before committing. The exception is the first variable that a transaction reads: if another
+//! transaction has locked that variable for writing, the reader queues for the lock before reading.
 //!
 //! The locks are only an optimisation, since the cluster decides whether a transaction is applied. A transaction that
 //! has waited too long therefore continues without its locks.
@@ -42,7 +42,7 @@ pub(crate) struct KeyQueue {
     places: Mutex<HashMap<Name, Arc<RwLock<()>>>>,
 }
 
-/// The locks held by one transaction. Dropping it releases them.
+/// The locks held by one transaction. Dropping the `Turn` releases the locks.
 #[derive(Debug)]
 pub(crate) struct Turn {
     queue: Arc<KeyQueue>,
@@ -99,7 +99,7 @@ impl KeyQueue {
         self.take(namespace, &alone).await
     }
 
-    /// Tries to take a variable's lock without waiting. If it is busy, returns the lock as `Err`, to wait on.
+    /// Tries to take a variable's lock without waiting. Returns a busy lock in `Err`, for the caller to wait on.
     fn take_now(&self, name: &Name, touch: Touch) -> Result<Guard, Arc<RwLock<()>>> {
         let place = locked(&self.places).entry(name.clone()).or_default().clone();
         let held = match touch {

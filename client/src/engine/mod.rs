@@ -6,7 +6,7 @@
 //! - Sessions: `session` gives each write a sequence number (seq), and `pending` resends a write under the same seq.
 //! - Connections: `pool` chooses an `endpoint`, which connects with a `credential`. A connection consists of a
 //!   `channel` and a `pipeline`. The pipeline carries many calls on one stream.
-//! - `cluster_id` binds the client to one cluster. `key_queue` makes its transactions on the same variables take turns.
+//! - `cluster_id` binds the client to one cluster. `key_queue` orders the client's transactions that share variables.
 
 mod answer;
 mod call;

@@ -5,8 +5,8 @@
 //!   release the seq. While the seq is reserved, the cluster keeps the write's reply for retries.
 //! - When the write is sent again, every attempt is flagged as resent. The write is thus executed only once, regardless
 //!   of earlier attempts.
-//! - If the session's cluster is replaced and certainly did not apply the write, the write restarts in the new cluster.
-//!   A write that contains ids or revisions from the old cluster does not restart.
+//! - If the cluster is replaced, and the old cluster certainly did not apply the write, the write restarts in the new
+//!   cluster. The exception is a write that contains ids or revisions from the old cluster.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl<W: Write> Pending<W> {
     /// Reserves a sequence number for the write, opening a session first if needed. Does not send the write.
     ///
     /// # Errors
-    /// [`Error::NotApplied`] if no session could be opened by the deadline, or too many writes still await an outcome.
+    /// [`Error::NotApplied`] if no session could be opened by the deadline, or if too many writes are still pending.
     pub(crate) async fn begin(
         client: &Client,
         request: W,
@@ -64,7 +64,7 @@ impl<W: Write> Pending<W> {
     pub(crate) async fn send(&mut self, nth: Run, deadline: Deadline) -> Sent<W::Response> {
         loop {
             match self.send_in_session(nth, deadline).await {
-                // Restart only a write without ids or revisions, which could mean something else in the new cluster.
+                // Restart only if the write has no ids or revisions: they may mean something else in the new cluster.
                 Sent::Decided(Err(error)) if error.is_of_other_cluster() && !self.has_numbers => {
                     match Pending::begin(&self.client, self.request.clone(), deadline).await {
                         Ok(anew) => *self = anew,
@@ -83,7 +83,7 @@ impl<W: Write> Pending<W> {
             Run::Further => Run::Only,
             Run::First | Run::Only => nth,
         };
-        // Set the flag first: if this future is dropped mid-send, the next `send` must mark its attempts as resent.
+        // Set this before sending: if this future is dropped, the next `send` must flag its attempts as resent.
         self.may_have_left = true;
         let stamp = |attempt: &mut W, resent| attempt.set_context(seq.context(resent));
         let deadline = deadline.at_most(self.session.call_timeout_max());
@@ -112,9 +112,9 @@ impl<W: Write> Pending<W> {
         self.client.pool().other_cluster(self.session.cluster.as_ref()).is_some()
     }
 
-    /// Sends the write with two time limits. At `budget`, gives up if the write was definitely not applied. Otherwise
-    /// keeps trying until `deadline`. If the outcome is still unknown, the method may be called again, and the client
-    /// moves later writes to a new session so that this write cannot block them.
+    /// Sends the write. Gives up at `budget` if the write was definitely not applied; otherwise keeps trying until
+    /// `deadline`. If the outcome is then still unknown, this method may be called again. In that case the client also
+    /// moves later writes to a new session, so that this write cannot block them.
     pub(crate) async fn send_within(
         &mut self,
         budget: Deadline,

@@ -1,12 +1,12 @@
 //! Multiplexes many calls on one stream, and batches concurrent calls into one message.
 //!
-//! A stream is opened by the first call and lives as long as its connection. tonic takes calls from the queue whenever
-//! the connection can send, so calls queued in the meantime are batched. If the stream ends or breaks, its unanswered
-//! calls count as lost, and the call engine (`call`) retries them.
+//! The first call opens the stream, which lives as long as its connection. Calls wait in a queue. Whenever the
+//! connection can send, tonic takes the waiting calls as a batch. If the stream ends or breaks, its unanswered calls
+//! count as lost, and the call engine (`call`) retries them.
 //!
 //! If a node does not support pipelining, each call is sent as an ordinary gRPC request.
 //!
-//! A stream carries the id of its target cluster, which the node checks when the stream opens. Calls for another
+//! A stream carries the id of its target cluster. The node checks that id when the stream opens. Calls for another
 //! cluster use a separate stream.
 //!
 //! Invariant: every call on a stream gets either an answer or the stream's final status.

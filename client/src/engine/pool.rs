@@ -1,7 +1,7 @@
 //! The endpoints of one cluster, and which of them to ask next.
 //!
 //! Invariants:
-//! - Answers name the current leader. Such a hint never replaces a hint from a newer Raft term.
+//! - Each answer names the leader. The pool ignores that hint if it already has a hint from a newer Raft term.
 //! - Answers from any cluster other than the client's (`cluster_id`) are discarded, because sessions, ids and revisions
 //!   are valid in one cluster only.
 
@@ -21,8 +21,8 @@ use super::hedge::Latencies;
 use super::retry::Attempts;
 use crate::ground::{ClientConfig, Error, Header, locked};
 
-/// Maximum number of endpoints to remember; only many membership changes can reach it. At the limit, a new endpoint
-/// replaces one that was learned from a node (not configured) and no longer answers.
+/// Maximum number of endpoints to remember. A client reaches this limit only after many membership changes. A new
+/// endpoint then replaces an endpoint that was learned from a node (not configured) and no longer answers.
 const ENDPOINTS_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Pool {
         }
     }
 
-    /// Returns a pool with the same endpoints but no connections, bound to `cluster`.
+    /// Returns a new pool that has the same endpoints, has no connections yet, and talks only to `cluster`.
     pub(crate) fn reconnected(&self, cluster: Option<ClusterId>) -> Pool {
         let pool = Pool::new(self.config.clone(), self.credential());
         let mut known = locked(&pool.known);
@@ -99,7 +99,7 @@ impl Pool {
         endpoints
     }
 
-    /// Returns each endpoint's configuration error if all endpoints have one; `None` if any endpoint could connect.
+    /// If every endpoint is misconfigured, returns their errors. Returns `None` if at least one endpoint is usable.
     pub(crate) fn faults(&self) -> Option<Attempts> {
         let mut faults = Attempts::default();
         for endpoint in &locked(&self.known).endpoints {
@@ -108,7 +108,7 @@ impl Pool {
         Some(faults)
     }
 
-    /// Returns the pool's endpoint for this address. For an unknown address, creates one without adding it to the pool.
+    /// Returns the pool's endpoint for this address. If there is none, returns a new endpoint that is not in the pool.
     pub(crate) fn at(&self, address: &str) -> Arc<Endpoint> {
         let present =
             locked(&self.known).endpoints.iter().find(|e| &**e.address() == address).cloned();
@@ -136,7 +136,7 @@ impl Pool {
         locked(&self.known).tracker.present().cloned()
     }
 
-    /// The client's cluster, and an address at which it has answered.
+    /// Returns the id of the client's cluster, and the address of a node that has answered with that id.
     pub(crate) fn cluster_and_address(&self) -> Option<(ClusterId, Arc<str>)> {
         let known = locked(&self.known);
         let cluster = known.tracker.present()?;
@@ -184,7 +184,7 @@ impl Pool {
         locked(&self.known).tracker.of(request)
     }
 
-    /// Returns the cluster that a watch must be sent to, given the cluster watched so far.
+    /// Returns the cluster that a watch request must be sent to. `watched` is the cluster watched so far, if any.
     ///
     /// # Errors
     /// Refused as `COMPACTED` if the watch's revision belongs to a cluster that was replaced. Refused as

@@ -16,7 +16,7 @@ use super::retry::Attempts;
 use super::rpc::Headed;
 use crate::ground::{Attempt, Cause, Error, Header};
 
-/// The message recorded for a node that answered a write while a resent attempt could still change the outcome.
+/// The error message for a node whose answer to a write is not final, because a resent attempt may still be in flight.
 const STRAY: &str = "answered, but another copy of the write may still be in flight";
 
 /// The kind of a call, which determines how to handle a *lost* attempt: one that was sent, with an unknown outcome.
@@ -26,8 +26,8 @@ pub(crate) enum Kind {
     Read,
     /// A write. A lost attempt may have been applied, and a retry with the same sequence number reveals the outcome.
     Write,
-    /// An admin call, whose lost attempt may have been executed. Retrying is safe, but a refused retry does not prove
-    /// that the call had no effect. At most one attempt is in flight.
+    /// An admin call. At most one attempt is in flight. Retrying is safe. A lost attempt may have been executed, so a
+    /// refusal of the retry does not prove that the call had no effect.
     Admin,
 }
 
@@ -68,14 +68,14 @@ pub(super) struct Progress<'a, R> {
     /// The answer, if any. An answer to the first attempt is not final while resent attempts may be in flight.
     answered: Option<R>,
     is_final: bool,
-    /// The last refusal, and whether that attempt was marked as resent.
+    /// The last refusal, and whether the refused attempt was flagged as resent.
     refused: Option<(Refusal, bool)>,
     pub(super) attempts: Attempts,
     header: Option<Box<Header>>,
 }
 
 impl<'a, R: Headed> Progress<'a, R> {
-    /// Starts tracking a call. Attempts already counted in `sent` were sent earlier, and their outcome is unknown.
+    /// Starts tracking a call. If `sent` is above 0, it counts earlier attempts whose outcome is unknown.
     pub(super) fn new(
         pool: &'a Pool,
         kind: Kind,
@@ -118,7 +118,7 @@ impl<'a, R: Headed> Progress<'a, R> {
             && self.attempts.by_address.keys().all(is_untrusted)
     }
 
-    /// Whether this write or admin call can still end as *definitely not applied*, because no attempt was lost.
+    /// Whether this is a write or admin call with no lost attempt, so it can still end as *definitely not applied*.
     pub(super) fn may_end_not_applied(&self) -> bool {
         self.kind != Kind::Read && self.lost == 0
     }
@@ -163,7 +163,7 @@ impl<'a, R: Headed> Progress<'a, R> {
         let header = response.header().map(Header::from).unwrap_or_default();
         self.pool.observe(endpoint, &header, true)?;
         if let Some(error) = self.pool.other_cluster(self.cluster) {
-            // The wrong cluster executed the call. That can happen because older nodes ignore a call's target cluster.
+            // The wrong cluster executed the call. Older releases do not check which cluster a call is meant for.
             return Err(error.to_string());
         }
         self.pool.learn(&header, response);
@@ -216,7 +216,8 @@ impl<'a, R: Headed> Progress<'a, R> {
         }
     }
 
-    /// Returns the call's error if the last refusal ends the call; `None` if other attempts may yet change the result.
+    /// Returns the call's error if the last refusal ends the call. Returns `None` if there was no refusal, or if other
+    /// attempts may yet change the result.
     fn refusal_stands(&mut self) -> Option<Error> {
         let (refusal, was_resent) = self.refused.as_ref()?;
         let reach = refusal.reach;

@@ -1,4 +1,4 @@
-//! Retry helpers for calls, watches and uploads: back-off between passes over the endpoints, and a record of attempts.
+//! Retry helpers for calls, watches and uploads: the pause after all endpoints have failed, and a record of failures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,13 +7,13 @@ use super::answer::Answer;
 use super::endpoint::Endpoint;
 use crate::ground::{Attempt, Cause, Error};
 
-/// Pause after all endpoints have failed once. The pause doubles with each round.
+/// Pause after the first round in which every endpoint failed. The pause doubles after each further round.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between rounds: about the duration of an election.
 const PAUSE_MAX: Duration = Duration::from_millis(400);
 
-/// Returns the pause after pass number `round` (from 0) over the endpoints. The pause has jitter, so that clients that
-/// failed together do not retry together.
+/// Returns the pause after round `round`, counted from 0. A round tries each endpoint once. The pause has jitter, so
+/// that clients that failed together do not retry together.
 pub(crate) fn backoff(round: u32) -> Duration {
     let longest = (PAUSE_FIRST * (1 << round.min(8))).min(PAUSE_MAX);
     longest.mul_f64(rand::random_range(0.5..1.0))

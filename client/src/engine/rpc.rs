@@ -23,7 +23,7 @@ pub(crate) trait Call: prost::Message + Numbered + Clone + Send + Sync + 'static
     const HAS_PARTS: bool = false;
     fn send(channel: Channel, request: Request<Self>) -> impl Future<Output = Sent<Self>> + Send;
 
-    /// Sends the request on the connection's shared stream. Returns `None` if it needs an ordinary gRPC call instead.
+    /// Sends the request on the connection's shared stream. On `None`, the caller must make an ordinary gRPC call.
     fn send_piped(
         &self,
         _: &Pipeline,

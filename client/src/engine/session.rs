@@ -1,19 +1,20 @@
 //! Client sessions, which ensure that each write is executed at most once.
 //!
-//! A session gives each write a sequence number (seq). The cluster keeps the outcome of every write from the oldest
-//! pending seq (`first_incomplete`) on, so it can answer a retry of a write that it has already executed.
+//! A session gives each write a sequence number (seq). The lowest pending seq is `first_incomplete`. The cluster keeps
+//! the reply to each write with that seq or a higher one, so it can answer a retry without executing the write again.
 //!
 //! Invariants:
-//! - A seq is issued once. `first_incomplete` is the lowest seq whose write is still pending. A write is pending until
-//!   it is cancelled or returns to its caller, even with an unknown outcome.
-//! - Each write carries `first_incomplete`, and the cluster then refuses delayed attempts with a lower seq. The cluster
-//!   records that value only if the write goes through the Raft log, as writes flagged as resent always do. So while an
-//!   abandoned write may still be in flight, later writes get that flag, until one of them is answered.
+//! - Each seq is issued only once. `first_incomplete` is the lowest seq whose write is still pending. A write stops
+//!   being pending when it is cancelled, or when it returns to its caller (even with an unknown outcome).
+//! - Each write carries `first_incomplete`. Once the cluster has recorded that value, it refuses delayed attempts with
+//!   a lower seq. Only a write that goes through the Raft log records the value, and the `resent` flag forces a write
+//!   through the log. So while an abandoned write may still be in flight, the client flags later writes as resent,
+//!   until one of them is answered.
 //! - At most [`UNDECIDED_MAX`] seqs lie between `first_incomplete` and the next seq.
 //! - A write begins only if its session cannot expire before the write times out. The session's age is measured on
-//!   CLOCK_BOOTTIME, from just before the last open or keep-alive call was first sent. Writes do not reset the age,
-//!   because the leader may answer them without a log entry, which does not refresh the session. The cluster clock is
-//!   assumed to gain on the client's clock by no more than the margin in `Session::age_max`.
+//!   CLOCK_BOOTTIME, from just before the first attempt of the latest open or keep-alive call. The leader may answer a
+//!   write without a log entry, and so without refreshing the session. Writes therefore do not reset the age. We assume
+//!   that the cluster clock runs ahead of the client's clock by no more than the margin in `Session::age_max`.
 //! - A write that may have been sent is never moved to another session.
 //! - A session is used only in the cluster that opened it.
 
@@ -105,10 +106,10 @@ impl Sessions {
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: u64,
-    /// The cluster that opened the session, or `None` if the node did not report it.
+    /// The id of the cluster that opened the session, or `None` if the node's answer had no cluster id.
     pub(crate) cluster: Option<ClusterId>,
     idle: Duration,
-    /// The time just before the first attempt of the last open or keep-alive call.
+    /// When the session was last opened or kept alive. The clock is read just before that call's first attempt.
     used: Mutex<BootTime>,
     is_being_kept: AtomicBool,
     /// Set once the cluster reports that it does not know the session.
@@ -160,14 +161,14 @@ impl Session {
         self.idle / 2
     }
 
-    /// How long after the session's opening or last keep-alive a write may still begin. The limit is the idle time-out,
-    /// minus the maximum duration of a write, minus a margin for clock drift of 1 % plus 10 ms.
+    /// Returns the maximum age of a session at which a write may begin. Age counts from the opening or last keep-alive.
+    /// The result is the idle time-out, minus a write's maximum duration, minus 1 % and 10 ms for clock drift.
     fn age_max(&self) -> Duration {
         let margin = self.idle / 100 + Duration::from_millis(10);
         self.idle.saturating_sub(self.call_timeout_max()).saturating_sub(margin)
     }
 
-    /// Allocates a seq for a new write. Waits while too many writes are undecided.
+    /// Allocates a sequence number for a new write. Waits while too many earlier writes are still pending.
     pub(crate) async fn allot(self: &Arc<Session>, deadline: Deadline) -> Result<Seq, Error> {
         let allot = async {
             // The semaphore is never closed, so this cannot fail. The loop below enforces the limit in any case.
@@ -249,7 +250,7 @@ impl Session {
 pub(crate) struct Seq {
     number: u64,
     session: Arc<Session>,
-    /// `first_incomplete` when this seq was allocated, if the write must report that value through the Raft log.
+    /// `first_incomplete` at the time this seq was allocated. `None` unless the write must get it into the Raft log.
     told: Option<u64>,
     /// Whether the write has a definite result, so that none of its attempts can still be executed.
     is_decided: bool,
@@ -347,7 +348,8 @@ mod tests {
         let given_up = allot(&session).await?;
         assert!(!given_up.context(false).resent);
         drop(given_up);
-        // The pending first write holds `first_incomplete` back, so the third write cannot invalidate the second.
+        // The first write is pending, so `first_incomplete` cannot rise. The third write thus cannot make the second
+        // stale.
         let third = allot(&session).await?;
         assert!(third.context(false).resent);
         third.decide(true);
@@ -370,7 +372,8 @@ mod tests {
         let session = session(600 * SECOND);
         let first = allot(&session).await?;
         for _ in 2..=UNDECIDED_MAX {
-            // Each later write finishes at once, but still counts against the limit while the first is pending.
+            // Each later write finishes at once. But the cluster keeps its reply while the first write is pending, so
+            // the finished write still counts against the limit.
             drop(allot(&session).await?);
         }
         let error = session.allot(Deadline::after(Duration::from_millis(20))).await;

@@ -11,8 +11,8 @@ pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// change them as needed.
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
-    /// Initial nodes, as `host:port`. One reachable node is enough: the client learns the others and the
-    /// leader from the answers.
+    /// The nodes to contact first, as `host:port`. One reachable node is enough, because the answers tell the client
+    /// about the other nodes and the leader.
     pub endpoints: Vec<String>,
     /// Namespace of every call, 1 to 1024 bytes. Empty means `default`. If the credential is limited to a single
     /// namespace, both an empty name and `default` mean that namespace.
@@ -25,8 +25,8 @@ pub struct ClientConfig {
     /// How long the client waits for one node before it also sends the call to another node. The wait is at most a
     /// quarter of the call's time-out, and grows with each attempt.
     ///
-    /// The default of 1 s is an upper limit: a small call makes its second attempt after three times the measured
-    /// latency, but no sooner than 350 ms. Any other value is a fixed wait.
+    /// At the default of 1 s, the client may wait less: a small call makes its second attempt after three times the
+    /// measured latency, but no sooner than 350 ms. With any other value, the wait does not adapt to latency.
     pub attempt_timeout: Duration,
     /// How long the cluster keeps an unused session of this client; 10 s to 24 h, in whole milliseconds.
     pub session_idle: Duration,

@@ -10,8 +10,8 @@ use super::config::CALL_TIMEOUT_MAX;
 /// Longest single sleep. tokio's timers stop during a suspend, so a waiter rechecks CLOCK_BOOTTIME this often.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A call's deadline on two clocks. Timers use tokio's clock. CLOCK_BOOTTIME ensures that a call sends nothing more if
-/// its deadline passed while the machine was suspended.
+/// A call's deadline, kept on two clocks. Timers use tokio's clock, which stops while the machine is suspended.
+/// CLOCK_BOOTTIME keeps running, so a call whose deadline passed during a suspend sends nothing more.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     timer: Instant,
@@ -32,7 +32,7 @@ impl Deadline {
         Deadline { reach_by: Some(Instant::now() + timeout.min(CALL_TIMEOUT_MAX)), ..self }
     }
 
-    /// Remaining time for a call that has not reached any node yet.
+    /// Returns how much longer a call may keep trying if it has not reached any node yet.
     pub(crate) fn remaining_to_reach(self) -> Duration {
         let reach_by = self.reach_by.unwrap_or(self.timer);
         reach_by.saturating_duration_since(Instant::now())

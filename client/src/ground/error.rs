@@ -143,7 +143,7 @@ impl Error {
         Error::Refused { reason: reason.to_owned(), code, message, fields, header: None }
     }
 
-    /// Maps `Unavailable` to `NotApplied`. Use it if a step before a write failed, so that the write was never sent.
+    /// Maps `Unavailable` to `NotApplied`. Use this when a write was never sent because a preparatory step failed.
     pub(crate) fn before_sending(self) -> Error {
         if let Error::Unavailable { cause, header } = self {
             return Error::NotApplied { cause, header };
@@ -172,7 +172,7 @@ impl Error {
         self.reason() == Some("OTHER_CLUSTER")
     }
 
-    /// Whether a node reported the session as lost, for a write that may already have been applied.
+    /// Whether a node answered that the session is lost. The failed write may have been applied before that loss.
     pub(crate) fn tells_of_lost_session(&self) -> bool {
         let attempts = self.cause().map_or(&[][..], |cause| &cause.attempts);
         attempts.iter().any(|attempt| attempt.reason.as_deref().is_some_and(is_lost_session))

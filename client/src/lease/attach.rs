@@ -1,21 +1,22 @@
-//! *Attaches* a lease with a grace period to a node: keeps a stream open, so that the node notices if the holder dies.
+//! *Attaches* a lease to a node: the holder keeps a stream open, so that the node notices if the holder dies. This
+//! applies to leases that have a grace period.
 //!
 //! When the connection breaks, the node shortens the lease to its grace period. The holder must stop relying on the
-//! lease before that period ends. It therefore sends several heartbeats per grace period, and the node answers each
-//! one. An answer proves that the node had seen no break when the heartbeat was sent. The holder may thus rely on the
-//! lease for one grace period, minus a margin, from just before it sent that heartbeat. This is the *countdown*.
+//! lease before that period ends, so it sends several heartbeats per grace period. The node's answer proves that the
+//! node had seen no break when the heartbeat was sent. The holder may then rely on the lease for one grace period minus
+//! a margin, counted from just before it sent that heartbeat. This time limit is called the *countdown*.
 //!
-//! Each heartbeat reports the number of the latest renewal, and a node needs that number to shorten the lease. So after
-//! a broken connection, the holder first renews the lease. No node has been told the new number, so none can shorten
-//! the lease, and the countdown stops. It restarts when the holder reports the new number to another node.
+//! A node can shorten the lease only if it knows the number of the latest renewal, which each heartbeat reports. After
+//! a connection breaks, the holder therefore renews the lease before attaching it again. No node has been told the new
+//! number, so no node can shorten the lease. The countdown stops until the holder reports that number to another node.
 //!
 //! While the lease is detached, no node would notice the holder's death. The holder therefore renews only for the grace
 //! period, as often as needed. Once another node has answered, the holder renews for the full TTL again.
 //!
 //! Invariants:
-//! - A lease is given its full TTL only before it is first attached, or while the node that it is attached to answers
-//!   heartbeats. The exception is a renewal that was in flight when the connection broke.
-//! - A renewal is reported to only one node, and is not reported again after the stream to that node ends.
+//! - A lease gets its full TTL in only two cases: before it is first attached, and while its node answers heartbeats.
+//!   As an exception, a renewal that was in flight when the connection broke may still give the full TTL.
+//! - The holder reports each renewal's number to only one node, and never again after the stream to that node ends.
 //! - The countdown starts before a renewal is reported to a node. Only two things give the holder more time: an answer
 //!   on the same stream, or a newer renewal that has not been reported to any node.
 //! - A node that shuts down tells the holder and does not shorten the lease. The countdown then stops too.
@@ -34,8 +35,8 @@ use super::renewal::{Held, Span, pause};
 use crate::engine::{Answer, Endpoint, meant_for, stub};
 use crate::ground::BootTime;
 
-/// Number of heartbeats per grace period. If answers stall for one and a half heartbeat intervals, the holder still
-/// stays with its node. When it does switch nodes, more than half of the grace period is left for the switch.
+/// Number of heartbeats per grace period. At this rate, answers can stall for 1.5 heartbeat intervals without making
+/// the holder switch nodes. If the holder does switch, it has more than half of the grace period left to do so.
 const MESSAGES_PER_GRACE: u32 = 8;
 /// The holder switches to another node after waiting `grace / SILENCE_SHARE` for an answer.
 const SILENCE_SHARE: u32 = 4;
@@ -104,7 +105,7 @@ impl Attachment {
         endpoints
     }
 
-    /// Switches to renewing for the grace period only, and waits for a renewal not yet reported to any node.
+    /// Limits further renewals to the grace period. Then waits for a renewal whose number no heartbeat has reported.
     async fn renew_untold(&mut self) {
         self.held.span.send_replace(Span::Grace);
         let told = self.told;
@@ -143,7 +144,7 @@ impl Attachment {
         let is_foreign =
             matches!(&answer, Answer::Elsewhere { reason, .. } if reason == "OTHER_CLUSTER");
         match self.held.client.pool().hear(endpoint, answer) {
-            // A node of another cluster answered. That is no promise that our cluster will not shorten the lease.
+            // The answer came from another cluster, so our own cluster may still shorten the lease.
             Answer::Elsewhere { .. } if is_foreign => Ended::Broken,
             Answer::Elsewhere { .. } => Ended::Stopping,
             Answer::Refused(_) | Answer::Unknown { .. } | Answer::NotSent { .. } => Ended::Broken,

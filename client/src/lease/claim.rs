@@ -24,7 +24,7 @@ impl Grantable for Source {
     }
 
     fn grant_in(_: &Event) -> Option<u64> {
-        // The event cannot prove a grant: it has no lease id, so it could be for another lease of the same master.
+        // The event has no lease id. The claim may have been granted to another lease of the same master, not to ours.
         None
     }
 

@@ -1,8 +1,8 @@
 //! Closes a lease in the background, even if the program exits first.
 //!
 //! A spawned task closes the lease, and [`Client::close`](crate::Client::close) waits for that task. If the runtime
-//! shuts down first, it drops the task and its connections. The task's destructor then closes the lease, using a new
-//! thread and a new connection.
+//! shuts down before the task has finished, the runtime drops the task and the connections. The task's destructor then
+//! closes the lease, using a new thread and a new connection.
 
 use std::io;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::expiry::Loss;
 use super::holder::LeaseHolder;
 use crate::ground::{BootTime, Error};
 
-/// Maximum total time for which closing a client's leases may delay runtime shutdown. Long enough for an election.
+/// At runtime shutdown, a client spends at most this long on closing all its leases. Long enough for an election.
 const EXIT_MAX: Duration = Duration::from_secs(2);
 
 /// A lease that its holder has given up, but that the cluster has not ended yet.

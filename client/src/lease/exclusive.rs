@@ -6,9 +6,9 @@
 //! proves the right. If the creator dies, the cluster passes the right to the next caller in the queue.
 //!
 //! Invariants:
-//! - Only a caller that has the right to create starts the callback. As with a lease, the caller counts the right's TTL
-//!   from before it first sent the request that was granted, and subtracts a safety margin. The callback is notified
-//!   when the right is lost.
+//! - A caller starts the callback only while it holds the exclusive right. As with a lease, the caller counts the
+//!   right's TTL from just before it first sent the successful request, and subtracts a safety margin. The callback is
+//!   notified when the right is lost.
 //! - The callback's result is written only if this caller still has the right when the write is applied. The cluster
 //!   makes this check; no clock is involved.
 //! - A caller that cancels gives up its place in the queue. If a caller dies, its place expires.
@@ -58,7 +58,7 @@ pub enum ExclusiveError<E> {
     Callback(E),
 }
 
-/// The right to create a value, passed to the callback.
+/// The argument of the callback. It represents the caller's exclusive right to create the value.
 #[derive(Debug, Clone)]
 pub struct Creator {
     right: Arc<Right>,
@@ -111,10 +111,11 @@ impl State {
     /// Returns the value of a key. If the key has no value, runs `create` and writes its result. Only one caller in the
     /// whole cluster runs `create` at a time.
     ///
-    /// Callers get the right to create in the order in which they asked. A background task renews the right. If
+    /// Callers get the exclusive right to run `create` first come, first served. A background task renews the right. If
     /// `create` fails, or its caller dies or is cut off, the next caller gets the right and runs its own `create`.
     /// [`Creator::lost`] tells a running `create` that it has lost the right. All waiting callers get the value once it
-    /// is written. An ordinary write needs no right: if it sets the key first, all callers get its value.
+    /// is written. An ordinary write bypasses the queue. If such a write sets the key first, all callers get that
+    /// value.
     ///
     /// Dropping the future gives up the right, or the place in the queue.
     ///
@@ -229,7 +230,7 @@ enum Status {
 /// What a waiting caller learns from its watch.
 enum Observed {
     Value(Created),
-    /// The right to create has changed hands, perhaps to this caller, which must ask the cluster again.
+    /// The right to create has changed hands. This caller must ask the cluster whether it now holds the right.
     Turn,
     /// The watch cannot continue, because the nodes no longer keep the changes that it would deliver next.
     Compacted,
@@ -245,7 +246,7 @@ struct Caller {
 impl Caller {
     /// Waits for the value or for the right to create the value. Returns `None` on timeout.
     async fn wait(&self) -> Result<Option<Outcome>, Error> {
-        // Report an unknown outcome as not applied: the callback has not run, so this caller wrote no value.
+        // The callback has not run yet, so this caller wrote no value. Report even an unknown outcome as not applied.
         self.wait_in_queue().await.map_err(|error| match error {
             Error::OutcomeUnknown { cause, header } | Error::Unavailable { cause, header } => {
                 Error::NotApplied { cause, header }
@@ -286,7 +287,8 @@ impl Caller {
                     }
                     place = Some(own);
                 }
-                // A zero wait still queues us for `WAIT_MIN`. Dropping the guard releases any right granted meanwhile.
+                // Even with a zero wait, we are queued for `WAIT_MIN` and may get the right. Dropping `place` releases
+                // it.
                 Status::Waiting { token } if self.options.wait.is_zero() => {
                     place = Some(self.place(token));
                 }

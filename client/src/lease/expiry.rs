@@ -1,10 +1,10 @@
 //! The holder's own view of when a lease expires.
 //!
 //! Two deadlines are kept on CLOCK_BOOTTIME, and the lease is lost when the earlier one passes:
-//! - The renewal deadline is one TTL after the last renewal was first sent. A renewal for only the grace period can
-//!   shorten the lease, so the holder moves this deadline earlier before it sends such a renewal.
-//! - The connection deadline is one grace period after the last answered message was sent. This deadline applies only
-//!   while the lease is attached to a node, because that node can shorten the lease.
+//! - The renewal deadline is one TTL after the first attempt of the latest renewal. A renewal that asks only for the
+//!   grace period can shorten the lease, so the holder moves this deadline earlier before sending such a renewal.
+//! - The connection deadline is one grace period after the holder sent the latest heartbeat that got an answer. This
+//!   deadline applies only while the lease is attached to a node, because that node can shorten the lease.
 //!
 //! Each deadline is earlier than the cluster's deadline by a margin of 1 % plus 10 ms.
 //!
@@ -88,7 +88,7 @@ impl Expiry {
         self.if_live(now, |status| status.until = status.until.min(until))
     }
 
-    /// Sets the connection deadline, if not yet set. Call this before sending a heartbeat that attaches the lease.
+    /// Sets the connection deadline, if not yet set. Call this before a heartbeat attaches the lease to a node.
     pub(super) fn attach(&self, until: BootTime) {
         locked(&self.status).graced.get_or_insert(until);
     }
@@ -121,7 +121,7 @@ impl Expiry {
         self.wait(None, TICK).await.expect("only a loss ends this wait")
     }
 
-    /// Like [`Expiry::lost`], but does not wake every `TICK`, so many waiters are cheap. Another task polls the clock.
+    /// Like [`Expiry::lost`], but relies on another task to poll the clock every `TICK`. This keeps many waiters cheap.
     pub(super) async fn found_lost(&self) -> Loss {
         self.wait(None, Duration::MAX).await.expect("only a loss ends this wait")
     }
@@ -156,7 +156,7 @@ impl Expiry {
         is_live
     }
 
-    /// Marks the lease as expired if its deadline has passed by `now`; no other code does so. Returns the loss, if any.
+    /// Returns why the lease is lost, if it is. Only this function marks it as expired, once `now` is at its deadline.
     fn settle(&self, status: &mut Status, now: BootTime) -> Option<Loss> {
         if status.loss.is_none() && now >= status.end() {
             status.loss = Some(Loss::Expired);

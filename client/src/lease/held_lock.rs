@@ -21,7 +21,7 @@ pub struct HeldLock {
     lease: LockLease,
 }
 
-/// A lease for one lock. The lease is closed on drop, so that a cancelled caller does not block waiters.
+/// A lease for one lock. Dropping this value closes the lease, so that a cancelled caller does not block other waiters.
 #[derive(Debug)]
 pub(super) struct LockLease {
     /// The lease holder. `None` only while the `LockLease` is being consumed.
@@ -42,7 +42,7 @@ impl HeldLock {
         &self.name
     }
 
-    /// Returns this holder's fencing token, and the slot of the lock that it occupies.
+    /// Returns this holder's fencing token, and which of the lock's slots the holder occupies.
     #[must_use]
     pub fn grant(&self) -> Grant {
         self.grant

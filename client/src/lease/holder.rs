@@ -1,4 +1,4 @@
-//! A lease that is renewed in the background. Its holder learns of expiry before the cluster reassigns its claims.
+//! A lease that is renewed in the background. The holder notices expiry before the cluster reassigns its claims.
 //!
 //! When a master's lease expires by the cluster clock, the cluster gives the master's change sources to another master.
 //! The holder must have stopped by then, even if it was partitioned, suspended or stopped by a signal. So the holder
@@ -6,7 +6,7 @@
 //!
 //! - The holder measures time on CLOCK_BOOTTIME, from *before the first transmission* of the last successful renewal.
 //! - The holder subtracts a margin of 1 % plus 10 ms for clock drift.
-//! - With a grace period, the lease is also lost if heartbeats to a node go unanswered for that long (see `attach`).
+//! - A lease with a grace period is also lost if no heartbeat is answered for that period (see `attach`).
 //!
 //! Invariants:
 //! - Once the local expiry has passed, the lease is lost permanently. Callers, the renewal task and reply handling all
@@ -33,7 +33,7 @@ use crate::api::{AnyFence, Claimed, Grant, HeldBy, Instance, Lease, OpenedLease,
 use crate::engine::Client;
 use crate::ground::{Applied, BootTime, Deadline, Error};
 
-/// Shortest TTL that the cluster grants. The client leaves it to the cluster to refuse a shorter TTL.
+/// Shortest TTL that the cluster grants. The client does not reject a shorter TTL itself; the cluster does.
 const TTL_MIN: Duration = Duration::from_millis(500);
 
 /// A master's live lease. A background task renews the lease at intervals of one third of the ttl.
@@ -57,8 +57,8 @@ pub enum Opened {
 }
 
 impl LeaseHolder {
-    /// Opens a lease and keeps it alive; see [`Masters::open_lease`](crate::Masters::open_lease). Retries
-    /// within the client's call time-out if the lease has already expired when the grant arrives.
+    /// Opens a lease and keeps it alive; see [`Masters::open_lease`](crate::Masters::open_lease). If the reply arrives
+    /// so late that the new lease has already expired, tries again within the client's call time-out.
     ///
     /// # Errors
     /// The common write errors (see `Client`).
@@ -91,7 +91,7 @@ impl LeaseHolder {
         LeaseHolder::open_as(client, Some((name, instance)), ttl, grace).await
     }
 
-    /// Opens a lease for holding locks, tied to no master, and keeps it alive. A `grace` of zero means no grace period.
+    /// Opens and keeps alive a lease that is only for locks and has no master. A `grace` of zero means no grace period.
     ///
     /// # Errors
     /// The same errors as [`LeaseHolder::open_with_grace`].
@@ -116,14 +116,14 @@ impl LeaseHolder {
         // Use a separate session, so that renewals never queue behind the program's writes.
         let own = client.with_own_session();
         let deadline = Deadline::after(client.call_timeout());
-        // The error of an attempt that may have opened a lease anyway. It takes precedence over later errors.
+        // Set if a failed attempt may still have opened a lease. We then return its error instead of a later one.
         let mut doubt: Option<Error> = None;
         loop {
             if let Err(error) = own.with_timeout(deadline.remaining()).open_session().await {
                 return Err(doubt.unwrap_or(error));
             }
             let began = BootTime::now();
-            // Wait at most one TTL. A grant that takes longer has expired by the time it arrives.
+            // Wait at most one TTL. If the reply takes longer, the new lease expires before the reply arrives.
             let timeout = deadline.remaining().min(ttl.max(TTL_MIN));
             let caller = own.with_timeout(timeout);
             let opened = match master {
@@ -227,8 +227,8 @@ impl LeaseHolder {
     /// Waits in the queue of a change source, and then claims the change source. The queue is first come, first served.
     /// Waits as long as the lease is live, even while no node can be reached or the cluster has no leader.
     ///
-    /// Dropping the future leaves the queue, and releases the change source if this lease owns it by then. That could
-    /// undo another call's claim, so do not claim this change source or a member of its group while this call waits.
+    /// Dropping the future removes the lease from the queue. It also releases the change source if this lease owns it,
+    /// even if another call claimed it. So while this call waits, do not claim this change source or one in its group.
     ///
     /// # Errors
     /// [`Error::LeaseLost`] if the lease is lost before or during the call; refused as `UNKNOWN_CHANGE_SOURCE`,
@@ -272,7 +272,7 @@ impl LeaseHolder {
         self.held.guard(queue::wait_in_place(&self.held, request, Some(revision))).await
     }
 
-    /// Sets the lock name to log if this lease is lost.
+    /// Stores the lock's name, for the log message that reports the loss of this lease.
     pub(super) fn name_lock(&self, name: &str) {
         self.held.lock.get_or_init(|| name.to_owned());
     }

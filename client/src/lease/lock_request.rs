@@ -27,7 +27,8 @@ pub(super) struct LockRequest {
     pub(super) share: Option<Share>,
     /// The requester's label; `None` means the name of the program.
     pub(super) label: Option<String>,
-    /// For a waiter that lost its lease, the id of its first lease, which restores its queue position. Otherwise 0.
+    /// Normally 0. A waiter that lost its lease passes the id of its first lease here, to regain its place in the
+    /// queue.
     pub(super) first_lease: u64,
 }
 
@@ -54,8 +55,7 @@ impl LockRequest {
         use proto::acquire_response::Outcome;
         let units = self.units();
         let (slots, slot_names) = match &self.slots {
-            // Older nodes ignore the capacity and would grant an exclusive lock. Ask for zero slots, so that such nodes
-            // refuse the request.
+            // Older nodes would ignore the capacity and grant an exclusive lock. Asking for 0 slots makes them refuse.
             _ if units.is_some() => (0, Vec::new()),
             Slots::Count(count) => (*count, Vec::new()),
             Slots::Named(names) => (u32::try_from(names.len()).unwrap_or(u32::MAX), names.clone()),
@@ -99,7 +99,7 @@ impl LockRequest {
         }
     }
 
-    /// Rejects non-default slots combined with a capacity, weight or exclusive mode, which a request cannot express.
+    /// Fails if non-default slots are combined with a capacity, weight or exclusive mode. A request cannot carry both.
     pub(super) fn check(&self) -> Result<(), Error> {
         if self.slots == Slots::Count(1) || (self.capacity.is_none() && self.share.is_none()) {
             return Ok(());
@@ -159,7 +159,8 @@ impl Grantable for LockRequest {
     }
 }
 
-/// Reports `UPGRADE_PENDING` if a node that is too old for capacities has refused the request for its zero slots.
+/// Converts a refusal about `slots` to `UPGRADE_PENDING`. A request with a capacity asks for zero slots, and a node
+/// that is too old to support capacities refuses that number.
 fn explain_old_node(error: Error) -> Error {
     let is_about_slots = matches!(&error, Error::Refused { reason, fields, .. }
         if reason == "OUT_OF_BOUNDS" && fields.get("field").is_some_and(|field| field == "slots"));

@@ -115,8 +115,8 @@ impl NamedLock {
         self
     }
 
-    /// Sets how many units all holders together may take, from 1 to [`UNLIMITED`](crate::UNLIMITED). Each takes one by
-    /// default. All concurrent callers that specify a capacity must specify the same number.
+    /// Sets how many units all holders together may take, from 1 to [`UNLIMITED`](crate::UNLIMITED). By default, each
+    /// holder takes one unit. All concurrent callers that specify a capacity must specify the same number.
     pub fn capacity(mut self, capacity: u64) -> NamedLock {
         self.request.capacity = Some(capacity);
         self

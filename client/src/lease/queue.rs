@@ -1,8 +1,8 @@
-//! Queueing under a lease for a lock or change source that is taken.
+//! Lets a lease wait in the queue of a lock or change source that someone else holds.
 //!
-//! The client asks for a resource for a lease. The cluster either grants it or queues the lease. A queued client learns
-//! of its grant from a watch that starts after the revision of that answer. If the watch event lacks details of the
-//! grant, the client asks again. Asking again, also after an outage, keeps the lease's place in the queue.
+//! The client requests a resource on behalf of a lease. The cluster answers with a grant, or queues the lease. A queued
+//! client watches for its grant, starting after the revision of that answer. If the watch event lacks details of the
+//! grant, the client repeats the request. The lease keeps its place in the queue when it does so, even after an outage.
 
 use std::sync::Arc;
 
@@ -68,8 +68,8 @@ pub(super) async fn wait<T: Grantable>(held: &Arc<Held>, wanted: T) -> Result<T:
     result
 }
 
-/// Waits for a resource to be granted. The lease stays queued if the future is dropped. If the resource was already
-/// requested, `asked_at` is the revision of the answer.
+/// Waits for a resource to be granted. The lease stays queued if the future is dropped. If the caller has already
+/// requested the resource, `asked_at` is the revision in the cluster's answer to that request.
 pub(super) async fn wait_in_place<T: Grantable>(
     held: &Held,
     wanted: &T,
@@ -142,7 +142,7 @@ struct Place<T: Grantable> {
 }
 
 impl<T: Grantable> Place<T> {
-    /// Consumes the guard without its clean-up, which would release the resource that was just granted.
+    /// Disarms the guard. Simply dropping it would release the resource that was just granted.
     fn keep(mut self) {
         self.is_left = false;
     }

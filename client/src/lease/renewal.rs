@@ -30,7 +30,7 @@ pub(super) enum Span {
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) client: Client,
-    /// The cluster that granted the lease, or `None` if the node did not report it.
+    /// The id of the cluster that granted the lease, or `None` if the node's answer had no cluster id.
     pub(super) cluster: Option<ClusterId>,
     /// A client of the same cluster, with a session used only for this lease.
     pub(super) renewer: Client,
@@ -86,7 +86,7 @@ impl Held {
         });
     }
 
-    /// Ends the lease in the cluster and closes its session. A lock lease's session may be kept for reuse instead.
+    /// Ends the lease in the cluster and closes its session. A lease without a master may keep the session as a spare.
     pub(super) async fn close(&self) -> Result<u32, Error> {
         let renewer = self.renewer.with_timeout(self.renewer.call_timeout().min(self.lease.ttl));
         let freed = renewer.masters().close_lease(self.lease.id).await?;
@@ -106,8 +106,8 @@ impl Held {
         }
     }
 
-    /// Renews the lease; the new expiry counts from before the request was sent. Returns `None` if the lease was lost
-    /// first.
+    /// Renews the lease. The new expiry time is counted from just before the request was sent. Returns `None` if the
+    /// lease is lost before the renewal completes.
     async fn renew(&self, span: Span) -> Option<Result<Duration, Error>> {
         let began = BootTime::now();
         let lasts = self.lasts(span);
@@ -196,8 +196,8 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
         let span = *wanted.borrow_and_update();
         wait = tokio::select! {
             biased;
-            // The wanted duration (TTL or grace period) has changed, so cancel the renewal in flight. It cannot
-            // override the next renewal: once that is answered, the cluster refuses the cancelled one as stale.
+            // The wanted duration (TTL or grace period) has changed, so cancel the renewal in flight. Once the next
+            // renewal is answered, the cluster refuses the cancelled one as stale, so it cannot undo the change.
             _ = wanted.changed() => {
                 wanted.mark_changed();
                 continue;
@@ -214,7 +214,7 @@ pub(super) async fn renew(held: &Held, mut began: BootTime) {
     }
 }
 
-/// Returns the pause after a failed lease call. Several retries fit into the 2/3 of the TTL left when a renewal is due.
+/// Returns the pause after a failed lease call. It is short enough for several retries in the last 2/3 of the TTL.
 pub(super) fn pause(ttl: Duration) -> Duration {
     (ttl / 20).min(PAUSE_MAX)
 }

@@ -108,7 +108,7 @@ pub enum Error {
         /// One of the objects in the cycle.
         id: Id,
     },
-    /// Other callers kept changing the objects of a tree while it was being loaded.
+    /// A load failed because other callers kept changing the objects that it was reading.
     #[error(
         "the objects below {id} changed during each of {tries} attempts to load them; load it again"
     )]

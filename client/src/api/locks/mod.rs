@@ -58,7 +58,7 @@ pub struct Grant {
     pub slot: u32,
 }
 
-/// A lock that is held or waited for. [`LockUse`] also identifies the holders and waiters.
+/// A lock that has holders or waiters. To see who they are, use [`LockUse`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lock {
     /// The name of the lock.
@@ -136,7 +136,7 @@ impl Locks {
     }
 
     /// Frees the slot that is held under this token, and returns whether such a slot existed. The holder keeps its
-    /// lease, and learns that it lost the lock only when the cluster refuses a write fenced with this token.
+    /// lease. The holder learns of the lost lock only when it sends a write with this token and is refused.
     ///
     /// # Errors
     /// The common write errors (see `Client`).

@@ -6,13 +6,13 @@ use holdfast_proto::v1 as proto;
 
 use super::{Grant, Lock, LockHolder, Slots};
 
-/// A lock that is held or waited for, with details of each holder and waiter, such as its host and process id.
+/// A lock that has holders or waiters, with details about each of them, such as the host and the process id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockUse {
     /// The name of the lock.
     pub name: String,
-    /// Maximum number of holders. If `capacity` is set, this equals the capacity, capped at 1,024.
+    /// Maximum number of holders. If `capacity` is set, that number is the smaller of `capacity` and 1,024.
     pub slots: Slots,
     /// Upper limit on the sum of the holders' weights; `None` unless a current holder or waiter has specified a limit.
     pub capacity: Option<u64>,
@@ -28,7 +28,8 @@ pub struct LockUse {
 pub struct LockUser {
     /// The lease of the holder or waiter.
     pub lease: u64,
-    /// How much of the lock's capacity this user holds or wants (all, if exclusive). `None` if there is no capacity.
+    /// The units of capacity that this user holds or waits for. An exclusive user takes all units. `None` if the lock
+    /// has no `capacity` set.
     pub weight: Option<u64>,
     /// Who asked for the lock. `None` if the client or a node ran an older release at the time of the request.
     pub requester: Option<Requester>,
@@ -37,7 +38,7 @@ pub struct LockUser {
     pub since: Option<SystemTime>,
 }
 
-/// How a client identified itself when it asked for a lock. The cluster does not verify this.
+/// The details that a client gave about itself when it asked for a lock. The cluster does not verify them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Requester {

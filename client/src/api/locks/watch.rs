@@ -8,7 +8,7 @@ use super::Locks;
 use crate::api::watch::Watch;
 use crate::ground::Error;
 
-/// A stream of the changes of locks, with the guarantees of a [`Watch`]. Dropping it ends the watch.
+/// A stream that reports changes to locks, with the guarantees of a [`Watch`]. Dropping the stream ends the watch.
 #[derive(Debug)]
 pub struct LockWatch(Watch);
 

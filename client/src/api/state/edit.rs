@@ -8,7 +8,7 @@ use crate::api::fence::AnyFence;
 use crate::ground::Error;
 
 impl State {
-    /// Adds to an integer, and returns the sum. A missing value is treated as 0. The integer is stored as JSON.
+    /// Adds `number` to an integer that is stored as JSON, and returns the sum. A missing value counts as 0.
     ///
     /// The cluster does the addition, so concurrent calls all take effect without waiting for each other. Use this for
     /// counters that many callers update.
@@ -39,9 +39,9 @@ impl State {
         Ok(response.sum.unwrap_or_default())
     }
 
-    /// Appends to a value, and returns its new length in bytes. A missing value is treated as empty. Concurrent
-    /// appends all take effect. Each call costs as much as writing the whole value, so spread data that keeps growing
-    /// over many keys.
+    /// Appends to a value, and returns its new length in bytes. A missing value is treated as empty. Concurrent appends
+    /// all take effect. Each call costs as much as writing the whole value. If your data keeps growing, split it across
+    /// many keys.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist, and as

@@ -3,8 +3,8 @@
 //! Objects are identified by `(name, class)`. The cluster treats values as bytes, and Buildbot's masters store JSON in
 //! them by convention. Each key records the revision that last wrote it.
 //!
-//! The cluster limits values to 1 MiB and names to 1 KiB. The client also checks the value size, because the transport
-//! would reject a very large value before the node could report the limit.
+//! The cluster limits values to 1 MiB and names to 1 KiB. The transport would reject a very large value before a node
+//! could answer with an error that names the limit. So the client checks the value size too.
 
 mod edit;
 pub(super) mod listing;
@@ -21,10 +21,10 @@ use crate::ground::{Cause, Deadline, Error, grouped};
 
 /// Longest value, in bytes (1 MiB).
 const VALUE_BYTES_MAX: usize = 1 << 20;
-/// How many times a failed compare-and-set is retried before back-off begins. Immediate retries pay off because the
-/// leader briefly reserves the next write of the value for a caller whose comparison failed.
+/// How many times a failed compare-and-set is retried without a pause. After a caller's comparison fails, the leader
+/// briefly reserves the next write of the value for that caller. So an immediate retry is likely to succeed.
 pub(crate) const ROUNDS_AT_ONCE: u32 = 3;
-/// Back-off unit of [`State::update`]. The longest random pause between retries doubles from 8 up to 64 units.
+/// Back-off unit of [`State::update`]. Pauses between retries are random. Their upper bound doubles from 8 to 64 units.
 const UPDATE_PAUSE_FIRST: Duration = Duration::from_micros(500);
 
 /// Object state of one namespace. See [`Client::state`](crate::Client::state).
@@ -61,7 +61,7 @@ pub struct Written {
 /// The result of a write that creates a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Created {
-    /// Whether this call created the value; true for exactly one caller.
+    /// Whether this call created the value. If several callers try to create it, this is true for exactly one of them.
     pub created: bool,
     /// The current value, written by this caller or another one.
     pub value: Vec<u8>,
@@ -146,8 +146,8 @@ impl State {
         Ok(response.items.into_iter().map(StateItem::from).collect())
     }
 
-    /// Overwrites a value, unless a concurrent write of another session was applied first. A write that was
-    /// acknowledged before this call started does not count as concurrent.
+    /// Overwrites a value. Changes nothing if another session writes the value concurrently and its write is applied
+    /// first. A write that was acknowledged before this call started does not count as concurrent.
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `UNKNOWN_OBJECT` if the object does not exist, and as
@@ -236,9 +236,9 @@ impl State {
         }
     }
 
-    /// Replaces a value with the result of `change`, which gets the current value (`None` if the key does not exist).
-    /// `change` runs again after a concurrent write, so it should have no side effects. If the call returns `Ok`, only
-    /// the last run of `change` has been applied. Nothing is written if `change` returns the value unchanged.
+    /// Calls `change` with the current value (`None` if the key does not exist), and stores the result. `change` is
+    /// called again after a concurrent write, so it should have no side effects. If this method returns `Ok`, only the
+    /// last result of `change` was stored. Nothing is written if `change` returns the value unchanged.
     ///
     /// # Errors
     /// The same errors as [`State::set`]. Also [`Error::NotApplied`] if concurrent writes kept interfering until the

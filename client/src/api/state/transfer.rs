@@ -1,4 +1,4 @@
-//! Copies a namespace's masters, change sources, objects and values (its rows) between clusters, keeping their ids.
+//! Copies a namespace's *rows* (masters, change sources, objects and values) between clusters. The rows keep their ids.
 //!
 //! An export streams the rows at one revision. A broken export is not resumed on another node, because that node is at
 //! a different revision. An import keeps the rows' ids, and is safe to repeat.
@@ -146,7 +146,7 @@ fn from_wire(row: proto::Row) -> Option<Row> {
 numbered! {
     ExportRequest {}
     ExportResponse {}
-    // Imported ids are meant to come from another cluster, so the client does not check their origin.
+    // The ids in an import normally come from another cluster, so the client does not check which cluster issued them.
     ImportRequest {}
     ImportResponse {}
 }

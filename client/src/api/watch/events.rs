@@ -28,7 +28,7 @@ pub enum WatchFilter {
 /// A change, and the revision that made it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// The revision of the change. Changes that the cluster made atomically together have the same revision.
+    /// The revision of the change. Changes that were made in one atomic step have the same revision.
     pub revision: u64,
     /// What changed.
     pub event: Event,
@@ -62,7 +62,7 @@ pub enum Event {
         /// The value's name.
         name: String,
     },
-    /// The exclusive right to create a missing value was granted to a caller, or has ended.
+    /// A caller got the exclusive right to create a missing value, or that right has ended.
     CreatorChanged {
         /// The id of the object in which the value is to be created.
         object: i64,

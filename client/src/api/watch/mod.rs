@@ -4,10 +4,10 @@
 //! stream breaks or stalls, the watch resumes from its cursor, on another node if possible.
 //!
 //! Invariants:
-//! - The cursor advances only over delivered changes, or over revisions in which a node reports no matching change. So
-//!   no change is missed or repeated.
-//! - A watch is bound to one cluster id. It ends if its endpoints come to belong to a different cluster.
-//! - A watch fails with `COMPACTED` only if no answering node still keeps the changes after the cursor.
+//! - The cursor moves past a revision only after its changes were delivered, or after a node reported that it has no
+//!   matching change. So no change is missed or repeated.
+//! - A watch is bound to one cluster id. The watch ends if a different cluster starts to answer at the endpoints.
+//! - A watch fails with `COMPACTED` only if every node that answers has discarded the changes after the cursor.
 
 pub(super) mod events;
 
@@ -25,7 +25,7 @@ use crate::engine::{
 };
 use crate::ground::{CALL_TIMEOUT_MAX, Error, Header};
 
-/// How often the node is asked to send its current revision while it has no changes to report.
+/// While a node has no changes to report, it sends its current revision. The client requests this interval for that.
 const PROGRESS: Duration = Duration::from_secs(1);
 /// A stream counts as broken if it sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
@@ -106,15 +106,13 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Returns the revision up to which all changes have been reported. To continue with a new watch, start that watch
-    /// at the next revision.
+    /// Returns the revision up to which all changes were reported. To resume, start a new watch one revision later.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.cursor.unwrap_or(0)
     }
 
-    /// Waits for the next change and returns it. The future can be dropped and the call repeated without losing
-    /// changes.
+    /// Waits for the next change and returns it. No change is lost if you drop the future and call this method again.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no node could be reached within the client's call time-out; calling again continues at
@@ -148,7 +146,7 @@ impl Watch {
             };
             match tokio::time::timeout(SILENCE_MAX, stream.responses.message()).await {
                 Ok(Ok(Some(response))) => self.take_in(response),
-                // The node is shutting down, ended the stream because we read too slowly, or stopped responding.
+                // The node is shutting down, is not responding, or ended the stream because we read too slowly.
                 Ok(Ok(None) | Err(_)) | Err(_) => self.break_off(),
             }
         }
@@ -187,7 +185,7 @@ impl Watch {
         loop {
             let request = self.request();
             let cluster = pool.cluster_of_watch(self.cluster.as_ref(), &request)?;
-            // A node's refusal, for example because of compaction. Returned only after all other nodes were asked.
+            // Remembers a node's refusal, such as `COMPACTED`. We return it only after asking all other nodes.
             let mut refused = None;
             let mut others_may_answer = false;
             for endpoint in self.in_order(&pool) {

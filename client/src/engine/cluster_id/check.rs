@@ -4,8 +4,8 @@
 //! are asked once for their cluster id. If an id differs, the call fails and names both clusters. Without this check, a
 //! program would use one of the two clusters at random.
 //!
-//! To avoid delaying the call, the check skips endpoints that are much slower than the first node to answer. A slow
-//! first answer may be due to an election, not distance, so the check then times a second call to that node.
+//! To avoid delaying the call, the check skips endpoints that are much slower than the node that answered first. If
+//! that answer was slow, the cause may be an election, not distance, so the check times another call to that node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ use crate::ground::Error;
 const WAIT_MIN: Duration = Duration::from_millis(250);
 /// Maximum time to wait for the other endpoints.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Number of round trips to wait for the other endpoints: one each for TCP, TLS and the call, and one to spare.
+/// The wait for the other endpoints, in round trips: one each for TCP, TLS and the call, and one to spare.
 const ROUND_TRIPS: u32 = 4;
 /// How long a failed check is cached before the endpoints are asked again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -76,8 +76,8 @@ impl EndpointCheck {
             pool.forget_cluster();
             return Err(error);
         }
-        // Record that these endpoints belong to our cluster. If they later report another id, for example after a
-        // restore, the client can then detect the replacement even while the first endpoint is down.
+        // Record that these endpoints belong to our cluster. If they later report another id, such as after a restore,
+        // the client can tell that the cluster was replaced, even while the endpoint that answered first is down.
         for (endpoint, _) in ours {
             endpoint.note_cluster(&own, true);
         }

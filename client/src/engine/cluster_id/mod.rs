@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
 
-/// The metadata key for the id of a call's target cluster. Any other cluster refuses the call.
+/// The gRPC metadata key that holds the id of the cluster a call is meant for. Any other cluster refuses the call.
 const CLUSTER: &str = "holdfast-cluster";
 
 /// A cluster id, in the text form that nodes use.

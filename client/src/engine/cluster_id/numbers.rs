@@ -4,10 +4,10 @@
 //! that has only ever talked to one cluster sends any number that the application passes. After switching clusters, it
 //! sends only numbers that the new cluster has returned. The application must look up all others again.
 //!
-//! Invariant: a number that the current cluster has returned is never refused.
+//! Invariant: the client never refuses to send a number that the current cluster has returned.
 //!
-//! Limitation: a number from the old cluster is not detected if the new cluster has returned the same number for
-//! something else.
+//! Limitation: if the new cluster has returned the same number for something else, the client cannot recognise a number
+//! from the old cluster, and sends it.
 
 use std::collections::BTreeMap;
 
@@ -41,13 +41,13 @@ pub(crate) struct KnownNumbers {
 }
 
 impl KnownNumbers {
-    /// Records `revision`, and all ids and revisions in `answer`, as returned by the cluster.
+    /// Remembers that the cluster has returned `revision`, and all ids and revisions in `answer`.
     pub(crate) fn take_in(&mut self, revision: u64, answer: &impl Numbered) {
         self.add(Sort::Revision, revision, revision);
         answer.numbers(&mut |sort, first, last| self.add(sort, first, last));
     }
 
-    /// Whether a watch can start at this revision. The cluster must have returned this revision or the previous one.
+    /// Whether a watch can start at revision `from`. This is so if the cluster has returned `from` or `from - 1`.
     pub(crate) fn has_revision(&self, from: u64) -> bool {
         [from, from.saturating_sub(1)].iter().any(|known| self.has(Sort::Revision, *known, *known))
     }
@@ -73,7 +73,7 @@ impl KnownNumbers {
         if self.has(sort, first, last) {
             return;
         }
-        // At `RANGES_MAX`, widen a neighbouring range. This admits the numbers in between, but forgets no valid one.
+        // If the map is full, widen a neighbouring range. The numbers in the gap then count as known, but none is lost.
         let is_full = self.ranges.len() >= RANGES_MAX;
         let (mut first, mut last) = (first, last);
         match self.before(sort, first) {

@@ -33,7 +33,7 @@ pub(crate) struct Tracker {
     /// The id of the current cluster; `None` until a node has answered.
     present: Option<ClusterId>,
     left: Vec<ClusterId>,
-    /// The ids and revisions that the current cluster has returned. Tracked only after a switch of cluster.
+    /// The ids and revisions that the current cluster has returned. Recorded only once the client has changed clusters.
     known: KnownNumbers,
 }
 
@@ -158,7 +158,7 @@ fn is_replaced(old: &ClusterId, new: &ClusterId, endpoints: &[Arc<Endpoint>]) ->
     }
     let is_there = |endpoint: &&Arc<Endpoint>| endpoint.cluster().as_ref() == Some(new);
     let configured = || endpoints.iter().filter(|endpoint| !endpoint.is_learned());
-    // Most endpoints must report `new`. Otherwise the rest might be a briefly unreachable quorum of the old cluster.
+    // Require a majority to report `new`. Otherwise a quorum of the old cluster might just be briefly unreachable.
     2 * configured().filter(is_there).count() > configured().count()
         && endpoints.iter().any(|e| is_there(&e) && e.own_cluster().as_ref() == Some(old))
         && endpoints.iter().all(|endpoint| is_there(&endpoint) || endpoint.is_avoided())
@@ -175,7 +175,7 @@ fn watched_other(watched: &str, present: &str) -> Error {
     Error::refused("COMPACTED", Code::OutOfRange, message, &fields)
 }
 
-/// The error of a call that belongs to cluster `meant`, when the client talks to cluster `present`.
+/// Builds the error for a call that is meant for cluster `meant`, after the client has switched to cluster `present`.
 pub(crate) fn other_cluster(meant: &str, present: &str) -> Error {
     let message = format!(
         "call is for cluster {meant}, which has been replaced by cluster {present}; look up ids \

@@ -136,7 +136,7 @@ impl ClusterStore {
         }
     }
 
-    /// Resumes `listing` on the new stream `parts`. Fails if it has already returned objects from another revision.
+    /// Resumes `listing` on the new stream `parts`. Fails if the objects returned so far are from another revision.
     fn go_on(&self, listing: &mut Listing, parts: Parts<Response>) -> Result<(), Error> {
         let (revision, parts) = (parts.header().revision, Source::Open(Box::new(parts)));
         let before = std::mem::replace(&mut listing.source, parts);

@@ -15,7 +15,7 @@ use crate::persistence::tree::{Growing, Stored, Tree};
 
 /// Maximum number of objects in one request.
 const IDS_MAX: usize = 65_536;
-/// Maximum number of attempts for a load whose objects change concurrently.
+/// How many times a load is tried if other clients keep changing the objects while they are being read.
 const TRIES_MAX: u32 = 16;
 /// Maximum number of attempts for a load that finds a dangling reference. The missing object may have been removed
 /// after its parent was read, so a retry may find a newer parent that no longer refers to it.
@@ -39,7 +39,7 @@ impl ClusterStore {
                 Tried::Changed => {}
                 Tried::Absent { id, parent } => {
                     absent += 1;
-                    // A retry may find that the parent no longer refers to the missing object. A missing root is final.
+                    // On a retry, the parent may no longer refer to the missing object. A missing root gets no retry.
                     if parent.is_none() || absent == ABSENT_MAX {
                         return Err(Error::Load { id, parent, store: self.inner.name.clone() });
                     }
@@ -76,7 +76,8 @@ impl ClusterStore {
                     let Some((made, record)) = found.remove(id) else {
                         return Ok(Tried::Absent { id: *id, parent: tree.parent(*id) });
                     };
-                    // This object may not match the root if it was written after the root was read. Then start again.
+                    // An object that was written after we read the root may be inconsistent with the root, so start
+                    // again.
                     if made > at {
                         return Ok(Tried::Changed);
                     }
@@ -96,7 +97,7 @@ impl ClusterStore {
                 Ok(level) => return Ok(level),
                 Err(error) => error,
             };
-            // In effect this retries only a broken stream: a call that reached no node has used up the deadline.
+            // A call that reached no node has already used up the deadline, so only a broken stream is retried here.
             if deadline.has_passed() || !is_worth_another(&error) {
                 return Err(self.explain(began, error));
             }

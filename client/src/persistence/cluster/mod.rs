@@ -7,8 +7,8 @@
 //! - Nothing is sent before the first call. Each call is retried until the store's timeout. If the cluster is
 //!   unreachable for longer, any call fails as *unavailable*.
 //! - Connections, sessions and reserved object ids belong to one process. A forked child gets its own.
-//! - A load returns a consistent snapshot of a tree, although it reads each level with a separate request. To ensure
-//!   this, the load restarts if an object changed after the root was read.
+//! - A load reads each level of a tree with a separate request, and restarts if an object changed after the root was
+//!   read. The result is therefore a consistent snapshot of the tree.
 
 mod list;
 mod load;
@@ -43,8 +43,8 @@ pub(super) const WAIT: Duration = Duration::from_secs(60);
 
 /// A store of objects on a cluster. Clones share the connections, the session, and the ids reserved for new objects.
 ///
-/// While the cluster cannot be reached, calls wait. They fail with [`Error::Unavailable`] after
-/// [`ClientConfig::call_timeout`] without progress.
+/// While the cluster cannot be reached, calls wait. A call fails with [`Error::Unavailable`] once it has made no
+/// progress for [`ClientConfig::call_timeout`].
 #[derive(Debug, Clone)]
 pub struct ClusterStore {
     inner: Arc<Inner>,
@@ -144,7 +144,7 @@ impl ClusterStore {
         ))
     }
 
-    /// The progress of the transfers of this store.
+    /// Returns how far this store's current transfers have got.
     #[must_use]
     pub fn progress(&self) -> &Progress {
         &self.inner.progress
@@ -169,7 +169,6 @@ impl ClusterStore {
         self.inner.config.namespace.clone()
     }
 
-    /// Converts a client error into a store error.
     fn explain(&self, began: Instant, error: crate::Error) -> Error {
         let store = self.inner.name.clone();
         if let Some(cause) = error.cause() {
@@ -193,7 +192,7 @@ impl ClusterStore {
 }
 
 impl Session {
-    /// Sends a write that prepares a save. Reports an unknown outcome as *not applied*, because no object is saved yet.
+    /// Sends a preparatory write for a save. It saves no object, so an unknown outcome is reported as *not applied*.
     async fn prepare<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         self.write(request).await.map_err(|error| {
             if let crate::Error::OutcomeUnknown { cause, header } = error {
@@ -203,7 +202,7 @@ impl Session {
         })
     }
 
-    /// Makes a write, exactly once. Retries if the session had expired, because the write was then not executed.
+    /// Makes a write, exactly once. A write that fails with an expired session was not executed, so it is sent again.
     async fn write<W: Write>(&self, request: W) -> Result<W::Response, crate::Error> {
         match self.client.write(request.clone()).await {
             Err(crate::Error::SessionExpired { .. }) => self.client.write(request).await,

@@ -1,4 +1,4 @@
-//! Splits an upload into messages, and limits how many are in flight.
+//! Splits an upload into messages, called *pieces*, and limits how many pieces are in flight.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -21,7 +21,7 @@ pub(super) enum Piece {
     Chunk { place: usize, bytes: Range<usize> },
     /// Whole objects, including their bodies.
     Objects(Vec<usize>),
-    /// Large objects, sent with the hashes of their previously uploaded chunks in place of their bodies.
+    /// Large objects whose bodies were already uploaded as chunks. This message has the chunks' hashes, not the bodies.
     Chunked(Vec<usize>),
 }
 
@@ -55,7 +55,7 @@ impl<'a> Queue<'a> {
         self.answered == self.pieces.len()
     }
 
-    /// Marks the next piece as in flight, and returns it with its number. `None` if none is left or the window is full.
+    /// Marks the next piece as in flight, and returns it with its number. `None` if all are sent or the window is full.
     pub(super) fn next(&mut self) -> Option<(usize, &'a Piece)> {
         let place = self.answered + self.in_flight.len();
         let piece = self.pieces.get(place)?;
@@ -89,7 +89,6 @@ impl Piece {
     }
 }
 
-/// The number of body bytes in a piece.
 pub(super) fn body_bytes(piece: &Piece, records: &[(Id, Record)]) -> usize {
     match piece {
         Piece::Chunk { bytes, .. } => bytes.len(),

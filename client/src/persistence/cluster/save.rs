@@ -1,4 +1,4 @@
-//! Saves objects to a cluster: gives new objects ids, then sends one request, or a streamed upload if they do not fit.
+//! Saves objects to a cluster. Assigns ids to new objects, then sends all in one request or, if too large, as a stream.
 
 use holdfast_proto::v1 as proto;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 const BLOCK: usize = 256;
 /// Maximum number of object ids that one `LeaseIds` request can reserve.
 const LEASE_MAX: usize = 65_536;
-/// Maximum number of attempts for an upload that expires while the cluster is unreachable.
+/// How many times an upload is tried if it keeps expiring. It can expire while the cluster is unreachable.
 const UPLOADS_MAX: u32 = 3;
 
 impl ClusterStore {

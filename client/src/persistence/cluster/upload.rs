@@ -1,16 +1,15 @@
 //! Uploads objects that do not fit into one request. The objects are staged in pieces, then committed atomically.
 //!
 //! # The model
-//! Pieces are numbered. The cluster acknowledges the pieces in order, each once it is durable, so the acknowledged
-//! pieces always form a prefix. If a stream breaks or stalls, a new stream is opened, to another node if possible. The
-//! upload resumes at the first unacknowledged piece. Duplicate pieces have no effect.
+//! Pieces are numbered. The cluster acknowledges each piece after storing it durably, in order and without gaps. If a
+//! stream breaks or stalls, the client opens a new stream, to another node if possible. The upload resumes at the first
+//! unacknowledged piece. Duplicate pieces have no effect.
 //!
-//! `pieces` decides what to send. Large bodies are sent as chunks, identified by their hashes. Objects that refer to
-//! chunks are sent only after all chunks are acknowledged, so a referenced chunk always exists, even after broken
-//! streams.
+//! The `pieces` module decides what to send. Large bodies are sent as chunks, named by their hashes. Objects that refer
+//! to chunks are sent only after all chunks are acknowledged, so their chunks exist even if a stream broke.
 //!
 //! # Invariants
-//! - Messages are built only when they are sent, so only the pieces in flight take memory beyond the objects.
+//! - Each message is built just before it is sent. So an upload needs extra memory only for the pieces in flight.
 //! - An upload fails if no piece is acknowledged within the call timeout.
 
 use std::collections::BTreeMap;
@@ -28,7 +27,7 @@ use crate::ground::{Deadline, Error, Header};
 use crate::persistence::id::Id;
 use crate::persistence::record::Record;
 
-/// How long to wait for an answer before trying another node. This time exceeds an election, and also the time that a
+/// How long to wait for an answer before trying another node. This is longer than an election takes, and longer than a
 /// slow disk needs to write the pieces in flight.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Timeout for the request that abandons a failed upload. If that request fails, the upload expires anyway.
@@ -76,7 +75,7 @@ fn halt(error: Error) -> Halt {
 
 struct Upload<'a> {
     session: &'a Session,
-    /// The cluster in which the upload was opened, or `None` if the node did not report it.
+    /// The id of the cluster in which the upload was opened, or `None` if the node's answer had no cluster id.
     cluster: Option<ClusterId>,
     namespace: String,
     upload_id: u64,
@@ -190,7 +189,7 @@ impl Upload<'_> {
             let namespace = self.namespace.clone();
             let (upload_id, staged) = (self.upload_id, Some(staged));
             let request = proto::UploadRequest { namespace, upload_id, number, staged };
-            // The channel fits all pieces in flight, so this fails only on an ended stream. The next read reports that.
+            // The channel cannot be full, so this fails only if the stream has ended. The next read reports that end.
             let _ended = send.try_send(request);
         }
     }
