@@ -441,7 +441,7 @@ async fn a_large_store_is_listed_at_one_revision_while_it_changes() -> anyhow::R
         |r: &v1::ObjectRecord| r.class_name == "Job" && r.id.is_multiple_of(2) && r.id > ids[0];
     ensure!(passed.iter().all(is_asked));
     let expected = count / 4 - u64::from(ids[0].is_multiple_of(2));
-    // The constantly rewritten object no longer has its class and metadata, so one object fewer may match.
+    // The background writer overwrites one object without its class and metadata, so that object may not match.
     ensure!((expected - 1..=expected).contains(&(passed.len() as u64)), "{} pass", passed.len());
     stop.send_replace(true);
     writing.await??;

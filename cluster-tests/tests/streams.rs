@@ -1,7 +1,7 @@
 //! The streams of one connection do not block each other. // G9
 //!
-//! Regression: calls that waited at a node used up the connection's flow-control window with their unread requests. In
-//! the other direction, four unread response streams of a Rust client used up the window too.
+//! Regression: a node left the requests of waiting calls unread, and they filled the connection's flow-control window.
+//! A Rust client that left four response streams unread filled the window in the other direction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ async fn one_node() -> anyhow::Result<(Cluster, Channel)> {
     Ok((cluster, channel))
 }
 
-/// Begins a call. Its request is sent when the returned sender is dropped.
+/// Opens a call, but holds back its request message until the returned sender is dropped.
 async fn begin(
     channel: &Channel,
     calls: &mut JoinSet<Result<(), Status>>,
@@ -101,7 +101,7 @@ async fn four_hundred_large_calls_are_answered_beside_all_watches() -> anyhow::R
         let request = v1::SetStateRequest { context, object_id, name, value, ..Default::default() };
         ends.push(begin(&channel, &mut calls, "/holdfast.v1.State/SetState", request).await?);
     }
-    // A client may send the requests in any order. The worst order starts with the calls that have to wait.
+    // A client may send requests in any order. The worst case is to send those of the waiting calls first.
     ends.into_iter().rev().for_each(drop);
     for answer in timeout(HANG, calls.join_all()).await.context("the calls hang")? {
         answer?;
@@ -167,14 +167,14 @@ async fn unread_watches_hold_up_no_answer_of_a_rust_client() -> anyhow::Result<(
     let _unread =
         try_join_all((0..scale(256, 16)).map(|_| client.watch(WatchOptions::default()))).await?;
     let mut read = client.watch(WatchOptions::default()).await?;
-    // Write twice as much as the flow-control window of each watch holds.
+    // Write twice as many bytes as fit into the flow-control window of one watch.
     for digit in b"123" {
         let value = vec![*digit; 1 << 20];
         state.set(object, "large", value.clone()).await?;
         timeout(HANG, read.next()).await.context("the watch that is read gets nothing")??;
         ensure!(state.get(object, "large").await?.is_some_and(|got| got.bytes == value));
     }
-    // Lease renewals take the same path as this release, so its success shows that they are not blocked either.
+    // Lease renewals take the same path as this release. If the release succeeds, renewals are not blocked either.
     held.release().await?;
     cluster.finish().await
 }

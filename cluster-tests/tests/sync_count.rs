@@ -55,7 +55,7 @@ async fn concurrent_writes_share_syncs() -> anyhow::Result<()> {
     if is_timed() {
         tokio::time::sleep(Duration::from_secs(scale(20, 3))).await;
     }
-    // Read the write counter before the sync counter, so that the gap between them can only lower the writes per sync.
+    // Read the write counter first. Syncs that happen between the two reads can then only lower the writes per sync.
     let (acks_after, took) = (acks.load(Ordering::SeqCst), begin.elapsed());
     let after = cluster.status(leader).await?;
     stop.store(true, Ordering::Relaxed);

@@ -74,7 +74,7 @@ impl Ui {
         Ok(Tab { path, cookie: format!("Cookie: other=1; {cookie}\r\n") })
     }
 
-    /// Waits for an answer with this status and text.
+    /// Waits for an HTTP response that has the given status code and contains the given text.
     async fn shows(
         &self,
         cluster: &Cluster,

@@ -128,7 +128,7 @@ async fn see_until_end(mut watch: Watch) -> anyhow::Result<Vec<Put>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Result<()> {
     const GROWTH_MAX: u64 = 160 << 20;
-    // A node that kept the 24 MiB of changes for each reader would exceed the limit.
+    // If the node buffered the 24 MiB of changes once per reader, it would exceed this test's memory limit.
     let readers = scale(200, 8);
     let (writes, value_bytes) = scale((1500, 16 << 10), (375, 64 << 10));
     let cluster = Cluster::start(1, Options::default()).await?;
@@ -150,7 +150,7 @@ async fn reader_that_stops_is_cut_off_and_goes_on_where_it_was() -> anyhow::Resu
     let mut lively =
         client.watch(WatchOptions { from_revision: Some(last), ..of_object(object) }).await?;
     ensure!(lively.next().await?.revision == last, "another change");
-    // The node ends the unread watches after ten seconds. Only `lively` remains, and they did not delay its event.
+    // The unread watches did not delay `lively`. The node ends them after ten seconds, which leaves only `lively`.
     let cut = "watches are cut off";
     wait_for(cut, bound(Duration::from_secs(15)), || async {
         (cluster.status(0).await.ok()?.watches == 1).then_some(())
@@ -265,7 +265,7 @@ async fn connection_has_1024_watches_and_no_more() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// When a lease ends, all that it held is freed at once. A watch receives those changes in one response.
+/// When a lease ends, everything that the lease held is freed together. A watch gets those changes in one response.
 // W1 M4 C4
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_one_revision_come_together() -> anyhow::Result<()> {
@@ -391,7 +391,7 @@ pub(crate) async fn next_changes(
     }
 }
 
-/// Reads the remaining revisions of a stream, and its final status.
+/// Reads a stream to its end. Returns the revisions received, and the stream's final status.
 async fn drain(stream: &mut Streaming<v1::WatchResponse>) -> anyhow::Result<(Vec<u64>, Status)> {
     let mut revisions = Vec::new();
     loop {

@@ -31,7 +31,7 @@ impl Wire {
         Ok(Wire { channel, metadata: Default::default() })
     }
 
-    /// Connects with TLS. If `key` is given, presents a certificate for that key that claims to be node n1.
+    /// Connects with TLS. If `key` is given, presents a certificate for that key. The certificate names node n1.
     pub(super) async fn tls(
         cluster: &Cluster,
         endpoint: &str,

@@ -14,7 +14,7 @@ use holdfast_cluster_tests::{HANG, is_full, millis, wait_for};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// The pause after each write, unless the tests run at full scale. It leaves the CPU to other tests.
+/// The pause after each write, which frees the CPU for other tests. Runs at full scale do not pause.
 const PAUSE: Duration = millis(50);
 
 /// A write that was acknowledged. The written value equals the key.
@@ -67,8 +67,8 @@ impl Writers {
         wait_for("writes go on", HANG, is_there).await
     }
 
-    /// Ends the writers. No call may have failed, and every write must exist with its acknowledged revision. Returns
-    /// the number of writes, and the latency of the slowest write.
+    /// Stops the writers. Checks that no call failed, and that every write is stored with its acknowledged revision.
+    /// Returns the number of writes, and the latency of the slowest write.
     pub(crate) async fn end(self) -> anyhow::Result<(usize, Duration)> {
         self.is_over.send_replace(true);
         let mut all = Vec::new();

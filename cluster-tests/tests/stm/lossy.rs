@@ -1,8 +1,8 @@
 //! Commits over a network that loses one request and one reply in ten, and occasionally fails completely. A variable's
 //! version must equal the number of commits reported as successful. // T2 T3 G5
 //!
-//! This shows that a commit that failed with `BusyRetry` was not applied, that a commit retried after `CommitUncertain`
-//! was applied once, and that no retry conflicted with its own earlier attempt.
+//! That equality shows three things. A commit that failed with `BusyRetry` was not applied. A commit that was retried
+//! after `CommitUncertain` was applied once. No retry conflicted with its own earlier attempt.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use tokio::sync::watch;
 
 use super::lossy_calls::LossyCalls;
 
-/// One commit in this many writes the variable that all clients share.
+/// One in every `SHARED_IN` commits writes the variable that all clients share.
 const SHARED_IN: usize = 4;
 /// How long the test cuts all connections each time. A cut outlasts the time that a commit may take.
 const CUT_FOR: Duration = millis(400);
-/// A client's longest pause between commits, so that some commits begin during a cut.
+/// A client's longest pause between commits. Pausing lets some commits begin while the connections are cut.
 const PAUSE_MAX: Duration = millis(20);
 /// The time limit of the test when it runs at full scale.
 const RUN_MAX: Duration = Duration::from_secs(600);
@@ -120,7 +120,7 @@ async fn cut_now_and_then(
     proxies: Vec<Proxy>,
     mut is_over: watch::Receiver<bool>,
 ) -> anyhow::Result<u32> {
-    // Cut less often if time bounds are off. An overloaded machine would spend most of the 600 ms reconnecting.
+    // If this run checks no time limits, cut less often. An overloaded machine needs most of 600 ms to reconnect.
     let every = millis(timed(600, 1500));
     for cuts in 0.. {
         let over = is_over.wait_for(|over| *over);

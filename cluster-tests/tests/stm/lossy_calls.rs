@@ -34,7 +34,7 @@ struct Losses {
 
 /// The percentage of requests, and of replies, that are lost.
 const LOST_PERCENT: u32 = 10;
-/// One lost call in this many hangs forever. The others fail at once.
+/// One in every `ENDLESS_IN` lost calls hangs forever. The other lost calls fail at once.
 const ENDLESS_IN: u32 = 4;
 
 impl LossyCalls {

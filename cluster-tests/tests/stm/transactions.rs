@@ -99,7 +99,7 @@ impl Trouble {
     }
 }
 
-/// Makes nodes snapshot and purge their logs often. Kills then interrupt both, and restarted nodes need a snapshot.
+/// Makes snapshots and log purges frequent, so that kills interrupt them and restarted nodes need a snapshot.
 fn options() -> Options {
     Options::electing().with_short_log(scale((300, 50), (50, 10)))
 }

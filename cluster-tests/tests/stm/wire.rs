@@ -75,7 +75,7 @@ async fn what_makes_no_sense_is_refused() -> anyhow::Result<()> {
             ensure!(message.is_some_and(|text| text.contains("writes[1].codec")), "{answer:?}");
             refused(answer, Code::InvalidArgument, "BAD_REQUEST", &[])?;
         }
-        // A commit that only compares and writes nothing returns the current revision, and does not raise it.
+        // A commit with comparisons but no writes returns the current revision, and does not raise the revision.
         ensure!(committed(&raw.commit(vec![is(b"x", 1, now)], vec![]).await?)? == now);
         ensure!(raw.revision().await? == now, "a refused commit changed something");
         committed(&raw.commit(vec![is(b"x", 1, now)], vec![delete(b"x")]).await?)?;
@@ -147,8 +147,8 @@ async fn largest_transactions_pass_and_larger_ones_are_refused() -> anyhow::Resu
     cluster.finish().await
 }
 
-/// A commit that is resent to another node with the same seq gets its original outcome. An original conflict is
-/// repeated too, even if the comparisons would now hold.
+/// A commit that is resent to another node with the same sequence number gets its original outcome. If that outcome was
+/// a conflict, the resent commit conflicts too, even if its comparisons would now hold.
 // G4
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_sent_again_is_carried_out_once() -> anyhow::Result<()> {
@@ -236,7 +236,7 @@ async fn conflicts_cost_no_log_entries() -> anyhow::Result<()> {
 }
 
 /// If a session sends a commit while its previous commit is pending, the two take effect in the order sent. This holds
-/// even if the second commit would have another outcome against the state before the first.
+/// even if the first commit changes whether the second one succeeds.
 // T2
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_of_one_session_that_overlap_keep_their_order() -> anyhow::Result<()> {
@@ -370,8 +370,8 @@ async fn listings_are_at_one_revision_while_commits_go_on() -> anyhow::Result<()
     cluster.finish().await
 }
 
-/// The node ends an unread listing that exceeds all flow-control windows and buffers. A client that resumes reading
-/// gets an error that says why.
+/// If a client stops reading a listing that is too large for the flow-control windows and buffers, the node ends the
+/// stream. When the client resumes reading, it gets an error that says why.
 // G9
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_that_nobody_reads_is_cut_off() -> anyhow::Result<()> {

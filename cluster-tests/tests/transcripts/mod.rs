@@ -85,7 +85,7 @@ fn check(file: &Path, env: &[(&str, &str)]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A script that runs the commands of a transcript, and prints the transcript of that run.
+/// Builds a bash script that runs the commands of `transcript` and prints a new transcript with their actual output.
 fn to_bash(transcript: &str) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     let mut lines = transcript.lines().filter(|line| !line.starts_with(['|', '!'])).peekable();

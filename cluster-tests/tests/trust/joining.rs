@@ -1,4 +1,4 @@
-//! A join line is an invitation in text form. Until it expires, it lets one node join the issuing cluster. // A2 A4
+//! A join line is an expiring invitation in text form. It admits one node to the cluster that issued it. // A2 A4
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, HANG, Options};
@@ -27,12 +27,12 @@ async fn used_expired_revoked_and_mistyped_lines_are_refused() -> anyhow::Result
     ended.refused(2, "bad-join-line", "mistyped")?;
     cluster.refused("members invite --ttl 3601s", 2, "bad-request", "ttl_ms")?;
 
-    // The node that used the line may use it again.
+    // The node that joined with this join line may restart with the same line.
     cluster.kill(second);
     cluster.start_with_line(second, &used)?;
     cluster.settled().await?;
 
-    // After its removal the node may not use the line, even with its old key in a new directory.
+    // A removed node may not reuse its join line, even if it brings its old key to a new data directory.
     cluster.succeed(&["members", "remove", "n2"])?;
     cluster.kill(second);
     let dir = cluster.data_dir(second);

@@ -80,7 +80,7 @@ async fn credentials_outlive_a_recovery_and_a_restore() -> anyhow::Result<()> {
     cluster.written_everywhere().await?;
     cluster.use_credential(ci.path())?;
     let (dir, old) = (cluster.data_dir(0), cluster.dir().join("old"));
-    // Stop gracefully, because a node may have applied changes that it has not yet written.
+    // Stop gracefully, so that the node writes all applied changes to disk.
     cluster.stop(0).await?;
     std::fs::rename(&dir, &old)?;
     let recover = ["recover", text(&old), "--into", text(&dir)];
@@ -172,7 +172,7 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Tests the restore of a backup from nodes whose clocks are ahead of the clock of `holdfast restore`.
+/// Tests restoring a backup that was made by nodes whose clocks are ahead of the clock that `holdfast restore` sees.
 fn restore_from_the_future(cluster: &Cluster) -> anyhow::Result<()> {
     let (file, dir) = (cluster.dir().join("file"), cluster.dir().join("restored"));
     cluster.succeed(&["backup", text(&file), "--verify"])?;

@@ -94,7 +94,7 @@ async fn the_last_admin_is_rotated_and_renewed() -> anyhow::Result<()> {
     is_void(&cluster, &first).await?;
     cluster.refused("clients remove admin", 5, "refused", "last admin")?;
 
-    // A renewal invalidates every old token, even a token that is used with the new CA.
+    // `trust renew` invalidates every old token, even if a client combines the old token with the new CA.
     add(&cluster, "ci", &["--namespace", "jobs"])?;
     let dir = cluster.dir().join("renewed");
     cluster.succeed(&["trust", "renew", text(&dir)])?;

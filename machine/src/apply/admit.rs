@@ -6,11 +6,11 @@
 //!
 //! # Invariants
 //!
-//! - Only the first transmission of a request is answered from the state. A resent request goes through the log,
-//!   because its first copy may be in flight. The exception is a request whose outcome is already stored, because a
-//!   stored outcome is final.
-//! - If more than half of a session's idle timeout has passed, its request goes through the log, because only a log
-//!   entry restarts that timeout.
+//! - Only the first attempt of a request is answered from the applied state. A resent request goes through the log,
+//!   because its first attempt may still be in flight. However, if the session already stores the request's result,
+//!   that result is final, and admission returns it.
+//! - Only a log entry restarts a session's idle timeout. So once more than half of that timeout has passed, the
+//!   session's next request goes through the log.
 //! - Admission refuses a request only if every later state would also refuse the request.
 //! - Admission does not answer a request that depends on a pending write of the same session. Pending writes of other
 //!   sessions do not matter, because those writes are not ordered yet.
@@ -30,7 +30,7 @@
 //! its session has a pending write to *any* compared variable, no matter which comparison failed. This rule is simple,
 //! and costs an entry only when a client races with itself.
 //!
-//! A comparison with a future version is refused only by apply, because admission may be reading an older state.
+//! Admission may be reading an outdated state, so only apply refuses a comparison with a future version.
 
 use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Request, Response};
@@ -100,7 +100,7 @@ impl State {
         let view = self.view();
         let session = match sessions::live(view, origin.session) {
             Ok(session) => session,
-            // The session id is above all ids issued in this state. Another leader may have opened the session since.
+            // This state has not issued the session id yet, but a newer leader may have opened the session.
             Err(Stop::Refused(_))
                 if origin.session > sessions::id_at(view, self.header().revision)? =>
             {

@@ -67,7 +67,8 @@ pub(crate) struct Rows {
 pub(crate) struct Queues {
     /// Whether any free resource has a lease waiting for it.
     pub(crate) has_freed: fn(View<'_>) -> Result<bool, Fault>,
-    /// Grants the first free resource that has a waiter. Returns how many grants count against the limit per log entry.
+    /// Grants the first free resource that has a waiter. Returns the number of grants to count toward the maximum that
+    /// one log entry may make.
     pub(crate) serve_freed: fn(&mut Txn<'_>) -> Result<usize, Fault>,
 }
 
@@ -179,7 +180,7 @@ macro_rules! connectors {
         ///
         /// An event is derived from the changed row alone, so every node produces the same events from the same
         /// entries. The events of one revision are in key order, with at most one per item. An expired lease is
-        /// reported when its row is removed, which may be after its deadline.
+        /// reported when its row is removed, which may happen later than the lease's deadline.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Event {
             $($(#[doc = concat!("Of [`", stringify!($module), "`].")] $event($module::Event),)?)*

@@ -47,7 +47,7 @@ impl Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// Identifies the write, so that a retry is not applied twice. `None` for session commands, commands from nodes,
-    /// pieces of uploads, and sessionless (`keyed`) writes. Any other write is refused without an origin.
+    /// pieces of uploads, and sessionless (`keyed`) writes. Any other write is refused if this field is `None`.
     pub origin: Option<Origin>,
     /// What to do.
     pub command: Command,
@@ -60,7 +60,7 @@ pub struct Origin {
     pub session: u64,
     /// The write's unique number in the session, starting at 1.
     pub seq: u64,
-    /// The caller has received the answers to all writes whose seq is below this number.
+    /// The caller has received the answers to all its writes with a sequence number below this value.
     pub first_incomplete: u64,
     /// Whether the request may be a retransmission. Apply ignores this flag, but [`State::admit`] uses it.
     ///
@@ -80,8 +80,8 @@ pub struct Response {
 impl Request {
     /// Returns the request that raises the feature level to `level`. Propose it once every member supports that level.
     ///
-    /// `random` determines the first session id. It must differ between clusters; a hash of the cluster id is suitable.
-    /// Two clusters with equal values would issue the same ids, and mistake each other's sessions for their own.
+    /// `random` determines the first session id, and must differ between clusters; a hash of the cluster id will do.
+    /// Two clusters with the same `random` would issue the same ids, and mistake each other's sessions for their own.
     pub fn raise(level: u32, random: u64) -> Request {
         let sessions_from = sessions_from(random);
         let command = Command::Level(level::Command::Raise { level, sessions_from });
@@ -123,8 +123,8 @@ impl Request {
         self.command.touches(self.session())
     }
 
-    /// Returns the keys that an answer without a log entry depends on. The leader may give such an answer only if no
-    /// pending write touches them. `None` if the request must always go through the log.
+    /// Returns the keys that the leader relies on if it answers this request without a log entry. The leader may do so
+    /// only if no pending write touches those keys. `None` if the request must always go through the log.
     pub fn relies_on(&self) -> Option<Vec<Vec<u8>>> {
         self.command.relies_on(self.session())
     }

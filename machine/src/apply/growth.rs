@@ -3,16 +3,16 @@
 //! # Model
 //!
 //! Growth counts the data that clients store: objects, values, bodies, variables, the names of masters and change
-//! sources, and new locks with their leases. Other requests have growth 0, and still work when the quota is used up:
-//! deletes, releases, and renewals of sessions, leases and claims. Separate [`limits`](crate::limits) bound the rows
-//! that those requests write, so a reserve of space is enough for them.
+//! sources, and new locks with their leases. Deletes, releases and renewals (of sessions, leases and claims) have
+//! growth 0, so they still work when the quota is used up. The rows that those requests write are bounded by separate
+//! [`limits`](crate::limits), so they fit into reserved space.
 //!
 //! # Invariants
 //!
-//! - If a request is applied next, the stored client data increases by at most the request's growth. The exception is a
-//!   few bytes when a replaced value's numeric fields need longer varints. Replacing a value has growth 0 unless the
-//!   new value is longer. An object that replaces another counts in full, because the new body is stored before the old
-//!   body is removed.
+//! - Applying a request to the current state adds at most the estimated growth to the stored client data. The estimate
+//!   can be a few bytes too low when a replaced value's numeric fields need longer varints. Replacing a value has
+//!   growth 0 unless the new value is longer. Replacing a stored object counts the new object's full size, because the
+//!   new body is stored before the old body is removed.
 //! - Apply never checks growth, because the quota is not part of the replicated state machine.
 
 use crate::apply::entry::Request;

@@ -3,13 +3,14 @@
 //! # Model
 //!
 //! An import is a list of rows: masters, change sources, objects and the objects' items. A row that already exists with
-//! identical content is skipped, and a missing row is written. A row that contradicts an existing row is a conflict,
-//! and then nothing is written. So an import can be repeated, and an import that spans several requests can be resumed.
+//! identical content is skipped, and a missing row is written. If any row contradicts an existing row, the request
+//! reports a conflict and writes nothing. Because identical rows are skipped, an import can be repeated, and an import
+//! that spans several requests can be resumed.
 //!
 //! # Invariants
 //!
 //! - An import never changes or removes existing rows.
-//! - Ids that are issued later are above all imported ids.
+//! - Ids that the cluster issues after an import are greater than all imported ids.
 //! - Masters are imported as inactive and change sources as unowned, because only live masters hold leases and claims.
 //!
 //! # What it leaves out
@@ -168,7 +169,7 @@ impl Row {
     }
 }
 
-/// Refuses an id so high that too few ids would be left to issue.
+/// Refuses a very high id. New ids are issued above all imported ids, so too few would be left.
 fn check_imported_id(field: Field, id: i64) -> Result<(), Refusal> {
     check_id(field, id)?;
     check_bounds(field, id.unsigned_abs(), 1..=IMPORT_ID_MAX)

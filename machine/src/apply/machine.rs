@@ -12,8 +12,8 @@
 //! 5. It runs its requests in order.
 //!
 //! The limit in item 2 can leave an expired lease in the state. If a request touches such a lease, the lease is ended
-//! first. If it touches objects of a committed upload, they are first *settled*: their uploaded rows replace the older
-//! ones. Whenever a claim ends, freed change sources are granted to their waiters, also up to a limit.
+//! first. If a request touches objects of a committed upload, those objects are first *settled*: their uploaded rows
+//! replace the older rows. After a claim ends, a limited number of freed change sources are granted to their waiters.
 //!
 //! Each of the following is a separate step: a grant, the end of a lease, a request, and the work that an entry does to
 //! settle one upload. A step is atomic, and raises the revision by one if the step changed rows. Session bookkeeping
@@ -64,7 +64,7 @@ pub struct Applied {
     pub responses: Vec<Response>,
     /// All changed rows, in the order of the changes. A row can appear more than once.
     pub changes: Vec<Change>,
-    /// The object bodies that the entry added or removed, in order. Store them atomically with `changes`.
+    /// The bodies of stored objects that the entry added or removed, in order. Store them atomically with `changes`.
     pub bodies: Vec<BodyChange>,
 }
 
@@ -96,7 +96,7 @@ impl State {
             || trust::invited_until_ms(self.view()).is_ok_and(|until| until.is_some())
     }
 
-    /// The outcome that a session has stored for a write; `None` if it is missing or unreadable.
+    /// Returns the response that the session has stored for a write; `None` if the response is missing or unreadable.
     pub fn replied(&self, origin: &Origin) -> Option<Response> {
         sessions::outcome(self.view(), origin).ok().flatten()
     }

@@ -10,9 +10,9 @@ use crate::ground::rows::{Kind, Made, State};
 impl State {
     /// Removes the stored objects that need one of the `lost` bodies, and returns those objects with their namespaces.
     ///
-    /// Committed uploads are settled first, and all other uploads are ended. The revision does not change. The
-    /// resulting state does not correspond to any log entry. So that state may only be used for
-    /// [`State::into_successor`], directly or through a backup.
+    /// Before removing objects, moves the objects of committed uploads into place, and ends all other uploads. The
+    /// revision does not change. The resulting state does not correspond to any log entry, so use it only as the input
+    /// of [`State::into_successor`], either directly or by way of a backup.
     pub fn remove_lost(&mut self, lost: &BTreeSet<Hash>) -> Result<Vec<(String, Found)>, Fault> {
         let made = &mut Made { changes: &mut Vec::new(), bodies: &mut Vec::new() };
         while let Some(deadline_ms) = uploads::first_deadline(self.view())? {

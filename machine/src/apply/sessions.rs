@@ -2,9 +2,9 @@
 //!
 //! # Model
 //!
-//! A client opens a session and numbers its writes. Each write also carries the number of the client's first unanswered
-//! write. The state keeps the outcomes of that unanswered write and of all later writes. So a retry finds the original
-//! outcome and does not run again, on any node and after any leader change.
+//! A client opens a session and numbers its writes. Each write also carries `first_incomplete`, the number of the
+//! client's first unanswered write. The state keeps the *outcome* (the response) of each write from that number on. So
+//! a retry finds the original outcome and does not run again, on any node and after any leader change.
 //!
 //! A session expires when it has been unused for its idle timeout, measured on the cluster clock. An index holds the
 //! time of each session's next expiry check. Using a session does not update that index. When a check is due, the
@@ -16,7 +16,7 @@
 //!   the base is 0. From level 2 on, each cluster has a different base, so no cluster mistakes another cluster's
 //!   session for its own. Existing sessions keep their ids when the level rises.
 //! - An id is never reused, and a write never opens a session implicitly.
-//! - `first_incomplete` never decreases. Every request of a live session updates this number, even a refused request.
+//! - `first_incomplete` never decreases. Every request of a live session updates it, even if the request is refused.
 //! - A write's outcome is kept if and only if the write has run and its number is not below `first_incomplete`. A
 //!   session has at most [`UNDECIDED_MAX`] outcomes, and keeps a count of them.
 //! - A stored outcome is returned unchanged, with its revision.
@@ -48,7 +48,7 @@ const CHECKS: Table<(u64, u64), ()> = Table::new(0x11, "session check");
 /// Outcomes by session and write number.
 const OUTCOMES: Table<(u64, u64), Response> = Table::new(0x12, "outcome");
 
-/// A session. It is live while `used_ms + idle_ms` is greater than the clock.
+/// A session. The session is live until the cluster clock reaches `used_ms + idle_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Session {
     /// How long the session lives without use, in milliseconds. Never changes.
@@ -57,7 +57,7 @@ pub(crate) struct Session {
     used_ms: u64,
     /// When the session is next checked for expiry (its key in `CHECKS`). Never later than the expiry itself.
     check_ms: u64,
-    /// Writes with a lower seq have no stored outcome and are never run. This number never decreases.
+    /// Writes with a lower sequence number have no stored response, and can no longer run. This field never decreases.
     first_incomplete: u64,
     /// Number of stored outcomes.
     undecided: u32,
@@ -219,7 +219,7 @@ pub(crate) fn live(view: View<'_>, session: u64) -> Result<Session, Stop> {
     }
 }
 
-/// The stored outcome of a write, if its session still keeps it.
+/// Returns the stored response to a write, if the write's session still keeps that response.
 pub(crate) fn outcome(view: View<'_>, origin: &Origin) -> Result<Option<Response>, Fault> {
     OUTCOMES.get(view, (origin.session, origin.seq))
 }
@@ -228,13 +228,13 @@ pub(crate) fn outcome(view: View<'_>, origin: &Origin) -> Result<Option<Response
 pub(crate) enum Lookup {
     /// Run the write, and store its outcome.
     New,
-    /// The write has already run, with this outcome.
+    /// The write has already been applied, and this was its response.
     Known(Response),
     /// The write must not run.
     Refused(Refusal),
 }
 
-/// Decides whether the write is new, has already run, or must be refused. `row` is its unexpired session.
+/// Decides whether the write is new, has already run, or must be refused. `row` is the write's unexpired session.
 pub(crate) fn look_up(view: View<'_>, origin: &Origin, row: &Session) -> Result<Lookup, Fault> {
     let Origin { session, seq, .. } = *origin;
     let first_incomplete = row.first_incomplete.max(origin.first_incomplete);
@@ -246,8 +246,8 @@ pub(crate) fn look_up(view: View<'_>, origin: &Origin, row: &Session) -> Result<
     }
     let (mut actual, allowed) = (u64::from(row.undecided), u64::from(UNDECIDED_MAX));
     if actual >= allowed {
-        // Subtract the outcomes that this request's `first_incomplete` will drop. To save time, they are counted only
-        // when the session is at its limit.
+        // Subtract the stored responses below this request's `first_incomplete`, because they are about to be dropped.
+        // To save time, count them only when the session has reached its limit of stored responses.
         actual -= outcomes_below(view, session, first_incomplete).count() as u64;
     }
     Ok(match actual >= allowed {
@@ -256,7 +256,7 @@ pub(crate) fn look_up(view: View<'_>, origin: &Origin, row: &Session) -> Result<
     })
 }
 
-/// Stores a session's row after a request. If the request was run, also stores its outcome.
+/// Stores a session's row after a request. If the request was executed, also stores the request's response.
 pub(crate) fn settle(
     txn: &mut Txn<'_>,
     origin: &Origin,
@@ -292,7 +292,7 @@ fn outcomes_below(
         .take_while(move |seq| seq.as_ref().map_or(true, |seq| *seq < below))
 }
 
-/// Removes up to `at_most` of a session's outcomes with a seq less than `below`. Returns the number removed.
+/// Removes up to `at_most` of a session's stored responses whose seq is less than `below`. Returns the number removed.
 fn drop_outcomes(txn: &mut Txn<'_>, session: u64, below: u64, at_most: u32) -> Result<u32, Fault> {
     let seqs: Vec<u64> = outcomes_below(txn.view(), session, below)
         .take(at_most as usize)

@@ -7,7 +7,7 @@
 //!
 //! - Values, variables, stored objects, masters and change sources keep their ids and revisions.
 //! - Everything with a deadline has ended: sessions, idempotency keys, rights to create, uncommitted uploads, and
-//!   leases (with their claims, locks and queues). They are expired by advancing the clock with ordinary ticks.
+//!   leases (with their claims, locks and queues). This module expires them by applying ticks that advance the clock.
 //! - The CA, the credentials and the seed are kept. Invitations are revoked.
 //! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
 
@@ -48,7 +48,7 @@ impl State {
         let first_revision = above(self.header.revision);
         self.header.revision = first_revision;
         let raises = (self.header.level..level::KNOWN).map(|from| Request::raise(from + 1, random));
-        // Jump the clock past all lease deadlines at once, so that no waiter is granted what another lease frees.
+        // Expire all leases in one clock jump. Otherwise a waiting lease could be granted what an expired lease held.
         let clock_ms = self.header.clock_ms.saturating_add(LEASE_TTL_MS_MAX);
         self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: raises.collect() }))?;
         while let Some(clock_ms) = self.next_deadline_ms() {
@@ -74,9 +74,9 @@ impl State {
         Counter::FirstRevision.get(self.view())
     }
 
-    /// Returns the initial state of a cluster that forms from a seed, after the commands that secure the cluster have
-    /// run. Returns `None` if one of those commands is refused. The state is built as a successor, because the same
-    /// nodes may have formed an earlier cluster and then lost their disks.
+    /// Returns the initial state of a cluster that forms from a seed file. Applies `commands`, which secure the
+    /// cluster, and returns `None` if one is refused. The same nodes may have formed an earlier cluster and then lost
+    /// their disks, so the state is built as the successor of such a cluster.
     pub fn seeded(
         succession: Succession<'_>,
         commands: [trust::Command; 2],
@@ -89,8 +89,8 @@ impl State {
         Ok(responses.iter().all(|it| it.outcome == Ok(Reply::Trust(Ok(())))).then_some(state))
     }
 
-    /// Advances the applied position to at least the given term and index. The successor's log then starts after the
-    /// old cluster's logs, provided that they end before `to`.
+    /// Advances the applied position to at least the term and index of `to`. If the old cluster's logs end before `to`,
+    /// the successor's log then starts after those logs.
     pub fn skip_to(&mut self, to: LogPosition) {
         let at = self.header.applied.unwrap_or(to);
         self.header.applied =

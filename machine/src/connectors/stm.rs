@@ -13,14 +13,14 @@
 //! - A commit is written completely or not at all, under one modification revision.
 //! - A modification revision identifies one state of one variable, and is never reused.
 //! - A variable's version counts the writes since the variable was created, including writes of an unchanged value.
-//! - Once a comparison against a modification revision has failed, it never holds again. The exception is revision 0,
-//!   which means that the variable is absent.
-//! - A commit that writes nothing changes nothing.
+//! - Once a comparison against a modification revision has failed, that comparison never holds again. The exception is
+//!   a comparison against revision 0, which tests that the variable is absent.
+//! - A commit that writes no variable leaves the state unchanged.
 //!
 //! # What it leaves out
 //!
-//! The client implements isolation levels, by choosing which of a transaction's reads its commit checks. This module
-//! knows nothing of them, nor of the encoding of keys or the meaning of values.
+//! This module knows nothing about isolation levels, the encoding of keys, or the meaning of values. The client
+//! implements an isolation level by choosing which of a transaction's reads become comparisons in the commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -266,7 +266,8 @@ impl Command {
     }
 }
 
-/// Appends the session id to each key, so that admission sees only this session's pending writes (`apply/admit.rs`).
+/// Appends the session id to each key. When the leader looks for pending writes to these keys (`apply/admit.rs`), it
+/// then finds only writes of the same session.
 fn in_session(session: u64, keys: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     keys.map(|key| [key.as_slice(), &session.to_be_bytes()].concat()).collect()
 }
@@ -370,8 +371,8 @@ pub fn get<'a>(state: &'a State, namespace: &str, key: &[u8]) -> Result<Option<F
     Ok(VARIABLES.get(state.view(), (namespace, key))?.map(Found::from))
 }
 
-/// Lists a namespace's variables whose keys start with `prefix` and sort after `after` (empty for the first page), in
-/// key order.
+/// Lists a namespace's variables in key order. Includes the keys that start with `prefix` and are greater than `after`.
+/// Pass an empty `after` for the first page.
 ///
 /// A page ends at [`PAGE_MAX`] variables, or once its keys and values reach [`PAGE_BYTES_MAX`].
 pub fn list<'a>(

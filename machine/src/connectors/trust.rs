@@ -1,17 +1,17 @@
-//! The access-control data of a secured cluster: the CA, the clients' credentials, and the two things that let a node
-//! join: invitations (for one node each) and the seed (a secret shared by a list of nodes).
+//! The access-control data of a secured cluster: the CA, the clients' credentials, invitations and the seed. A node
+//! joins with either an invitation (valid for one node) or the seed (a secret that a list of nodes shares).
 //!
 //! # Invariants
 //!
 //! - Tokens and the secrets of invitations are stored as hashes. The first 8 bytes of a hash are the row's id.
 //! - Once a state has a CA, it always has a CA and at least one admin.
-//! - An invitation lets one node join, identified by its key. It expires at a deadline on the cluster clock.
-//! - A seed becomes invalid when its CA is replaced. The node names that the seed lists are kept for the next seed.
+//! - An invitation admits one node, identified by the node's key. Invitations expire by the cluster clock.
+//! - Replacing the CA invalidates the seed. The seed's list of node names is kept for the next seed.
 //! - Every command is idempotent, so none needs a session. No command raises the revision.
 //!
 //! # What it leaves out
 //!
-//! The node handles cryptography, and decides what each role may call.
+//! Cryptography and the permissions of each role are not handled here, but in the `node` crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,8 +77,8 @@ pub enum Role {
     Monitor,
 }
 
-/// The right of one node to join. The row is kept after the right ends, so that a node that arrives too late can be
-/// told why it is refused.
+/// Permission for one node to join the cluster. The row is kept after the invitation becomes invalid, so that a node
+/// that arrives too late can be told why it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     /// The hash of the invitation's secret.
@@ -89,12 +89,12 @@ pub struct Invitation {
     pub deadline_wall_ms: u64,
     /// The fingerprint of the first node key that used the invitation.
     pub used_by: Option<String>,
-    /// Whether the invitation is revoked. An admin can revoke it. It is also revoked by a renewal of the CA, by a
-    /// restore, and by the removal of the node that used it.
+    /// Whether the invitation is revoked. That happens when an admin revokes it, when the CA is renewed, when the
+    /// cluster is restored, or when the node that used the invitation is removed.
     pub is_revoked: bool,
 }
 
-/// The right to join the cluster, held by the nodes that share a seed file.
+/// Permission to join the cluster for the nodes that share a seed file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seed {
     /// The hash of the seed's secret; `None` after the CA was renewed.
@@ -110,7 +110,7 @@ pub struct Seed {
 pub enum Command {
     /// Stores the first CA, and the credential [`FIRST_ADMIN`].
     Secure { authority: Authority, admin: SecretHash },
-    /// Replaces the CA and the token hashes of the credentials in `hashes`. Invalidates all invitations and the seed.
+    /// Replaces the CA, and gives each credential in `hashes` its new token hash. Voids all invitations and the seed.
     Renew { authority: Authority, hashes: BTreeMap<String, SecretHash> },
     /// Adds a credential.
     Add(Credential),
@@ -377,7 +377,7 @@ fn renew(
         CREDENTIALS.delete(txn, id_of(&row.hash));
     }
     new.iter().try_for_each(|(id, row)| CREDENTIALS.put(txn, *id, row))?;
-    // Keep the seed if this CA is already stored: a delayed duplicate must not invalidate the new CA's seed.
+    // If this CA is already stored, the command may be a late duplicate. It must not invalidate a seed set since then.
     if AUTHORITY.get(txn.view(), 0u8)?.as_ref() != Some(authority)
         && let Some(seed) = SEED.get(txn.view(), 0u8)?
     {

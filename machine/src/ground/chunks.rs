@@ -6,16 +6,16 @@
 //! chunk's hash in an object's row counts as one reference. Each upload that has staged the chunk also counts as one
 //! reference. References are counted across all namespaces.
 //!
-//! A chunk's bytes arrive in a request, and are not kept in any row. When the chunk gets its first reference, apply
-//! returns the bytes with the changed rows, and the node stores both together. When the last reference is dropped,
-//! apply removes the chunk's row and tells the node to remove the bytes.
+//! A chunk's bytes arrive in a request, and are not kept in any row. When the chunk gets its first reference,
+//! `State::apply` returns the bytes alongside the changed rows, and the node stores both together. When the last
+//! reference is dropped, `State::apply` removes the chunk's row and tells the node to remove the bytes.
 //!
 //! # Invariants
 //!
 //! - A chunk's hash is the BLAKE3 hash of its bytes. It is computed here, so a request cannot supply a false one.
 //! - Every chunk that a row refers to exists, and each chunk's reference count is exact.
-//! - A chunk's bytes are output together with the change that writes the chunk's row. The instruction to remove the
-//!   bytes is output together with the change that removes the row.
+//! - The node receives a chunk's bytes together with the change that creates the chunk's row. It is told to remove the
+//!   bytes together with the change that removes the row.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +45,7 @@ impl std::fmt::Display for Hash {
 }
 
 impl std::fmt::Debug for Hash {
-    /// Shows only a prefix, which is enough to tell a few hashes apart.
+    /// Shows only the first four bytes of the hash, which are enough to tell a few hashes apart.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.iter().take(4).try_for_each(|byte| write!(f, "{byte:02x}"))
     }
@@ -129,7 +129,7 @@ pub(crate) fn body_bytes(key: &[u8], value: &[u8]) -> Result<u64, Fault> {
     }
 }
 
-/// Returns the chunk that a changed row adds or removes, with true for an addition and false for a removal.
+/// Returns `(hash, true)` if a changed row adds a chunk, `(hash, false)` if it removes one, and otherwise `None`.
 pub(crate) fn comes_or_goes(key: &[u8], row: &Touched) -> Result<Option<(Hash, bool)>, Fault> {
     let Some(parts) = CHUNKS.row(key, None) else { return Ok(None) };
     let (hash, _) = parts?;

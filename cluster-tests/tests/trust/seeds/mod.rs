@@ -1,5 +1,5 @@
 //! Nodes that share a seed file (a CA and a secret) form one cluster after a single init. A node may join with the seed
-//! only if the cluster has stored its name. // A4 A6
+//! only if the cluster has stored that node's name. // A4 A6
 
 mod site;
 
@@ -58,7 +58,7 @@ async fn init_needs_all_nodes_with_one_seed_and_one_list() -> anyhow::Result<()>
     Site::new(3)?.run(test).await
 }
 
-/// An init has four steps that write. All nodes are killed after a given number of those steps.
+/// Four steps of an init write to disk. The test interrupts an init by killing all nodes after `count` of those steps.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_init_is_finished_by_the_next_one() -> anyhow::Result<()> {
     let steps = [(1, Accept), (0, Accept), (2, Accept), (0, Found)];
@@ -177,7 +177,7 @@ async fn one_node_grows_and_is_wiped_removed_and_renewed() -> anyhow::Result<()>
         site.start(0)?;
         site.voters(&[0, 1, 2]).await?;
 
-        // Two of three nodes are lost. That needs a recovery rather than an init, and the empty nodes then join.
+        // Wipe two of three nodes. The cluster now needs a recovery, not an init. The wiped nodes join afterwards.
         for index in [0, 2] {
             site.wipe(index)?;
             site.start(index)?;

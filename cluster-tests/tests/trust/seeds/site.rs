@@ -18,9 +18,9 @@ use crate::wire::Wire;
 pub(super) struct Site {
     pub(super) nodes: Vec<NodeProcess>,
     pub(super) names: Vec<String>,
-    /// How many of `names` are passed to the next started node as the list of the cluster's nodes.
+    /// The length of the node list that a node gets when it starts. The list is taken from `names`.
     pub(super) listed: usize,
-    /// The directory that holds the seed for the next start and the credential for the next command.
+    /// The directory from which starting nodes read the seed file, and commands read the credential.
     pub(super) trust: PathBuf,
     ports: Vec<Port>,
     dir: TempDir,

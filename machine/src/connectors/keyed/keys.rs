@@ -1,10 +1,10 @@
-//! Stores the outcomes of writes by their idempotency keys.
+//! Stores the *outcome* (the result) of each sessionless write under the write's idempotency key.
 //!
 //! # Model
 //!
-//! A caller that may retry a write gives it an idempotency key. Other writes need deduplication too, because the node
-//! retries them when the leader changes. The node gives each of those a *sender* id and a sequence number. A sender has
-//! only one write in progress at a time, so one row with its latest outcome is enough.
+//! A caller that may retry a write gives the write an idempotency key. Writes without a key need deduplication too,
+//! because the node retries them when the leader changes. The node gives each such write a *sender* id and a sequence
+//! number. A sender has only one write in progress at a time, so one row per sender, with the latest outcome, suffices.
 //!
 //! # Invariants
 //!
@@ -23,13 +23,13 @@ use crate::ground::limits::REQUESTS_PER_ENTRY_MAX;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Described, Table, Txn, Value, View};
 
-/// How long an outcome is kept, in milliseconds (1 h). This is longer than clients keep retrying.
+/// How long the result of a write is stored, in milliseconds (1 h). Clients stop retrying before this time is up.
 pub const KEY_KEPT_MS: u64 = 3_600_000;
 /// Maximum number of caller-provided keys per credential. At this limit, the keys take about 10 MiB.
 pub const KEYS_PER_CREDENTIAL_MAX: u64 = 100_000;
 /// Expiry times are rounded up to a multiple of this many milliseconds, so that one tick removes many outcomes.
 const EXPIRY_STEP_MS: u64 = 60_000;
-/// Maximum number of outcomes that one entry removes. The limit exceeds the number that one entry can add.
+/// One log entry removes at most this many expired write results. That is more results than one entry can add.
 const EXPIRED_PER_ENTRY_MAX: usize = 2 * REQUESTS_PER_ENTRY_MAX;
 
 /// Outcomes by [`Place`].
@@ -51,7 +51,8 @@ pub enum Key {
     Named {
         /// A hash of the caller's key.
         hash: u64,
-        /// A hash of the key and the whole request. A later write with the same `hash` is refused if this differs.
+        /// A hash of the key and the whole request. A later write with the same `hash` but another `request` is
+        /// refused.
         request: [u8; 16],
     },
     /// The caller provided no key, so the node gave the write a sender id and a sequence number.
@@ -75,11 +76,11 @@ pub enum Outcome {
 /// The revision of a write, and its outcome or refusal.
 pub(crate) type Stored = (u64, Result<Outcome, Refusal>);
 
-/// The record of the last write that used a key. It is replaced only by the same sender's next write.
+/// The record of the last write that used a key. Only the same sender's next write replaces this record.
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
     key: Key,
-    /// The time of the record's row in the expiry index.
+    /// When the record expires. The expiry index lists the record under this time.
     expires_ms: u64,
     stored: Stored,
 }
@@ -96,7 +97,7 @@ fn place(key: Key, owner: Option<u64>) -> Place {
     }
 }
 
-/// Returns the outcome stored by an earlier attempt of this write, or `None` if the write should run.
+/// Returns the result that an earlier attempt of this write stored, or `None` if the write should be executed.
 pub(crate) fn look_up(
     view: View<'_>,
     key: Key,
@@ -148,12 +149,12 @@ fn count(view: View<'_>, credential: u64) -> Result<u64, Fault> {
     Ok(COUNTS.get(view, credential)?.unwrap_or(0))
 }
 
-/// The earliest time at which an outcome expires.
+/// Returns the earliest time at which the stored result of a write expires.
 pub(crate) fn first_expiry_ms(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(EXPIRIES.scan_all(view).next().transpose()?.map(|((expires_ms, ..), ())| expires_ms))
 }
 
-/// Removes a limited number of expired outcomes. The rest wait for the next entry.
+/// Removes a limited number of expired write results. The next log entry continues with the rest.
 pub(crate) fn expire(txn: &mut Txn<'_>) -> Result<(), Fault> {
     for _ in 0..EXPIRED_PER_ENTRY_MAX {
         let first = EXPIRIES.scan_all(txn.view()).next().transpose()?;

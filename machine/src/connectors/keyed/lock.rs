@@ -1,4 +1,5 @@
-//! Sessionless locks. An implicit lease starts and ends with each lock, so the holder only keeps its fencing token.
+//! Locks for callers without a session. Taking such a lock opens an *implicit* lease, which ends when the lock is
+//! released. So the holder needs to remember only its fencing token.
 //!
 //! Invariants:
 //! - This module renews or ends only implicit leases. Any other lease may hold further locks, and is renewed by its own
@@ -17,10 +18,10 @@ use crate::ground::refusal::Refusal;
 use crate::ground::table::{Txn, View};
 
 /// Maximum time that a waiter's lease lives without a renewal, in milliseconds. Without this limit, a waiter whose node
-/// has died could still be granted the lock, and would block it for the whole ttl that it asked for.
+/// has died could still be granted the lock. The lock would then be blocked for the waiter's whole requested ttl.
 pub const WAITING_TTL_MS_MAX: u64 = 10_000;
-/// Marks implicit leases in their `instance` field. That field is all zeros for other lock leases, and a hash for a
-/// master's lease.
+/// The value of a lease's `instance` field that marks the lease as implicit (opened by this module). The field is all
+/// zeros in other lock leases, and holds a hash in a master's lease.
 const OWN: Instance = Instance([1; 32]);
 
 /// A write to a lock.
@@ -56,11 +57,11 @@ pub enum LockOutcome {
     Held { lease: u64, token: u64, slot: u64, ttl_ms: u64 },
     /// The lease is waiting, and lives for another `ttl_ms`.
     Waiting { lease: u64, ttl_ms: u64 },
-    /// Others hold the lock. The caller is not in the queue, and no lease is kept for it.
+    /// Others hold the lock. The caller is not in the queue, and is left without a lease.
     Taken,
     /// The lock is released.
     Released,
-    /// The lease was not renewed, because a client with a session opened it.
+    /// The lease was not renewed: it belongs to a client with a session, which renews the lease itself.
     Foreign,
 }
 
@@ -88,7 +89,7 @@ impl Lock {
         Ok(lease + self.command(0).growth(view)?)
     }
 
-    /// The closest equivalent command that a session client would send. For a `Take`, `lease` is the new lease.
+    /// Returns the closest equivalent command of a client that has a session. For a `Take`, `lease` is the new lease.
     pub(super) fn command(&self, lease: u64) -> locks::Command {
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
         match self.write.clone() {

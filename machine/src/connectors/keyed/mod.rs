@@ -58,13 +58,13 @@ pub enum Write {
 /// The result of a sessionless write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The outcome from the one time that the write ran.
+    /// The result of the write. A retry gets the result of the original execution.
     pub outcome: Outcome,
     /// Whether this request was a retry, and got the stored outcome of an earlier attempt.
     pub is_repeat: bool,
 }
 
-/// The answer to a write that is not run, because it has already run or is refused.
+/// The answer to a write that is skipped, either because an earlier attempt was executed or because it is refused.
 pub(crate) struct Answer {
     /// The revision at which an earlier attempt of the write ran; `None` if no attempt has run.
     pub(crate) revision: Option<u64>,
@@ -120,7 +120,7 @@ impl Operation for Command {
             Write::Value(value) => value.growth(view)?,
             Write::Lock(lock) => lock.growth(view)?,
         };
-        // An idempotency key alone does not count against the quota. Like session outcomes, keys have their own limit.
+        // A write that adds only its idempotency key does not count against the quota. Keys have a separate limit.
         Ok(if growth == 0 { 0 } else { growth + table::of_rows(3, FIXED_BYTES) })
     }
 

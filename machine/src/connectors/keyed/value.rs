@@ -163,7 +163,7 @@ impl Value {
         values::Command::GetObjectId { namespace: self.namespace.clone(), name, class_name }
     }
 
-    /// The equivalent command that a session client would send.
+    /// Returns the command that a client with a session would send for the same write.
     fn command(&self, object: i64) -> values::Command {
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
         if self.deletes {

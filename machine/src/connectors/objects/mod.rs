@@ -1,4 +1,4 @@
-//! Stored objects: byte bodies with cluster-issued ids and searchable metadata.
+//! Stored objects. Each has a body of bytes, an id that the cluster issued, and searchable metadata.
 //!
 //! # Model
 //!
@@ -61,7 +61,7 @@ pub struct Small {
     pub body: Bytes,
 }
 
-/// An object to be staged: added to an upload, and invisible until the upload is committed.
+/// An object to be staged, which means added to an upload. A staged object is invisible until the upload is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staged {
     /// The object's id, class and metadata.
@@ -91,14 +91,14 @@ pub enum Command {
     Remove { namespace: String, ids: Vec<u64> },
     /// Opens an upload. The upload expires once nothing has been staged in it for `idle_ms`.
     OpenUpload { namespace: String, idle_ms: u64 },
-    /// Adds a chunk (a part of a body) to an upload, so that the upload's objects can refer to it by hash.
+    /// Adds a chunk (a part of a body) to an upload. The upload's objects can then refer to the chunk by its hash.
     StageChunk {
         namespace: String,
         upload: u64,
         #[serde(with = "raw")]
         bytes: Bytes,
     },
-    /// Adds objects to an upload. Each replaces any object in that upload with the same id.
+    /// Adds objects to an upload. If the upload already has an object with the same id, the new object replaces it.
     StageObjects { namespace: String, upload: u64, objects: Vec<Staged> },
     /// Makes all objects of an upload visible, if the number of staged objects equals `objects`.
     CommitUpload { namespace: String, upload: u64, objects: u64 },
@@ -379,9 +379,9 @@ fn save(txn: &mut Txn<'_>, namespace: &str, objects: &[Small]) -> Result<Reply, 
     Ok(Reply::Saved { mod_revision: txn.revision })
 }
 
-/// Finds the objects that a command would touch whose upload is committed, but whose rows are not yet moved into place
-/// (settled). Maps each commit revision to its upload and object ids. These objects are settled before the command
-/// runs, one step per upload, so that watchers see the changes in order.
+/// Finds the unsettled objects that a command would touch. An object is unsettled if its upload is committed but its
+/// row has not been moved into place yet. Returns a map from commit revision to (upload id, object ids). The caller
+/// settles these objects before running the command, one step per upload, so that watchers see the changes in order.
 pub(crate) fn unsettled_in_the_way(
     view: View<'_>,
     command: &Command,
@@ -453,8 +453,8 @@ pub fn get(state: &State, namespace: &str, id: u64) -> Result<Option<Found>, Fau
     Ok(stored::visible(state.view(), namespace, id)?.map(|object| Found::new(id, object)))
 }
 
-/// Lists a namespace's objects that match a filter, sorted by id. Starts after the id `after` (0 for the first page). A
-/// page scans up to [`PAGE_MAX`] ids, including those that the filter rejects.
+/// Lists those objects of a namespace that match `filter`, sorted by id. Starts after the id `after` (0 for the first
+/// page). Each call scans up to [`PAGE_MAX`] ids, counting the ids that the filter rejects.
 pub fn list(state: &State, namespace: &str, after: u64, filter: &Filter) -> Result<Page, Fault> {
     let run = stored::visible_behind(state.view(), namespace, after, PAGE_MAX)?;
     let passing = run.objects.into_iter().filter(|(_, object)| filter.passes(object));

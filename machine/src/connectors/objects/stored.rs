@@ -2,18 +2,18 @@
 //!
 //! # Model
 //!
-//! An id can have several rows: one *settled* row under upload 0, and one *staged* row under each upload that has
-//! staged the id. A staged row takes effect at the revision that commits its upload, and is visible unless the same id
-//! has a newer row. Readers look up that revision in the upload's row, so a commit need not touch any staged row. After
-//! the commit, each log entry turns a few of the staged rows into settled rows. Readers do not notice the move, because
-//! a row's content stays the same.
+//! An object id can have several rows: one *settled* row, stored under upload id 0, and one *staged* row for each
+//! upload that contains the object. A staged row becomes visible when its upload is committed, unless the object has a
+//! newer row. Readers look up the commit revision in the upload's own row, so a commit need not touch any staged row.
+//! After the commit, each log entry turns a few of the staged rows into settled rows. Readers do not notice this,
+//! because a row's content stays the same.
 //!
 //! # Invariants
 //!
 //! - A settled row stores the revision that made it visible. A staged row stores 0, and takes its revision from the
 //!   upload's row.
 //! - Every chunk that a row refers to exists, and the chunk's reference count includes that row.
-//! - If two committed rows have the same id, the newer row is visible. It does not matter which row is settled.
+//! - If an object has two committed rows, the newer row is visible, whether that row is settled or staged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ use crate::ground::table::{Described, Table, Txn, Value, View};
 /// Objects by namespace, id and upload.
 const OBJECTS: Table<(String, u64, u64), Object> = Table::new(0x60, "stored object");
 
-/// The upload id in the key of a settled row, which is an object's permanent row and belongs to no upload.
+/// The placeholder upload id in the key of an object's settled (permanent) row. Such a row belongs to no upload.
 const SETTLED: u64 = 0;
 
 /// The row of a stored or staged object, always written whole. `mod_revision` is set when a staged row is settled.
@@ -80,13 +80,13 @@ pub(crate) fn stage(
     Ok(is_new)
 }
 
-/// Removes a settled object. Returns false if it does not exist.
+/// Removes an object's settled (permanent) row. Returns false if that row does not exist.
 pub(crate) fn remove(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<bool, Fault> {
     take(txn, (namespace, id, SETTLED))
 }
 
-/// Removes a staged row. If its upload was committed, the content becomes the object's settled (permanent) row, unless
-/// that row is already newer. Returns an upper bound on the number of rows touched.
+/// Removes a staged row. If the row's upload was committed, its content replaces the object's settled (permanent) row,
+/// unless the settled row is newer. Returns an upper bound on the number of rows touched.
 pub(crate) fn settle(
     txn: &mut Txn<'_>,
     (namespace, id, upload): (&str, u64, u64),
@@ -190,7 +190,7 @@ fn newer(one: Option<Object>, other: Option<Object>) -> Option<Object> {
     }
 }
 
-/// Finds these objects' staged rows in committed uploads. Maps each commit revision to its upload and object ids.
+/// Finds the staged rows that `ids` have in committed uploads. Maps each commit revision to (upload id, object ids).
 pub(crate) fn unsettled(
     view: View<'_>,
     namespace: &str,
@@ -211,7 +211,7 @@ pub(crate) fn unsettled(
     Ok(unsettled)
 }
 
-/// Whether a change to this row is reported to watchers. Only changes to settled rows are reported.
+/// Returns whether watchers are told of a change to this row. They are told only about settled (permanent) rows.
 pub(crate) fn is_event(key: &[u8]) -> bool {
     OBJECTS.has(key) && key.ends_with(&SETTLED.to_be_bytes())
 }

@@ -2,11 +2,11 @@
 //!
 //! # Model
 //!
-//! A client opens an upload and stages chunks and objects in it. A staged object refers to chunks that were staged
-//! earlier in the same upload. A commit is one fixed-size step that only flags the upload as committed. The upload's
-//! objects are visible from that revision on. An upload ends when it is committed or abandoned, or when its idle time
-//! passes without any staging. Later entries each clean up a limited number of the upload's rows: committed objects are
-//! settled (`stored.rs`), and the other rows are removed.
+//! A client opens an upload and *stages* (adds) chunks and objects. A staged object refers to chunks that were staged
+//! earlier in the same upload. A commit only flags the upload as committed, so its cost is fixed. The upload's objects
+//! are visible from the commit's revision on. An upload ends when it is committed or abandoned, or when nothing is
+//! staged for its idle timeout. Each later log entry then cleans up a limited number of the upload's rows: it *settles*
+//! committed objects (moves them to their permanent rows, see `stored.rs`), and removes the other rows.
 //!
 //! # Invariants
 //!
@@ -35,7 +35,7 @@ use crate::ground::table::{Counter, Described, Table, Txn, Value, View};
 const UPLOADS: Table<u64, Upload> = Table::new(0x61, "upload");
 /// The ids of staged objects by upload.
 const MEMBERS: Table<(u64, u64), ()> = Table::new(0x62, "upload member");
-/// The sizes of staged chunks by upload and hash, in bytes.
+/// The size in bytes of each staged chunk, keyed by upload id and chunk hash.
 const STAGED: Table<(u64, Hash), u64> = Table::new(0x63, "upload chunk");
 /// Uploads that are not committed, by deadline and id.
 const DEADLINES: Table<(u64, u64), ()> = Table::new(0x65, "upload deadline");
@@ -91,7 +91,7 @@ pub(crate) fn stage_chunk(
     Ok(go_on(txn, id, upload, 0)?)
 }
 
-/// Stages objects. Each replaces any staged object that has the same id.
+/// Adds objects to an upload. If the upload already has an object with the same id, the new object replaces it.
 pub(crate) fn stage_objects(
     txn: &mut Txn<'_>,
     namespace: &str,
@@ -215,8 +215,8 @@ pub(crate) fn first_over(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(first.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms).map(|(_, id)| id))
 }
 
-/// Settles or removes an ended upload's rows, and deducts the work from the budget `rows`. Once no rows are left,
-/// removes the upload itself.
+/// Cleans up after an ended upload: moves committed objects into place, and removes the other rows. `rows` is the
+/// budget of rows to touch, and is reduced by the work done. Removes the upload itself once it has no rows left.
 pub(crate) fn clear(txn: &mut Txn<'_>, id: u64, rows: &mut u64) -> Result<(), Fault> {
     let missing = Fault::Contradiction { what: "a deadline names missing upload", id };
     let upload = UPLOADS.get(txn.view(), id)?.ok_or(missing)?;
@@ -252,7 +252,7 @@ fn clear_member(txn: &mut Txn<'_>, id: u64, upload: &Upload, object: u64) -> Res
     Ok(rows + 1)
 }
 
-/// Settles the given objects of a committed upload before the upload's other objects.
+/// Moves the given objects of a committed upload to their permanent rows now, ahead of the upload's other objects.
 pub(crate) fn settle(txn: &mut Txn<'_>, id: u64, objects: &BTreeSet<u64>) -> Result<(), Fault> {
     let missing = Fault::Contradiction { what: "a committed object names missing upload", id };
     let upload = UPLOADS.get(txn.view(), id)?.ok_or(missing)?;
@@ -277,7 +277,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
         .or_else(|| SETTLING.describe(key, value))
 }
 
-/// Appends any violations of this file's invariants, and any broken references from the objects' rows.
+/// Appends a message to `broken` for each violated invariant of this file, and each dangling reference in `named`.
 pub(crate) fn audit(
     view: View<'_>,
     mut named: Named,

@@ -264,8 +264,8 @@ fn subject(command: &Command) -> Option<(&str, i64)> {
     }
 }
 
-/// Returns the heads of the groups that a command would touch: the change source's current group, and the group that it
-/// is to join. A group's head is its member with the lowest id.
+/// Returns the head of each group that a command would touch. A group's head is its member with the lowest id. The
+/// groups are the change source's current group, and any group that the command moves the source into.
 fn heads<'a>(view: View<'_>, command: &'a Command) -> Result<Vec<(&'a str, i64)>, Fault> {
     let Some((namespace, changesource)) = subject(command) else { return Ok(vec![]) };
     let Some(record) = SOURCES.get(view, (namespace, changesource))? else { return Ok(vec![]) };
@@ -276,7 +276,7 @@ fn heads<'a>(view: View<'_>, command: &'a Command) -> Result<Vec<(&'a str, i64)>
     Ok(heads.into_iter().map(|head| (namespace, head)).collect())
 }
 
-/// Finds a group that the command would touch, and that is unowned but has waiters. Returns the group's head.
+/// Among the groups that the command would touch, finds an unowned one with waiters. Returns its lowest member id.
 fn freed_in_the_way<'a>(
     view: View<'_>,
     command: &'a Command,
@@ -334,7 +334,7 @@ pub(crate) fn import(
     let record = Record { name: name.to_owned(), claim: None, group: None };
     SOURCES.put(txn, (namespace, id), &record)?;
     if let Some(group) = group {
-        // A free group must be granted to its waiters before its members can change.
+        // An unowned group with waiters must first be granted to a waiter. Until then, it accepts no new member.
         if let Some(first) = groups::first_member(txn.view(), namespace, group)?
             && queues::SOURCES.is_freed(txn.view(), namespace, &first)
         {
@@ -390,7 +390,7 @@ pub(crate) fn has_freed(view: View<'_>) -> Result<bool, Fault> {
     Ok(queues::SOURCES.first_freed(view)?.is_some())
 }
 
-/// Grants the first unowned change source that has a waiter. Returns the number of sources in its group.
+/// Finds the first unowned change source with a waiter, and grants it. Returns the size of that source's group.
 pub(crate) fn serve_freed(txn: &mut Txn<'_>) -> Result<usize, Fault> {
     let Some((namespace, head)) = queues::SOURCES.first_freed(txn.view())? else { return Ok(0) };
     serve(txn, &namespace, head)?;
@@ -530,7 +530,7 @@ pub struct Event {
     pub id: i64,
     /// The change source's name.
     pub name: String,
-    /// The owner's id and the token of the grant; `None` if the change source has no owner.
+    /// The owning master's id and its fencing token; `None` if the change source has no owner.
     pub owner: Option<(i64, u64)>,
     /// The change source's group.
     pub group: Option<String>,
@@ -585,7 +585,8 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
         broken.push(format!("{sources} change sources and {claimed} claims have more rows"));
     }
     groups::audit(view, grouped, broken)?;
-    // Whether a queue's change source is free. `None` if the source is not a group head, as only heads have queues.
+    // Returns whether a queue's change source is unowned. Only a group's head (its lowest id) has a queue, so this
+    // returns `None` for any other member.
     let is_free_head = |namespace: &str, id: &i64| {
         let id = *id;
         let record = claims::existing(view, namespace, id)?;

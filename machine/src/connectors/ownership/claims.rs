@@ -4,7 +4,7 @@
 //!
 //! A change source ([`changesources`](crate::changesources)) has one row, which includes its claim. A grant writes the
 //! claim to the rows of the whole group (`groups.rs`), adds the claim to an index by owner, and updates the owner's
-//! claim count. Freeing a change source undoes these changes, and marks it to be granted to its next waiter.
+//! claim count. Freeing a change source undoes these changes, and marks the source as ready for its next waiter.
 //!
 //! # Invariants
 //!
@@ -25,16 +25,16 @@ use crate::ground::table::{Described, Table, Txn, Value, View};
 
 /// Change sources by namespace and id.
 pub(crate) const SOURCES: Table<(String, i64), Record> = Table::new(0x40, "change source");
-/// Claims by namespace, master and change source, to find what a master owns.
+/// An index of claims, keyed by namespace, master and change source. It is used to find what a master owns.
 const OWNED: Table<(String, i64, i64), ()> = Table::new(0x42, "owned");
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     /// The change source's name. Never changes.
     pub(crate) name: String,
-    /// Set by a grant. Cleared when the owner is unset, releases the claim, or loses its lease.
+    /// The current claim. It is cleared when a caller unsets the owner, or the owner releases it or loses its lease.
     pub(crate) claim: Option<Claim>,
-    /// The group, whose members are claimed and freed together. It can change only while the source is unowned.
+    /// The source's group, which can change only while the source is unowned. A group is claimed and freed as a whole.
     pub(crate) group: Option<String>,
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn known_record(
     Ok(record.ok_or(Refusal::UnknownChangeSource { id: changesource })?)
 }
 
-/// Reads the row of a change source that another row refers to. A missing row is therefore a `Fault`.
+/// Reads a change source whose id came from another row. The source must exist, so a missing row is a `Fault`.
 pub(crate) fn existing(
     view: View<'_>,
     namespace: &str,
@@ -196,7 +196,7 @@ fn take_away(
     }
 }
 
-/// Frees all change sources of a master, and returns the number freed. The caller updates the master's count.
+/// Frees all change sources of a master, and returns the number freed. The caller updates the master's claim count.
 pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<u32, Fault> {
     let owned: Vec<i64> = OWNED
         .scan(txn.view(), (namespace, master))
@@ -243,7 +243,7 @@ pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     SOURCES.describe(key, value).or_else(|| OWNED.describe(key, value))
 }
 
-/// How many change sources a master owns according to the index.
+/// Counts the change sources that a master owns, according to the `OWNED` index.
 pub(crate) fn owned_count(view: View<'_>, namespace: &str, master: i64) -> usize {
     OWNED.keys(view, (namespace, master)).count()
 }

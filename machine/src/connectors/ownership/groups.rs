@@ -27,7 +27,7 @@ use crate::ground::table::{Described, Table, Txn, View};
 /// Members by namespace, group and change source.
 const MEMBERS: Table<(String, String, i64), ()> = Table::new(0x46, "group member");
 
-/// The members of this change source's group, including itself, sorted by id.
+/// Returns all members of this change source's group, including the source itself, sorted by id.
 pub(crate) fn members(
     view: View<'_>,
     namespace: &str,

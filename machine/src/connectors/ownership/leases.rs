@@ -3,9 +3,9 @@
 //! # Model
 //!
 //! A lease either belongs to one master ([`masters`](crate::masters)) or is only for locks. A lease lives until the
-//! cluster clock reaches its deadline. Each renewal is numbered and sets a new deadline. When its holder's connection
-//! breaks, a lease with a *grace* period can be *shrunk*: its remaining time is cut to that period. A request to shrink
-//! a lease must give the number of the lease's last renewal. An index orders leases by deadline.
+//! cluster clock reaches its deadline. Each renewal is numbered and sets a new deadline. A lease may have a *grace*
+//! period. If the holder's connection breaks, such a lease can be *shrunk*: its remaining time is cut to the grace
+//! period. A request to shrink a lease must give the number of the lease's last renewal.
 //!
 //! # Invariants
 //!
@@ -41,7 +41,8 @@ pub(crate) struct Lease {
     pub(crate) namespace: String,
     /// The master that the lease makes active, or [`NO_MASTER`].
     pub(crate) master: i64,
-    /// The installation that opened the lease. While the lease lives, no other may open one for the same master.
+    /// The installation that opened this lease. While this lease lives, no other installation may open a lease for the
+    /// same master.
     pub(crate) instance: Instance,
     /// How long the lease lives without a renewal.
     pub(crate) ttl_ms: u64,
@@ -161,7 +162,7 @@ pub(crate) fn get(view: View<'_>, id: u64) -> Result<Option<Lease>, Fault> {
     LEASES.get(view, id)
 }
 
-/// Looks up a lease that another row refers to, so a missing lease is a `Fault`. The lease may have expired.
+/// Looks up a lease whose id came from another row. The lease may have expired, but a missing row is a `Fault`.
 pub(crate) fn named(view: View<'_>, id: u64) -> Result<Lease, Fault> {
     LEASES.get(view, id)?.ok_or(Fault::Contradiction { what: "no row for lease", id })
 }
@@ -185,7 +186,7 @@ pub(crate) fn master(view: View<'_>, namespace: &str, id: u64) -> Result<i64, St
     }
 }
 
-/// The deadline and id of the lease that lapses first. Includes lapsed leases that still have rows.
+/// Returns the deadline and id of the lease that expires first, counting expired leases that are not yet removed.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, ())| key))

@@ -6,11 +6,11 @@
 //! clock reaches the lease's deadline. A keep-alive extends that deadline. A master can also be set active without a
 //! lease. Such a master stays active until a command makes it inactive.
 //!
-//! A lease may have a *grace* period. Its holder is *attached* to a node while that node watches its connection. If the
-//! connection breaks, the node can shrink the lease's remaining time to the grace period. The node's command includes
-//! the number of the last renewal that the holder reported to it. A later renewal means that the holder has moved to
-//! another node, so the lease is not shrunk. While the holder is not attached, no node would notice its death, so it
-//! renews the lease only for the grace period.
+//! A lease may have a *grace* period. The lease's holder is *attached* to a node while that node watches the holder's
+//! connection. If the connection breaks, the node can shrink the lease's remaining time to the grace period. The node's
+//! command carries the last renewal number that the node heard from the holder. If the lease was renewed after that,
+//! the holder has moved to another node, and the lease is not shrunk. No node would notice the death of a holder that
+//! is not attached, so such a holder renews its lease only for the grace period.
 //!
 //! # Invariants
 //!
@@ -46,7 +46,7 @@ const MASTER_IDS: Table<(String, String), i64> = Table::new(0x31, "master id");
 pub(crate) struct Record {
     /// The master's name. Never changes.
     pub(crate) name: String,
-    /// Whether the master is active. Set by `SetState`, and when a lease opens or ends. Claims do not depend on it.
+    /// Whether the master is active. Set by `SetState`, and when a lease opens or ends. Claims ignore this flag.
     active: bool,
     /// The lease that makes the master active. The master's claims end with this lease.
     lease: Option<u64>,
@@ -87,8 +87,8 @@ pub enum Command {
     /// Caps a lease's remaining time at its grace period, unless the lease was renewed after `renewal`. Nodes send this
     /// command without a session, because repeating it changes nothing.
     ShrinkLease { namespace: String, lease: u64, renewal: u64 },
-    /// Renews a lease for only its grace period, even if the lease had more time left. The holder uses this while no
-    /// node watches its connection, because no node would then shorten the lease if the holder died.
+    /// Renews a lease for only its grace period, even if the lease had more time left. While no node watches a holder's
+    /// connection, no node would shorten the lease on the holder's death. The holder then renews with this command.
     KeepWithinGrace { namespace: String, lease: u64 },
 }
 
@@ -131,7 +131,7 @@ pub enum Reply {
         /// How many change sources the lease held.
         freed: u32,
     },
-    /// The lease's remaining time is capped at its grace period.
+    /// The lease was shrunk: its remaining time is now at most its grace period.
     Shrunk {
         /// The lease's remaining time.
         remaining_ms: u64,
@@ -388,7 +388,7 @@ fn end_lease(txn: &mut Txn<'_>, id: u64, lease: &Lease) -> Result<u32, Fault> {
     Ok(0)
 }
 
-/// Ends a master's lease, makes the master inactive and frees its change sources. Returns the number freed.
+/// Ends a master's lease, makes the master inactive and frees its change sources. Returns how many sources were freed.
 fn end(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<u32, Fault> {
     let (record, freed) = end_all(txn, namespace, master)?;
     MASTERS.put(txn, (namespace, master), &record)?;
@@ -415,7 +415,7 @@ fn end_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<(Record, u
     Ok((Record { active: false, lease: None, claims: 0, last_active_ms, ..record }, freed))
 }
 
-/// Returns the id of the lease that expired first, among those whose rows have not been removed yet.
+/// Among the expired leases whose rows still exist, returns the id of the lease that expired first.
 pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<u64>, Fault> {
     let first = leases::first_deadline(view)?;
     #[cfg(feature = "plant")]
@@ -423,13 +423,13 @@ pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<u64>, Fault> {
     Ok(first.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms).map(|(_, lease)| lease))
 }
 
-/// Ends a lease, even one that has lapsed.
+/// Ends a lease and frees what it holds. The lease's deadline may already have passed.
 pub(crate) fn expire(txn: &mut Txn<'_>, lease: u64) -> Result<(), Fault> {
     let row = leases::named(txn.view(), lease)?;
     end_lease(txn, lease, &row).map(drop)
 }
 
-/// Returns the id of a master's lease if it has expired and its rows have not been removed yet.
+/// Returns the id of a master's lease, if that lease has expired but its rows have not been removed yet.
 pub(crate) fn lapsed_lease(
     view: View<'_>,
     namespace: &str,
@@ -457,7 +457,7 @@ pub(crate) fn set_claims(
     MASTERS.put(txn, (namespace, master), &Record { claims, ..record })
 }
 
-/// A master's lease, even if it has lapsed.
+/// Returns a master's lease with its id, even if the lease has expired.
 fn lease_of(view: View<'_>, namespace: &str, master: i64) -> Result<Option<(u64, Lease)>, Fault> {
     match record(view, namespace, master)?.and_then(|record| record.lease) {
         Some(id) => Ok(Some((id, leases::named(view, id)?))),

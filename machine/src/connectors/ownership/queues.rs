@@ -6,7 +6,7 @@
 //! which the lease joined the queue. If the lease's holder already waited under an earlier lease, the ticket is the
 //! revision at which that earlier wait began. When a resource with waiters becomes free, the resource is recorded as
 //! *freed*. A separate step then grants the resource to the first live lease, so that the grant has its own revision
-//! and fence. Each kind of resource has its own queues, and all kinds share this code.
+//! and fencing token. Each kind of resource has its own queues, and all kinds share this code.
 //!
 //! # Invariants
 //!
@@ -91,7 +91,7 @@ where
         Ok(self.ahead(txn.view(), (namespace, thing), ticket, WAITERS_PER_SOURCE_MAX)?)
     }
 
-    /// Adds a lease that is not waiting yet to a queue of the given length. Returns its ticket (sort key in the queue).
+    /// Adds a new waiter to a queue whose current length is given. Returns the waiter's ticket (its sort key).
     pub(crate) fn insert(
         &self,
         txn: &mut Txn<'_>,
@@ -173,7 +173,7 @@ where
             return Ok(false);
         };
         if !self.places.contains(txn.view(), (namespace, thing, ticket)) {
-            // The lease waits for a resource with the same id in another namespace. An import can create such ids.
+            // The lease waits in another namespace. An import can give resources in two namespaces the same id.
             return Ok(false);
         }
         self.remove(txn, (namespace, thing), ticket, lease);
@@ -225,7 +225,7 @@ where
         Ok(first.map(|(key, ())| key))
     }
 
-    /// Removes and returns the first live lease in a freed resource's queue. Also drops any lapsed leases ahead of it.
+    /// Dequeues and returns the first unexpired lease that waits for a freed resource. Drops expired leases on the way.
     pub(crate) fn take_first(
         &self,
         txn: &mut Txn<'_>,
@@ -241,7 +241,7 @@ where
         Ok(None)
     }
 
-    /// Records that a resource is owned again, or has no waiters left.
+    /// Clears a resource's *freed* mark, which says that the resource is ready to be granted to a waiter.
     pub(crate) fn note_served(&self, txn: &mut Txn<'_>, namespace: &str, thing: &K) {
         self.freed.delete(txn, (namespace, thing));
     }

@@ -2,12 +2,12 @@
 //!
 //! # Model
 //!
-//! A caller that wants to create an item's value asks for the right to do so. Callers queue in arrival order, and a
-//! caller's token is the revision at which the caller asked. The first caller has the right, and is called the creator.
-//! The creator does the work, and then creates the value under its token ([`values::Command::Create`]). A creator
-//! leaves the queue if it gives up the right or does not renew the right within the ttl. The next caller then gets the
-//! right. A waiter leaves the queue when its wait times out. Any write of the value ends the queue, and all callers get
-//! that value.
+//! A caller that wants to create an item's value first asks for the right to do so. Callers queue in arrival order.
+//! Each gets a *token*: the revision at which it asked. The first caller has the right, and is called the *creator*.
+//! The creator computes the value, and writes it with the token attached ([`values::Command::Create`]). A creator
+//! leaves the queue if it gives up, or does not renew the right within the ttl. The next caller then becomes the
+//! creator. A waiter leaves the queue when its wait times out. Any write of the value removes the queue, and all
+//! callers get that value.
 //!
 //! # Invariants
 //!
@@ -15,12 +15,12 @@
 //! - In a non-empty queue, one caller has the right to create. Tokens increase from one creator to the next.
 //! - A caller's *place* (its row in a queue) has expired once the clock reaches its deadline, even if the row still
 //!   exists. Before a command touches a queue, the first unexpired caller gets the right to create.
-//! - A write that carries a token changes nothing unless it is the current creator's token.
+//! - If a write carries a token other than the current creator's, the write changes nothing.
 //!
 //! # What it leaves out
 //!
-//! This module does not notify waiters. Waiters watch the events for the value and for the current creator. The ttl is
-//! the only check that a creator is still working.
+//! This module does not notify waiters. Waiters use a watch to learn when the value is written or the creator changes.
+//! A creator that has stopped working is detected only when its ttl runs out.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ use crate::ground::table::{self, Described, Table, Txn, Value, View};
 
 /// The callers that create or wait to create a value, keyed by namespace, object, item name and token.
 const QUEUES: Table<(String, i64, String, u64), Place> = Table::new(0x23, "creation place");
-/// An expiry index: maps each queued caller's deadline and token to the item that it wants to create.
+/// An expiry index of queued callers. The key is (deadline, token), and the value is the item to be created.
 const DEADLINES: Table<(u64, u64), Subject> = Table::new(0x24, "creation deadline");
 /// The current creator's token, keyed by namespace, object and name.
 const CREATORS: Table<(String, i64, String), u64> = Table::new(0x25, "creator");
@@ -49,8 +49,8 @@ const CREATORS: Table<(String, i64, String), u64> = Table::new(0x25, "creator");
 struct Place {
     /// How long the caller's right to create lasts without a renewal. Never changes.
     ttl_ms: u64,
-    /// The cluster time at which the caller is dropped from the queue. It is reset when the caller gets the right to
-    /// create, and at each renewal.
+    /// The cluster time at which the caller is dropped from the queue. This deadline is reset when the caller gets the
+    /// right to create the value, and each time that the caller renews that right.
     deadline_ms: u64,
 }
 
@@ -115,9 +115,9 @@ pub enum Reply {
     },
     /// Another caller has the right to create the value, so this caller waits.
     Waiting {
-        /// Identifies the caller in the queue, and proves its right to create once its turn comes.
+        /// Identifies the caller in the queue. When the caller's turn comes, it uses this token to create the value.
         token: u64,
-        /// How many callers are ahead in the queue, including the caller that has the right.
+        /// How many callers are ahead in the queue, including the caller that is now creating the value.
         ahead: u64,
     },
     /// True if the caller either had the right to create or was waiting for it.
@@ -185,7 +185,7 @@ impl Operation for Command {
 }
 
 impl Command {
-    /// The key of the item that the command asks about. If the item has a value, that value alone decides the answer.
+    /// For `Ask`, returns the item's row key. If the item has a value, the answer depends on that row alone.
     pub(crate) fn item_key(&self) -> Option<Vec<u8>> {
         match self {
             Command::Ask { .. } => Some(values::item_key(self.item())),
@@ -224,13 +224,13 @@ pub(crate) fn dismiss(txn: &mut Txn<'_>, item: Item<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Returns the earliest deadline of any queued caller, even if it has passed, and that caller's token.
+/// Returns (deadline, token) of the queued caller with the earliest deadline. The deadline may already have passed.
 pub(crate) fn first_deadline(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     let first = DEADLINES.scan_all(view).next().transpose()?;
     Ok(first.map(|(key, _)| key))
 }
 
-/// Returns the earliest deadline of any queued caller and that caller's token, if the deadline has passed.
+/// Returns (deadline, token) of the queued caller with the earliest deadline, if that deadline has passed.
 pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<(u64, u64)>, Fault> {
     Ok(first_deadline(view)?.filter(|(deadline_ms, _)| *deadline_ms <= view.clock_ms))
 }
@@ -303,7 +303,7 @@ fn abandon(txn: &mut Txn<'_>, item: Item<'_>, token: u64) -> Result<bool, Fault>
     Ok(place.deadline_ms > txn.clock_ms)
 }
 
-/// Gives the right to create to the first unexpired caller in a queue, and removes the expired callers ahead of it.
+/// Removes the expired callers at the front of a queue. The first remaining caller gets the right to create the value.
 /// Returns how many callers were removed.
 fn settle(txn: &mut Txn<'_>, item: Item<'_>) -> Result<u64, Fault> {
     let mut gone = 0;
@@ -323,7 +323,7 @@ fn settle(txn: &mut Txn<'_>, item: Item<'_>) -> Result<u64, Fault> {
     Ok(gone)
 }
 
-/// Sets the deadline of a caller's right to create to one ttl from now.
+/// Restarts the ttl of the caller that may create the value: its deadline becomes one ttl from now.
 fn give(txn: &mut Txn<'_>, item: Item<'_>, token: u64, place: Place) -> Result<(), Fault> {
     DEADLINES.delete(txn, (place.deadline_ms, token));
     let deadline_ms = txn.clock_ms.saturating_add(place.ttl_ms);

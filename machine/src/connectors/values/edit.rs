@@ -81,7 +81,7 @@ impl Edit {
 fn number(value: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(value.trim_ascii()).ok()?;
     let number: i64 = text.parse().ok()?;
-    // Rust also parses +1 and 01, which are not valid JSON.
+    // Rust's parser accepts `+1` and `01`, which are not valid JSON. This comparison rejects them.
     (number.to_string() == text).then_some(number)
 }
 

@@ -11,11 +11,11 @@
 //! # Invariants
 //!
 //! - The same (name, class) pair always has the same id. Ids are positive and never reused for another object.
-//! - Until an item is deleted, exactly one `Create` is told that it created the item.
+//! - Exactly one `Create` of an item is told that it created the item, unless the item is deleted in between.
 //! - If one `Set` was acknowledged before a second `Set` began, the second is never skipped because of the first. Nor
 //!   is a `Set` ever skipped because of a write from its own session.
-//! - A write with a `fence` changes nothing once the writer has lost that claim on a change source. A `Create` with a
-//!   token creates nothing unless it is the token of the caller that has the right to create.
+//! - A write's `fence` names a claim on a change source. Once that claim has ended, the write changes nothing. A
+//!   `Create` that carries a token creates nothing unless the token belongs to the value's current creator.
 //! - Writing a value equal to the current one changes no row and no revision.
 //!
 //! # What it leaves out
@@ -73,7 +73,7 @@ pub enum Command {
         value: Bytes,
         /// If set, the write is refused unless the writer still holds this claim on a change source.
         fence: Option<Fence>,
-        /// If the item has no value, the write is refused unless this token has the right to create the value.
+        /// If set and the item has no value, the write is refused unless this token belongs to the current creator.
         token: Option<u64>,
     },
     /// Removes a value.
@@ -298,7 +298,7 @@ impl Command {
         }
     }
 
-    /// Records the revision at which the leader first admits a `Set`.
+    /// Stores `revision` in an unconditional `Set`, when the leader checks the `Set` for the first time.
     pub(crate) fn note(&mut self, revision: u64) {
         if let Command::Set { if_revision: None, noted_revision, .. } = self {
             noted_revision.get_or_insert(revision);
@@ -364,7 +364,7 @@ pub(crate) fn import_item(
 
 /// The effect that a command would have.
 pub(crate) enum Verdict {
-    /// The command changes nothing, and gets this reply.
+    /// The command would change nothing. The field is the reply to send.
     Stands(Reply),
     /// The command changes something.
     Change {
@@ -507,7 +507,7 @@ pub enum Event {
         object: i64,
         /// The item's name.
         name: String,
-        /// The new creator's token; `None` if no caller has the right.
+        /// The token of the caller that may now create the value; `None` if there is no such caller.
         token: Option<u64>,
     },
 }

@@ -66,7 +66,7 @@ pub fn get<'a>(
     Ok(item.map(|Item { value, mod_revision, .. }| Found { value, mod_revision }))
 }
 
-/// Gets the requested values that exist, in the requested order; `None` if the object does not exist.
+/// Gets the named values in the requested order, skipping missing ones. Returns `None` if the object does not exist.
 pub fn get_many<'a, N: AsRef<str>>(
     state: &'a State,
     namespace: &str,

@@ -10,7 +10,7 @@ use crate::ground::{Bytes, limits};
 
 /// Objects by namespace and id.
 pub(super) const OBJECTS: Table<(String, i64), Named> = Table::new(0x20, "object");
-/// Ids of objects by namespace, name and class.
+/// Object ids, keyed by namespace, object name and class.
 pub(super) const OBJECT_IDS: Table<(String, String, String), i64> = Table::new(0x21, "object id");
 /// Items by namespace, object and name.
 pub(super) const ITEMS: Table<(String, i64, String), Item<'static>> = Table::new(0x22, "item");
@@ -27,7 +27,7 @@ impl Value for Named {
     type At<'a> = Named;
 }
 
-/// A value's row, rewritten by each write. The writer and the revisions decide if a concurrent `Set` is skipped.
+/// A value's row, rewritten by each write. Its `writer` and revision fields are used to detect a concurrent `Set`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Item<'a> {
     /// The revision that wrote the value.

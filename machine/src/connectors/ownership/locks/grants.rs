@@ -26,7 +26,7 @@ pub(super) struct Asked<'a> {
     pub(super) lease: u64,
     pub(super) waits: bool,
     pub(super) first_lease: u64,
-    /// Who asks, and for what weight. `None` for `Command::Acquire`, because older nodes cannot read such a row.
+    /// The caller's identity and requested weight. `None` for `Command::Acquire`: older nodes cannot read `Party` rows.
     pub(super) party: Option<Party>,
 }
 
@@ -37,7 +37,7 @@ pub(super) enum Outcome {
     Taken,
 }
 
-/// Grants a lock, or adds the lease to its queue. Earlier waiters that can get the lock must already have got it.
+/// Grants a lock to a lease, or queues the lease. The caller must first serve all waiters that can get the lock.
 pub(super) fn acquire(txn: &mut Txn<'_>, key: Key<'_>, asked: Asked<'_>) -> Result<Outcome, Stop> {
     let (Asked { want, lease, waits, first_lease, party }, (namespace, name)) = (asked, key);
     let view = txn.view();
@@ -77,11 +77,11 @@ pub(super) fn acquire(txn: &mut Txn<'_>, key: Key<'_>, asked: Asked<'_>) -> Resu
     if party.is_some() {
         queue_length::keep_length(txn, key)?;
     }
-    // A waiter that rejoins keeps its position. Lease ids are revisions, so `first_lease` shows when its wait began.
+    // A waiter that rejoins the queue keeps its position. `first_lease`, being a revision, shows when its wait began.
     let since = if first_lease == 0 { txn.revision } else { first_lease };
     let ahead = queue_length::join(txn, key, lease, since)?;
-    // A waiter that rejoins may now be first in the queue. The lock may have enough free units for it, even if it had
-    // too few for the previous first waiter.
+    // A waiter that rejoins may now be first in the queue, and may need fewer units than the previous first waiter. So
+    // check again whether the lock can be granted.
     settle(txn, key)?;
     Ok(Outcome::Waiting { ahead })
 }
@@ -91,7 +91,7 @@ pub(super) fn is_new(view: View<'_>, lease: u64, name: &String) -> bool {
     !HELD.contains(view, (lease, name)) && !QUEUES.tickets.contains(view, (lease, name))
 }
 
-/// Refuses a request whose slots or capacity differ from the lock's.
+/// Refuses a request that specifies different slots or a different capacity than the existing lock has.
 fn check_size(
     name: &str,
     lock: &Lock,
@@ -116,8 +116,8 @@ fn check_lock_count(view: View<'_>, lease: u64) -> Result<(), Refusal> {
     if actual < allowed { Ok(()) } else { Err(Refusal::TooManyLocks { lease, actual, allowed }) }
 }
 
-/// Refuses a repeated request whose weight differs from the original. Without this check, the caller would assume that
-/// it holds units that were never granted.
+/// Refuses a repeated request that asks for a different weight (number of units) than the original request. Without
+/// this check, the caller would assume that it holds units that were never granted.
 fn check_weight(view: View<'_>, lease: u64, name: &String, want: &Want) -> Result<(), Stop> {
     let weight = rows::weight(view, lease, name)?;
     if weight == want.weight() {
@@ -142,8 +142,8 @@ fn grant(txn: &mut Txn<'_>, key: Key<'_>, lock: Lock, lease: u64) -> Result<Outc
 }
 
 fn first_free_slot(view: View<'_>, key: Key<'_>, held: u64) -> Result<u64, Fault> {
-    // Skip the search for a free slot if the held slots have no gap. A long queue of shared waiters is then served in
-    // linear time.
+    // If the held slots are numbered without a gap, the next number is free. Skipping the search in that case lets a
+    // long queue for a shared lock be served in linear time.
     if held == 0 || GRANTS.scan_after(view, key, (key.0, key.1, held - 1)).next().is_none() {
         return Ok(held);
     }
@@ -198,7 +198,7 @@ pub(super) fn serve(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
             QUEUES.remove(txn, key, ticket, lease);
             queue_length::shorten(txn, key)?;
             if leases::is_live(txn.view(), namespace, lease)? {
-                // Grant only once. Each grant needs a separate step so that it gets a unique token.
+                // Stop after one grant. A token is the revision of a step, so each grant needs its own step.
                 grant(txn, key, lock, lease)?;
                 break;
             }
@@ -268,7 +268,7 @@ fn free(txn: &mut Txn<'_>, key: Key<'_>, slot: u64, lease: u64) -> Result<(), Fa
     settle(txn, key)
 }
 
-/// Releases all locks of an ending lease, and removes it from all queues.
+/// Releases all locks of a lease that is ending, and removes the lease from all lock queues.
 pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, lease: u64) -> Result<(), Fault> {
     for name in QUEUES.awaited(txn.view(), lease)? {
         stop_waiting(txn, (namespace, &name), lease)?;

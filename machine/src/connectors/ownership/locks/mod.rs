@@ -3,8 +3,8 @@
 //! # Model
 //!
 //! A lock has one slot, unless its first caller asks for more. A lease takes a free slot, or queues for one. The holder
-//! gets a fencing *token*: the revision of the grant. It proves ownership by presenting the token with its writes
-//! ([`fenced`](crate::fenced)) or to external systems. Slots are numbered from 0, and may have names.
+//! gets a fencing *token*: the revision of the grant. To prove ownership, the holder attaches the token to its writes
+//! ([`fenced`](crate::fenced)) or shows it to external systems. Slots are numbered from 0, and may have names.
 //!
 //! A lock with one unnamed slot can be shared. To share it, a lease specifies the lock's *capacity* in units, and takes
 //! some of those units. The number of units taken is the lease's *weight*. Each such holder also has a slot number and
@@ -26,8 +26,8 @@
 //! - The weights of the holders never add up to more than the capacity. An exclusive holder is the only holder.
 //! - A token is the revision of its grant, so tokens increase with every grant, even if the lock was removed in
 //!   between.
-//! - A lock has rows only while it has holders or waiters, and its slots do not change in that time. The capacity is
-//!   fixed until all holders and waiters that specified it have left.
+//! - A lock has rows only while it has holders or waiters, and its slots do not change in that time. A lock's capacity
+//!   stays fixed while any holder or waiter that specified that capacity remains.
 //! - Only the first lease in the queue can get the lock, even if the lock has room for a later lease.
 //! - From feature level [`level::WEIGHTS`] on, no command scans a whole queue. The exception is a queue created before
 //!   that level, which is scanned once to find its length.
@@ -86,7 +86,7 @@ pub enum Command {
         lease: u64,
         /// Whether the lease joins the queue if no slot is free.
         waits: bool,
-        /// If the caller rejoins the queue, the lease that it first waited with, to keep its position. Otherwise 0.
+        /// 0, unless the caller rejoins the queue. It then passes the lease of its first wait, to keep its position.
         first_lease: u64,
     },
     /// Releases a slot, if it is held under this token.
@@ -201,8 +201,8 @@ impl Operation for Command {
             {
                 table::of_rows(6, 5 * self.text_bytes())
             }
-            // Lock leases count against the quota because, unlike masters' leases, their number has no limit. The third
-            // row is for the lease's secret.
+            // The number of lock leases has no limit (unlike masters' leases), so they count against the quota. Of the
+            // three rows counted here, one holds the lease's secret.
             Command::OpenLease { .. } => table::of_rows(3, self.text_bytes()),
             Command::Acquire { .. }
             | Command::Release { .. }
@@ -239,9 +239,9 @@ impl Operation for Command {
                 Ok(Reply::Released(grants::release(txn, (namespace, name), *token)?))
             }
             Command::StopWaiting { namespace, name, lease } => {
-                // Waiters in different namespaces can have equal tickets (queue positions), so check that the lease
-                // waits in this one. Older nodes lack the check, so using it below `level::WEIGHTS` would make the
-                // nodes' states diverge.
+                // Tickets (queue positions) can repeat across namespaces, so check that the lease waits in this
+                // namespace. Older nodes lack this check. Skip it below `level::WEIGHTS`, or the nodes' states would
+                // diverge.
                 let may_wait = context.level < level::WEIGHTS
                     || QUEUES.has_place(txn.view(), namespace, name, *lease)?;
                 Ok(Reply::Stopped(

@@ -1,6 +1,6 @@
 //! The rows that describe a lock's holders and waiters, and that track how much of the lock's capacity is used.
 //!
-//! A *party* is a holder or waiter. Its row exists for as long as its lease holds the lock or waits for it.
+//! A *party* is a holder or waiter. A party has a row for as long as the party's lease holds or awaits the lock.
 
 use super::rows::{CAPACITIES, Capacity, Key, PARTIES, Party};
 use super::want::Requester;
@@ -36,7 +36,7 @@ pub(super) fn renamed(
     Ok(other.map(|party| Party { requester: Some(requester.clone()), ..party }))
 }
 
-/// Records that a party holds the lock from now on.
+/// Records that `lease` now holds the lock.
 pub(super) fn hold(txn: &mut Txn<'_>, key: Key<'_>, lease: u64) -> Result<(), Fault> {
     let Some(party) = PARTIES.get(txn.view(), (lease, key.1))? else { return Ok(()) };
     if let Some(weight) = party.weight {

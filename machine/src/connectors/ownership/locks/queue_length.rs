@@ -7,11 +7,11 @@ use super::rows::{Key, LENGTHS, QUEUES};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::table::Txn;
 
-/// Maximum number of leases that are counted to find a waiter's exact position. A waiter that is further back is told
-/// the total number of other waiters instead.
+/// Maximum number of leases that are counted to find how many are ahead of a waiter. A waiter further back in the queue
+/// gets an estimate instead: the total number of other waiters.
 pub const AHEAD_EXACT_MAX: u64 = 64;
 
-/// Stores the length of a queue, unless it is stored already. The caller joins the queue in the same step.
+/// Stores the length of a queue, unless it is stored already. The caller adds a lease to the queue in the same step.
 pub(super) fn keep_length(txn: &mut Txn<'_>, key: Key<'_>) -> Result<(), Fault> {
     match LENGTHS.contains(txn.view(), key) {
         true => Ok(()),

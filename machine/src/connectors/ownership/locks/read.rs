@@ -36,7 +36,7 @@ pub struct Holder {
     pub token: u64,
     /// The lease's remaining time by the cluster clock.
     pub remaining_ms: u64,
-    /// How many units the holder takes, who it says it is, and when it got the lock.
+    /// The holder's number of units, its self-reported identity, and the time at which it got the lock.
     pub party: Party,
 }
 
@@ -45,7 +45,7 @@ pub struct Holder {
 pub struct Waiter {
     /// The lease that waits.
     pub lease: u64,
-    /// How many units the waiter wants, who it says it is, and when its wait began.
+    /// The number of units that the waiter wants, its self-reported identity, and the time at which its wait began.
     pub party: Party,
 }
 
@@ -55,7 +55,7 @@ pub fn get(state: &State, namespace: &str, name: &str) -> Result<Option<Held>, F
     lock.map(|lock| read(state.view(), namespace, name.to_owned(), lock)).transpose()
 }
 
-/// The lease that holds a lock under this token. Unlike [`get`], it does not read the queue.
+/// Returns the lease that holds a lock under this fencing token. Unlike [`get`], does not read the lock's queue.
 pub fn holder(
     state: &State,
     namespace: &str,
@@ -81,7 +81,7 @@ pub(crate) fn lease_of(
     Ok(None)
 }
 
-/// Returns the token and the slot of a lease's grant on a lock in this namespace.
+/// Returns the fencing token and the slot number with which `lease` holds the named lock.
 pub(crate) fn grant_of(
     view: View<'_>,
     namespace: &str,

@@ -45,7 +45,7 @@ pub(super) type Key<'a> = (&'a str, &'a String);
 /// A lock that is in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lock {
-    /// The number or names of the lock's slots; `Count(1)` if it has a capacity. Fixed while this row exists.
+    /// The lock's slots, as a count or as names; `Count(1)` for a lock with a capacity. Fixed while this row exists.
     pub(super) slots: Slots,
     /// Number of leases that hold the lock.
     pub(super) held: u64,
@@ -63,7 +63,7 @@ pub(super) struct Grant {
 pub(super) struct Capacity {
     /// The total number of units that holders can share. Never changes while this row exists.
     pub(super) units: u64,
-    /// The units that the holders have taken; 0 with an exclusive holder. Decides whether another lease fits.
+    /// The number of units in use, which determines whether another lease fits. It is 0 if the holder is exclusive.
     pub(super) used: u64,
     /// Number of holders and waiters that have specified the capacity. The row is removed when the last one leaves.
     pub(super) named_by: u64,
@@ -73,8 +73,8 @@ pub(super) struct Capacity {
 /// [`level::WEIGHTS`](crate::level::WEIGHTS).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
-    /// How many units of the capacity the party holds or waits for; `None` if it asked for a slot. Never changes, and
-    /// decides whether the party can get the lock.
+    /// How many units of the lock's capacity this holder or waiter asked for; `None` if it asked for a slot. The weight
+    /// never changes. It is used to decide whether the lock can be granted.
     pub weight: Option<u64>,
     /// The party's self-reported identity, for display only. A repeated request replaces the identity.
     pub requester: Option<Requester>,

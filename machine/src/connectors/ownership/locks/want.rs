@@ -9,7 +9,7 @@ use crate::ground::refusal::{Field, Refusal, check_bounds, check_name};
 pub const SLOTS_MAX: u64 = 1024;
 /// Maximum total size of a lock's slot names (8 KiB). Every request for the lock compares these names.
 pub const SLOTS_BYTES_MAX: u64 = 8 << 10;
-/// Maximum capacity (2^63). Clients use this capacity for a shared lock that has no limit.
+/// Maximum capacity of a lock (2^63 units). Clients pass this value to mean an unlimited capacity.
 pub const CAPACITY_MAX: u64 = 1 << 63;
 /// Maximum length of a requester's host name, in bytes. This is the DNS limit (RFC 1035, 2.3.4).
 pub const HOST_BYTES_MAX: u64 = 255;
@@ -20,7 +20,7 @@ pub const LABEL_BYTES_MAX: u64 = 256;
 /// What a lease asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Want {
-    /// Asks for one of these slots. `Count(1)` asks for the whole lock, even if other leases share it by units.
+    /// Asks for one of these slots. `Count(1)` asks for exclusive use, even of a lock that others currently share.
     Slots(Slots),
     /// Asks for some units of the lock's capacity.
     Units {
@@ -84,7 +84,7 @@ impl Slots {
 }
 
 impl std::fmt::Display for Slots {
-    /// Writes a human-readable form. Refusals in the replicated state contain this text, so it must never change.
+    /// Formats the slots for humans. The text must never change, because refusals in the replicated state contain it.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Slots::Count(1) => f.write_str("1 slot"),
@@ -148,7 +148,7 @@ impl Requester {
     }
 }
 
-/// Formats a lock's slots or capacity. Refusals in the replicated state contain this text, so it must never change.
+/// Formats a lock's slots or capacity. The text must never change, because refusals in the replicated state contain it.
 pub(super) fn spell_size(slots: &Slots, capacity: Option<u64>) -> String {
     match capacity {
         None => slots.to_string(),
@@ -157,7 +157,7 @@ pub(super) fn spell_size(slots: &Slots, capacity: Option<u64>) -> String {
     }
 }
 
-/// Formats a weight for humans. Refusals in the replicated state contain this text, so it must never change.
+/// Formats a weight for humans. The text must never change, because refusals in the replicated state contain it.
 pub(super) fn spell_weight(weight: Option<u64>) -> String {
     weight.map_or("exclusively".to_owned(), |weight| format!("with weight {weight}"))
 }
