@@ -123,7 +123,7 @@ impl StoreError {
         if let Self::Io { source, .. } = self { source } else { io::Error::other(self.to_string()) }
     }
 
-    /// Returns a converter for errors from reading `path`. Errors that indicate damaged data become `Corrupt`.
+    /// Returns a function that converts an I/O error from reading `path`. Errors about damaged data become `Corrupt`.
     pub(super) fn read(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |error| match error.downcast::<Damaged>() {
             Ok(Damaged { path, cause }) => Self::Corrupt { path, cause },

@@ -17,7 +17,7 @@ pub type OnFault = Arc<dyn Fn(&str) + Send + Sync>;
 
 type Listener = Box<dyn Fn() + Send + Sync>;
 
-/// Whether the stores of one data directory can still be trusted. Clones share the state.
+/// Records whether a write or sync has failed in the stores of one data directory. All clones share this record.
 #[derive(Clone)]
 pub struct Fault(Arc<Inner>);
 

@@ -16,18 +16,18 @@
 //!                 the other bodies in large/
 //! ```
 //!
-//! This module uses plain threads and bytes. It handles indexes, rows and bodies without interpreting them. Only
+//! This module uses threads, not async tasks. It stores indexes, rows and object bodies without interpreting them. Only
 //! `legacy`, which migrates the formats of older releases, looks inside rows.
 //!
 //! Invariants:
 //! - Nothing is acknowledged before a real sync covers it (see [`sync`]), so a power cut at any point loses no
 //!   acknowledged write.
-//! - Each store has one thread that writes it, in order. After a crash the store holds a prefix of those writes, which
-//!   includes everything that was acknowledged.
+//! - Each store has one writer thread, which performs the writes in order. After a crash the store holds all writes up
+//!   to some point, including every acknowledged write.
 //! - The first failed write or sync is final ([`Fault`]): every later call fails, and no store in this data directory
 //!   acknowledges anything again.
-//! - If a store that CURRENT names is missing or damaged, it is never replaced with an empty one. A node that has lost
-//!   its vote or its log must rejoin as a new node.
+//! - The file CURRENT lists the stores in use. If one of them is missing or damaged, it is never replaced with an empty
+//!   one. A node that has lost its vote or its log must rejoin as a new node.
 //!
 //! Not covered here: the meaning of the bytes, snapshot transfer, and the free-space policy (except for
 //! [`DataDir::free_bytes`]).

@@ -3,8 +3,8 @@
 //! Before it reads bodies, a reader pins the applied log index of the state that it uses. If the log entry at index N
 //! removes a body, the body stays on disk until no index below N is pinned.
 //!
-//! Invariant: only the currently published state can be pinned, and pinning takes the same lock as publishing. So once
-//! an index is published, no new pin has a lower index.
+//! Invariant: a reader can pin only the published state, which is the version that new readers get. Pinning and
+//! publishing take the same lock. So once an index is published, no new pin has a lower index.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,7 @@ struct Inner {
     published: AtomicU64,
 }
 
-/// A guard: while it exists, the object bodies that one version of the state refers to stay on disk.
+/// A guard for one version of the state. While the guard exists, the object bodies of that version stay on disk.
 #[derive(Debug)]
 pub struct Pin {
     pins: Pins,

@@ -2,8 +2,8 @@
 //!
 //! Producers push jobs, and the thread takes all queued jobs at once (group commit).
 //!
-//! Invariant: each job is taken exactly once, in order. After `close`, no job is added, but the queued jobs are still
-//! taken.
+//! Invariant: the thread receives each job exactly once, in order. After `close`, the queue rejects new jobs, but the
+//! thread still receives those that were already queued.
 
 use std::collections::VecDeque;
 use std::io;
@@ -36,7 +36,7 @@ struct Inner<J> {
     urgent: bool,
     /// Whether the writer is waiting with a timeout, and so will soon check the queue without being woken.
     has_timer: bool,
-    /// Arrival time of the oldest queued job that is urgent, meaning that it wakes the writer.
+    /// When the oldest urgent job in the queue arrived. A job is urgent if it wakes the writer.
     urgent_since: Option<Instant>,
     /// Arrival time of the oldest urgent job that the writer is working on.
     taken_since: Option<Instant>,
@@ -66,7 +66,7 @@ impl<J> Queue<J> {
         Self { inner: Mutex::new(inner), filled: Condvar::new(), emptied: Condvar::new() }
     }
 
-    /// Adds a job and wakes the writer. Returns the job if the queue is closed.
+    /// Adds a job and wakes the writer. If the queue is closed, hands the job back as `Err`.
     pub(super) fn push(&self, job: J) -> Result<(), J> {
         let mut inner = locked(&self.inner);
         inner.add(job, 0, true)?;
@@ -104,7 +104,7 @@ impl<J> Queue<J> {
         inner.bytes >= bytes_max && !inner.closed
     }
 
-    /// How long the oldest urgent job has been waiting to be finished; zero if there is none.
+    /// The age of the oldest urgent job that is still queued or being written; zero if there is no such job.
     pub(super) fn unfinished_for(&self) -> Duration {
         let inner = locked(&self.inner);
         inner.taken_since.or(inner.urgent_since).map_or(Duration::ZERO, |since| since.elapsed())
@@ -161,7 +161,7 @@ impl<J> Queue<J> {
 
 /// Passes one outcome to the callbacks of all writes in flight. After a fault, they get an error instead of success.
 pub(super) fn finish_all(in_flight: &Mutex<Vec<Done>>, outcome: &io::Result<()>, fault: &Fault) {
-    // Taking the callbacks under the lock ensures that a fault raised before this line is seen below.
+    // The lock synchronises with other threads, so `fault.check()` below sees any fault raised before this line.
     let waiting = std::mem::take(&mut *locked(in_flight));
     for done in waiting {
         done(match outcome {

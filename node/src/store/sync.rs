@@ -9,7 +9,7 @@
 //! Invariants:
 //! - The first failed sync is recorded here for the whole process, whichever thread made it. The kernel reports a lost
 //!   page only once per open file, so a later sync would not see the failure.
-//! - [`prove`] fails at startup if the linker chose another definition of `sync_file_range` than ours.
+//! - [`prove`] fails at startup if the linker did not choose our definition of `sync_file_range`.
 //!
 //! This is the only file in the workspace with `unsafe` code.
 #![expect(unsafe_code, reason = "defines a libc symbol and calls libc without a wrapper")]
@@ -95,9 +95,9 @@ fn real_sync(fd: c_int) -> io::Result<()> {
 
 /// Reads part of a file, writes it back and syncs it.
 ///
-/// If an earlier process failed to sync some data, the kernel may keep that data in memory and treat it as written.
-/// Another sync then succeeds, and the next power cut loses the data (fsync(2), "Notes"; LWN, "PostgreSQL's fsync()
-/// surprise").
+/// A sync alone is not enough. If an earlier process failed to sync some data, the kernel may keep that data in memory
+/// and treat it as written. Another sync then succeeds without writing it, and the next power cut loses the data
+/// (fsync(2), "Notes"; LWN, "PostgreSQL's fsync() surprise").
 pub(super) fn rewrite(file: &File, range: Range<u64>) -> io::Result<()> {
     const PART_BYTES: u64 = 1 << 20;
     let mut at = range.start;

@@ -145,7 +145,7 @@ fn assert_bodies(state: &StateStore, bodies: &BodyMap, at: &str) {
     }
 }
 
-/// Adds and removes bodies while readers pin states, with restarts and snapshots.
+/// Adds and removes bodies while readers pin states. In between, restarts the store and installs snapshots.
 #[test]
 fn every_pinned_state_has_its_bodies() {
     for seed in SEEDS {

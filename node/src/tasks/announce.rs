@@ -1,12 +1,11 @@
 //! Decides when a running node must announce its address to the cluster.
 //!
-//! The membership records an endpoint for each member, and only a leader can change the membership. But electing a
-//! leader needs voters that can find each other. So while there is no leader, this node greets the other nodes at all
-//! their possible addresses. The greeting tells them this node's address. This node also announces itself to its
-//! configured endpoints, and each node that hears the announcement passes it on. So the nodes find each other as long
-//! as there is one member that they can all find.
+//! The membership records an endpoint for each member, and only a leader can change the membership. But to elect a
+//! leader, the voters must first find each other. So while there is no leader, this node sends its address to the other
+//! nodes, trying all their possible addresses. It also sends its address to the endpoints in its configuration, and
+//! each receiver passes the address on. The nodes therefore find each other if they can all reach one common member.
 //!
-//! Invariant: a node stops if it learns that it was removed or has lost data, or that a new cluster replaced its own.
+//! Invariant: a node stops if it learns that it was removed, that it has lost data, or that its cluster was replaced.
 
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// What this node needs to know when it is time to announce its address to the cluster.
 pub(crate) struct News {
-    /// Whether the membership already has this node's endpoints, so that it announces only because it knows no leader.
+    /// Whether the membership already has this node's endpoints. If so, the node announces them for lack of a leader.
     pub(crate) is_recorded: bool,
     /// Whether the node should stay a learner.
     pub(crate) learner_only: bool,

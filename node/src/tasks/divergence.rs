@@ -1,8 +1,8 @@
 //! Detects nodes whose states have diverged.
 //!
-//! Every node records the digest of its state at the same indexes and compares it with the voters' digests. If a
-//! majority of the voters disagrees with a node, that node's state is wrong and it stops. Without such a majority it is
-//! unknown which node is wrong, so writes are refused and an alarm stays raised until the nodes agree.
+//! All nodes record a digest of their state at the same log indexes. Each node compares its digest with the voters'. If
+//! a majority of the voters disagrees with a node, that node's state is wrong and it stops. If digests differ without
+//! such a majority, nobody knows which is wrong. Writes are then refused, with an alarm, until the nodes agree.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// The version of the digest's content and algorithm. Digests of different versions are not compared.
 pub(crate) const DIGEST_VERSION: u32 = 1;
 
-/// What comparing digests with the voters shows about this node's state.
+/// The result of comparing this node's state digest with the digests of the voters.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Agree,

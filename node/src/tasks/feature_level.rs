@@ -1,9 +1,9 @@
 //! Raises the state's feature level, and enables the peer checks that depend on it.
 //!
-//! The state may only use features that every member can read, including learners. The leader asks the members, and
-//! raises the level as soon as all members support the new level. From then on, no older release can participate. Each
-//! node sees the level in its applied state. The node then requires each peer call to carry the id of its target node,
-//! because all releases at that level send the id.
+//! The state may only use features that all members, including learners, can read. The leader asks the members, and
+//! raises the level as soon as they all support the new level. From then on, no older release can participate. All
+//! releases at the new level send the target node's id with each peer call. So once a node sees that level in its
+//! applied state, it requires the id.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +68,7 @@ async fn all_know(node: &Node, level: u32) -> bool {
 }
 
 async fn propose(node: &Node, to: u32) {
-    // `random` sets the first session id. A hash of the cluster id differs between clusters, but not between nodes.
+    // `random` sets the first session id. It is a hash of the cluster id, so all nodes of one cluster agree on it.
     let random = blake3::hash(node.peers.own().cluster_id.as_bytes());
     let random = random.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     let proposed = node.proposer.propose(Request::raise(to, random));

@@ -2,18 +2,18 @@
 //!
 //! A snapshot is due after a number of entries (openraft's own policy) or a number of bytes. The log also keeps some
 //! entries from before the snapshot, for nodes that were briefly offline. These entries are limited by count and by
-//! bytes, and the stricter limit applies. Entries needed by a node that is receiving a snapshot are kept longer; see
-//! [`Transfers`].
+//! bytes, and the stricter limit applies. While a node is receiving a snapshot, the entries that it will need
+//! afterwards are kept longer; see [`Transfers`].
 //!
 //! Sizes are measured from the log's files, so they include entries from before a restart. The byte limit falls as the
-//! disk fills up. A leader ignores this reduction for entries that its followers still need, because receiving a
-//! snapshot would take more of a follower's disk space.
+//! disk fills up. But a leader does not apply the lower limit to entries that a follower still needs. That follower
+//! would otherwise need a snapshot, which takes more of its disk space than the entries do.
 //!
 //! openraft's own purging is disabled, because it ignores sizes and cannot keep entries for a node that is receiving a
-//! snapshot. It could also purge up to a snapshot that is not on disk yet: a starting node replays the log before
-//! openraft asks for a snapshot.
+//! snapshot. It could also purge entries whose effects are not on disk yet: a starting node replays the log before
+//! openraft asks for a snapshot, so that snapshot may be ahead of the state on disk.
 //!
-//! Invariant: only entries that are in the durable state are purged.
+//! Invariant: an entry is purged only after its effects are durable in the state store.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -32,7 +32,7 @@ use crate::store::{LogStore, StateStore};
 
 /// How often the log is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How often the log is checked when disk space is low, because any growth between checks uses up the reserve.
+/// The interval between checks when disk space is low. It is short, because log growth then uses up the reserve.
 const LOOK_EVERY_LOW: Duration = Duration::from_millis(100);
 /// The byte limit for each of the log's two parts, before and after the newest snapshot. When the part after the
 /// snapshot reaches this size, another snapshot is due. At most this many bytes are kept from before the snapshot.
@@ -120,7 +120,7 @@ impl<F: Fn(Range<u64>) -> u64> Limits<F> {
     }
 
     /// Returns the index up to which the log can be purged; `None` if everything is kept. `slowest` is the slowest
-    /// follower's match index. Later entries are never purged just because low disk space has reduced `bytes_max`.
+    /// follower's match index. Low disk space reduces `bytes_max`, but that never purges entries after `slowest`.
     fn purgeable(&self, snapshot: u64, bytes_max: u64, slowest: u64) -> Option<u64> {
         let beyond_entries = snapshot.checked_sub(self.keep_entries);
         let for_room = self.beyond(snapshot, bytes_max).map(|upto| upto.min(slowest));

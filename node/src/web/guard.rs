@@ -26,7 +26,7 @@ use crate::config::{Config, host_and_port};
 use crate::request::node::Node;
 use crate::security::Security;
 
-/// Decides whether a request may come from a foreign web site.
+/// Refuses the requests that a foreign web site might have sent through its visitor's browser.
 #[derive(Clone)]
 pub struct Guard {
     /// The allowed host names besides `localhost`.
@@ -139,7 +139,7 @@ fn check_origin<B>(request: &Request<B>) -> Result<(), Refused> {
     let site = header("sec-fetch-site");
     let is_link = request.method() == Method::GET && header("sec-fetch-dest") == Some("document");
     let is_from_afar = matches!(site, Some("cross-site" | "same-site")) && !is_link;
-    // Trust the browser's `same-origin`, which stays valid behind a proxy that changes the Host header.
+    // Trust `Sec-Fetch-Site: same-origin`. It stays correct even behind a proxy that changes the Host header.
     let is_own = |origin: &str| {
         (site == Some("same-origin") && origin != "null")
             || authorities(request).next().is_some_and(|own| is_origin_of(origin, own))
@@ -188,7 +188,7 @@ mod tests {
         Guard::new(&config, &Arc::new(Security::plain()))
     }
 
-    /// The refusal code for a request line and its headers, if it is refused.
+    /// Checks a request built from `line` and `headers`. Returns the refusal's code, or `None` if it is allowed.
     fn refusal(guard: &Guard, line: &str, headers: &[&str]) -> Option<&'static str> {
         let (method, target) = line.split_once(' ').unwrap();
         let mut request = Request::builder().method(method).uri(target);

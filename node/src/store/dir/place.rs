@@ -1,11 +1,11 @@
-//! Distinguishes a file or directory from all its copies, even across reboots and disk moves.
+//! Tells an original file or directory from its copies, even after a reboot or after the disk has been moved.
 //!
 //! A [`Place`] is compared by three properties:
 //! - The *birth time* (statx(2), `btime`), which the kernel sets when the file is created and no tool can change. ext4,
 //!   XFS and btrfs store it, and overlayfs reports the upper layer's birth time.
-//! - The *inode number*, on file systems where it is stable. overlayfs with layers on several file systems gives
-//!   directories new numbers at each mount (kernel documentation, filesystems/overlayfs.rst, "Inode properties"), and
-//!   FUSE may do so too.
+//! - The *inode number*, on file systems where it is stable. If the layers of an overlayfs are on several file systems,
+//!   its directories get new inode numbers at each mount (kernel documentation, filesystems/overlayfs.rst, "Inode
+//!   properties"). FUSE may renumber them too.
 //! - On btrfs, the *volume*, which distinguishes a snapshot from its source subvolume.
 //!
 //! Invariants:
@@ -79,7 +79,7 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// Whether `path` is the original file, not a copy, judged by its recorded identity `written`. True if that is `None`.
+/// Whether `path` is still the file whose identity was recorded as `written`. True if no identity was recorded.
 pub(crate) fn is_in_place(written: Option<Place>, path: &Path) -> io::Result<bool> {
     written.map_or(Ok(true), |written| written.is_same(&Place::of(path)?, path))
 }

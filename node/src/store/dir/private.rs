@@ -1,7 +1,7 @@
 //! Keeps other users out of a data directory, because the log and the state contain all data and the CA's key.
 //!
-//! The data directory may be the root of a volume that another user owns, and then the node cannot chmod it. So each
-//! file and directory inside it is made private. The program's umask does the same for the files that sled creates.
+//! The node cannot chmod the data directory if it is the root of another user's volume. So the node makes each file and
+//! directory inside it private. The files that sled creates are private because of the program's umask.
 //!
 //! Invariant: permissions change only on files that a node has written, and symlinks are not followed.
 //! `admin.credential` is left alone: it was always created private, so wider permissions are the operator's choice.

@@ -56,7 +56,7 @@ impl Record {
         Self { version, fields }
     }
 
-    /// Reads the file at `path`, whose first line must give `name` as its kind; `None` if there is no file.
+    /// Reads the record at `path`, or returns `None` if the file is missing. Its first line must have the name `name`.
     pub(crate) fn read(path: &Path, name: &'static str) -> Result<Option<Self>, RecordError> {
         match fs::read(path) {
             Ok(bytes) => Self::parse(&String::from_utf8_lossy(&bytes), name).map(Some),
@@ -94,7 +94,7 @@ impl Record {
         fs::rename(aside, path)
     }
 
-    /// Durably replaces `path` with a file that also records its own inode and birth time, and returns those.
+    /// Durably replaces the file at `path`. Writes the new file's inode and birth time into it, and also returns them.
     pub(crate) fn write_with_place(mut self, path: &Path, name: &'static str) -> io::Result<Place> {
         let aside = path.with_extension("new");
         let file = create(&aside)?;

@@ -65,7 +65,8 @@ impl DataDir {
     /// Replaces TRUST durably. Blocks for two syncs.
     pub(crate) fn write_trust(&self, trust: &TrustFile) -> Result<(), DirError> {
         if trust.network == Network::Secured {
-            // Failure is tolerated: another user often owns a container's volume, and our files in it are private.
+            // This fails if another user owns the volume, as is common in containers. The files inside are private
+            // anyway.
             if let Err(error) = fs::set_permissions(self.path(), Permissions::from_mode(0o700)) {
                 tracing::debug!("cannot make the data directory private: {error}");
             }

@@ -29,7 +29,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// Durably copies the old log of `dir` to a new log.
 ///
-/// `applied_index` is the applied index of the state on disk. A log that ends before this index has lost entries.
+/// `applied_index` is the last entry applied to the state on disk. If the log ends before it, the log has lost entries.
 pub(super) fn take_over(dir: &DataDir, applied_index: u64) -> Result<(), StoreError> {
     let path = &dir.log_path();
     let old = OldLog::open(dir)?;
@@ -39,7 +39,8 @@ pub(super) fn take_over(dir: &DataDir, applied_index: u64) -> Result<(), StoreEr
     if purged.is_some() && log.start != from {
         return Err(old.incomplete(&format!("log entry {from} is missing")));
     }
-    // A state installed from a snapshot may be ahead of the log after a crash, without any entry being lost.
+    // After a crash, a state that came from a snapshot may be ahead of the log. That does not mean that entries were
+    // lost.
     let came_in_snapshot = dir.layout().generation > 1;
     if applied_index >= log.end.max(1) && !came_in_snapshot {
         let end = log.end;
@@ -106,8 +107,8 @@ impl OldLog {
         Ok(Some((u64::from_be_bytes(*index), position.to_vec())))
     }
 
-    /// Returns the index range of the log's entries, starting at `from`. An entry is stored as a head row and further
-    /// part rows. If its head row is missing, a crash interrupted the write of that entry.
+    /// Returns the index range of the log's entries, starting at `from`. Each entry is stored as one head row, plus
+    /// rows for its further parts. If the head row is missing, a crash interrupted the write of that entry.
     fn range(&self, from: u64) -> Result<Range<u64>, StoreError> {
         let rows = self.db.range(&entry_key(from, 0), &[ENTRIES + 1]);
         let mut heads = rows.filter_map(|row| match row {
@@ -169,7 +170,7 @@ struct InFile {
 }
 
 impl InFile {
-    /// The first byte of such a pointer row. Entries stored inside the database have their format version there.
+    /// The first byte of an `InFile` row. A row that holds the entry itself starts with the entry's format version.
     const VERSION: u8 = 2;
     const BYTES: usize = 1 + 4 + 8 + 8;
 

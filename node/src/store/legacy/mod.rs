@@ -5,8 +5,8 @@
 //! | 1 | ea948bb | `log`, checked by `pages` | `sled_rows` | a database in `state-<n>/bodies/` |
 //! | 2 | 1cde42b | as today | `row_files` | the same |
 //!
-//! Invariant: the new state and log are complete and durable before one atomic write of the file CURRENT switches to
-//! both. Until then, the older release can still use the directory.
+//! Invariant: the migration first makes the new state and the new log complete and durable. Then one atomic write of
+//! the file CURRENT switches to both. Until that write, the older release can still use the directory.
 
 mod log;
 mod pages;
@@ -69,8 +69,9 @@ fn copy_state(dir: &DataDir, number: u64) -> Result<(Building, u64), StoreError>
     if number == 0 {
         return Ok((begin().map_err(StoreError::io("write", &to))?, 0));
     }
-    // If both formats exist, use the row files only if the log was migrated too. The second release migrated the rows
-    // before the log. If it stopped in between, the first release could run again and change the rows in sled.
+    // The rows may exist both in sled and in row files. The second release migrated the rows first, then the log. If it
+    // stopped in between, the first release may have run again and changed the rows in sled. So in that case the row
+    // files are ignored.
     let has_files = dir.layout().log == LogFormat::Files && row_files::are_in(&path);
     let old = if sled_rows::are_in(&path) && !has_files {
         sled_rows::read(&path, dir.fault().clone())?

@@ -4,15 +4,15 @@
 //! discards all later writes. This check refuses the file if there is evidence that the unreadable message had reached
 //! the disk.
 //!
-//! sled's threads write its buffers in any order, so a crash may also leave a gap followed by intact messages. Nothing
-//! after a gap was acknowledged. But a gap looks the same as damage, so a file with either is refused.
+//! sled's threads write its buffers in any order, so a crash may also leave a gap followed by intact messages. No write
+//! after such a gap was acknowledged. But this check cannot tell a gap from damage, so it refuses both.
 //!
 //! ```text
 //! segment   crc:u32 lsn:i64 stable:i64, then messages; the numbers are stored inverted
 //! message   crc:u32 kind:u8 length segment_number page, as sled's varints, then `length` bytes
 //! ```
-//! `lsn` counts all bytes ever written, so segments are ordered by `lsn`, not by their position in the file. `stable`
-//! is how much of the log was on disk when the segment was started.
+//! `lsn` (log sequence number) counts all bytes ever written. Segments are ordered by `lsn`, not by their position in
+//! the file. `stable` is how much of sled's log was on disk when the segment was started.
 
 use std::fs::File;
 use std::io;
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     const SEGMENT: usize = 1 << 17;
-    /// The kernel cuts off a killed process's write at a page boundary.
+    /// The page size. If a process is killed during a write, the kernel ends that write at a page boundary.
     const PAGE: usize = 4096;
 
     /// A database that keeps its last 500 rows. It has no periodic flush, so its file does not change between writes.
@@ -214,7 +214,7 @@ mod tests {
                 }
             }
             self.db.flush().expect("flush");
-            // sled truncates free segments in the background, even during a read.
+            // sled cuts free segments off the file in the background, so the file may shrink while we read it.
             let mut file = fs::read(self.dir.path().join("db")).expect("read");
             let length = fs::metadata(self.dir.path().join("db")).expect("look").len();
             file.truncate(usize::try_from(length).expect("small"));

@@ -1,5 +1,5 @@
-//! Reads the rows of a state as commit 1cde42b stored them. `base` has one checkpoint with all rows, and `changes` has
-//! the later checkpoints.
+//! Reads the rows of a state in the format of git commit 1cde42b. The file `base` holds one checkpoint with all rows,
+//! and the file `changes` holds the later checkpoints.
 //!
 //! ```text
 //! "hfrows" version:u16, then records: crc:u32 bytes:u32 applied:u64, changes
@@ -18,7 +18,7 @@ use super::Old;
 use crate::store::StoreError;
 
 const START: [u8; 8] = *b"hfrows\x00\x01";
-/// The size of a record's head: the CRC-32 of the rest, the length of the changes, and the applied index.
+/// The size of a record's header: a CRC-32 of the remaining record, the length of the changes, and the applied index.
 const HEAD_BYTES: usize = 4 + 4 + 8;
 /// Marker in the applied index field, meaning that the checkpoint continues in the next record.
 const GOES_ON: u64 = u64::MAX;
@@ -40,8 +40,7 @@ pub(super) fn read(path: &Path) -> Result<Old, StoreError> {
         let cause = "not all of it can be read".to_owned();
         return Err(StoreError::Corrupt { path: path.join("base"), cause });
     };
-    // Ignore `changes` if it ends before `base`. A crash can leave older checkpoints in it, and damage can cut it
-    // short.
+    // Ignore `changes` if its last checkpoint is older than `base`. A crash or damage to the file can cause that.
     if let (Some(mut newer), _) = read_file(&path.join("changes"))?
         && newer.applied_index >= old.applied_index
     {

@@ -6,8 +6,8 @@
 //! 02 len:u16 key part:u16           the parts of a large value, from part 1 on
 //! ```
 //!
-//! The file is `redo`: `"hfredo" version:u16 crc:u32 applied:u64 bytes:u64`, followed by changes as in `row_files`. A
-//! crash may have left a checkpoint half written in the database. If the file is intact, it has that whole checkpoint.
+//! That file is named `redo`. It has `"hfredo" version:u16 crc:u32 applied:u64 bytes:u64`, then changes as in
+//! `row_files`. After a crash, the database may hold only half of a checkpoint. An intact `redo` holds all of it.
 
 use std::fs;
 use std::io;
@@ -45,7 +45,7 @@ pub(super) fn read(path: &Path, fault: Fault) -> Result<Old, StoreError> {
     }
     for row in db.range(&[HEADS], &[HEADS + 1]) {
         let (key, head) = row.map_err(StoreError::read(path))?;
-        // Skip rows that the redo file also has. Their database copies may be half replaced, and therefore unreadable.
+        // If the redo file has this row, skip the database's copy, which may be half replaced and thus unreadable.
         if !old.rows.contains_key(&key[1..]) {
             let value = join(&db, &key[1..], &head).map_err(|error| error.at(path))?;
             old.rows.insert(Arc::from(&key[1..]), Some(value));

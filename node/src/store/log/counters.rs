@@ -33,14 +33,14 @@ impl Default for GroupCommits {
 impl GroupCommits {
     pub(crate) fn observe(&self, entries: usize, took: Duration) {
         self.sync_seconds.observe(took.as_secs_f64());
-        // The cast is exact, because a group never has 2^53 entries.
+        // The cast to `f64` is exact, because one sync never covers as many as 2^53 entries.
         self.sync_entries.observe(entries as f64);
-        // Load and store cannot race: only the writer thread calls this. The newest sync weighs 1/16 in the average.
+        // Only the writer thread calls this, so the load and the store cannot race. The new sample has weight 1/16.
         let mean = self.recent().map_or(took, |mean| (mean * 15 + took) / 16);
         self.recent_ns.store(u64::try_from(mean.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// The mean time of recent syncs; `None` before the first.
+    /// The mean duration of recent syncs; `None` if there has been no sync yet.
     pub(crate) fn recent(&self) -> Option<Duration> {
         Some(self.recent_ns.load(Ordering::Relaxed)).filter(|ns| *ns > 0).map(Duration::from_nanos)
     }

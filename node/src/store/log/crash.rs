@@ -117,9 +117,9 @@ impl Run {
     }
 }
 
-/// Simulates a power cut after `written` was written but only `synced` was synced. One file keeps only some of its new
-/// sectors. Earlier files are complete, and later files are lost. Removed files may reappear, and the sync marker may
-/// be stale.
+/// Simulates a power cut. `synced` has the files as of the last sync, and `written` has them after further writes. One
+/// file keeps only some of its new sectors. The files before it are complete, and those after it are lost. Files in
+/// `removed` may reappear, and the sync marker may be stale.
 fn cut(random: &mut StdRng, synced: &Image, written: &Image, removed: &Image) -> Image {
     let touched: Vec<&String> = written
         .keys()

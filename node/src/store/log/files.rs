@@ -1,8 +1,8 @@
 //! The log's files, and an index of the entries in them.
 //!
 //! The files are numbered in order, and only the last one is written to. The first file is removed once all its entries
-//! are purged. Its other records, such as the vote, are not lost, because the next file begins with a summary of them
-//! (see `summary`).
+//! are purged. That file may also hold other records, such as the vote. These survive, because the next file begins
+//! with a summary of them (see `summary`).
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -108,7 +108,7 @@ impl Files {
         Ok(())
     }
 
-    /// Removes the files that have only entries before `first`. A removed file may reappear after a power cut.
+    /// Removes each file whose entries all have an index below `first`. A removed file may reappear after a power cut.
     pub(super) fn remove_before(&self, first: u64) -> io::Result<()> {
         let removed = self.index().take_before(first);
         removed.into_iter().try_for_each(|number| fs::remove_file(file_path(&self.path, number)))
@@ -161,7 +161,8 @@ impl Index {
         next <= log.start
     }
 
-    /// The size in bytes of the entries in `range`, including other records between them.
+    /// How many bytes the entries in `range` take on disk. Other records that lie between them, such as votes, count
+    /// too.
     pub(super) fn bytes_in(&self, range: Range<u64>) -> u64 {
         let bytes =
             |file: &Indexed| file.offset(range.end).saturating_sub(file.offset(range.start));
@@ -175,7 +176,8 @@ impl Index {
         Some((file.file.clone(), Spot { file: file.number, offset: file.offsets[nth] }))
     }
 
-    /// Removes the oldest files from the index while all their entries precede `first`. Returns their file numbers.
+    /// Drops files from the index, oldest first, until one has an entry at or after `first`. Keeps the last file.
+    /// Returns the numbers of the dropped files.
     fn take_before(&mut self, first: u64) -> Vec<u64> {
         let mut taken = Vec::new();
         while self.0.len() > 1 && self.0.front().is_some_and(|file| file.end() <= first) {
@@ -214,7 +216,7 @@ pub(super) fn numbers(path: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Durably creates the directory of a new log, removing anything that is there.
+/// Durably creates an empty directory for a new log. If `path` already exists, removes it first.
 pub(super) fn create_dir(path: &Path) -> io::Result<()> {
     if path.exists() {
         fs::remove_dir_all(path)?;

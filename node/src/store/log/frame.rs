@@ -6,10 +6,10 @@
 //!
 //! Numbers are little-endian, and a record is padded with zeros to a multiple of 8 bytes.
 //!
-//! - `crc` covers the rest of the header and the record's position, so a record is not valid anywhere else.
+//! - `crc` covers the rest of the header and the record's position, so a record at the wrong position fails the check.
 //! - `before` is the `crc` of the previous record. This chain shows that no record is missing.
 //! - `synced` is an offset in the same file. Everything before that offset was on disk when this record was written. So
-//!   unreadable data before that offset is damaged, not torn.
+//!   if data before that offset is unreadable, the cause is damage, not an interrupted write.
 
 use bytes::Bytes;
 

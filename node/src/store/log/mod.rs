@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - `done` is called with success only after a sync that began after the job was written.
-//! - Jobs are written in call order, so that a crash leaves a prefix of them.
+//! - Jobs are written in the order in which they were queued. If a job survives a crash, so do all earlier jobs.
 //! - Entries passed to [`LogStore::append`] are readable immediately, before they are durable.
 //! - Opening fails if any synced data is missing.
 //!
@@ -43,7 +43,7 @@ use super::{DataDir, Done, GroupCommits, StoreError, locked};
 
 /// Maximum entry size: 60 MiB, far above any limit of the upper layers.
 const ENTRY_BYTES_MAX: usize = 60 << 20;
-/// Bytes of the newest entries loaded at startup, so that slightly lagging followers are served from memory.
+/// How many bytes of the newest entries are cached at startup, to serve slightly lagging followers from memory.
 const PRELOAD_BYTES_MAX: usize = 4 << 20;
 
 /// What the log held when it was opened.
@@ -96,8 +96,8 @@ struct Job {
 impl LogStore {
     /// Opens the log of a data directory, or creates the log if the directory never had one.
     ///
-    /// A directory from an older release is migrated first. The second argument is ignored, and remains for programs
-    /// written against older releases. Blocks for reading and for a few syncs.
+    /// A directory from an older release is migrated first. `_applied_index` is ignored; it is kept for programs
+    /// written against older releases. Blocks while it reads the log and makes a few syncs.
     pub fn open(dir: &DataDir, _applied_index: u64) -> Result<(Self, LogStart), StoreError> {
         Self::open_with(dir, TAIL_BYTES_MAX)
     }
@@ -169,8 +169,8 @@ impl LogStore {
         self.submit_one(Kind::Purged, index, purged, Some(done));
     }
 
-    /// Reads the log's entries in `range`, in order, up to a total size of `bytes_max`. Returns at least one entry if
-    /// the log has any in `range`.
+    /// Reads the log's entries in `range`, in order, up to a total size of `bytes_max`. The first entry is returned
+    /// even if it alone exceeds `bytes_max`.
     ///
     /// May block on the disk if the range is older than the entries in memory.
     pub fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<(u64, Bytes)>> {
@@ -252,7 +252,7 @@ impl LogStore {
         &self.0.shared.group_commits
     }
 
-    /// The mean time of recent syncs; `None` before the first.
+    /// The mean duration of recent syncs; `None` if there has been no sync yet.
     pub(crate) fn sync_time(&self) -> Option<std::time::Duration> {
         self.group_commits().recent()
     }
@@ -275,7 +275,7 @@ impl LogStore {
         if let Err((done, error)) = self.queue_job(records, done) {
             finish(done, Err(error));
         } else if shared.files.fault().text().is_some() {
-            // The store may have failed after the check above, leaving this job in the queue. Fail the job too.
+            // If the store failed after the check above, this job could be stranded in the queue. Fail it too.
             shared.fail_all();
         }
     }
@@ -369,7 +369,7 @@ fn needs_sync(record: &Record) -> bool {
 }
 
 impl Shared {
-    /// Raises a fault for an entry that was not found in the files, unless it was purged or truncated meanwhile.
+    /// Raises a fault if entry `index`, which a read did not find, was not purged or truncated in the meantime.
     fn check_gone(&self, index: u64) -> io::Result<()> {
         let should_be_there = {
             let tail = locked(&self.tail);
@@ -383,7 +383,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Fails all waiting jobs without the writer thread, which may be blocked on a hung disk.
+    /// Fails all waiting jobs from the calling thread, because the writer thread may be blocked on a hung disk.
     fn fail_all(&self) {
         self.queue.close();
         let queued: VecDeque<Job> = self.queue.take(Some(Duration::ZERO)).jobs;

@@ -1,9 +1,9 @@
 //! Reads the log when it is opened.
 //!
 //! Invariant: an opened log has every record that was ever synced. Any data after the last intact record must be the
-//! remains of an unacknowledged write. If that data is known to have been synced, it is damaged, and the log is
-//! refused. One kind of damage looks exactly like an unacknowledged write: damage to the last group that was synced
-//! before a power cut.
+//! remains of an unacknowledged write. If that data is known to have been synced, it is damaged, and opening fails. One
+//! case cannot be detected: damage to the last batch of records synced before a power cut looks exactly like an
+//! unacknowledged write.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -60,7 +60,7 @@ pub(super) fn open(path: &Path, fault: Fault) -> Result<Tip, StoreError> {
     open().map_err(StoreError::io("open", path))
 }
 
-/// Opens, reads and syncs a file. A killed process may have left the file's data only in the page cache.
+/// Opens and reads a file. Also syncs it, because a killed process may have left its data only in the page cache.
 fn load(path: &Path, number: u64) -> Result<(Arc<File>, Vec<u8>), StoreError> {
     let path = file_path(path, number);
     let load = || -> io::Result<_> {
@@ -96,7 +96,7 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Whether the last file (`number`) was created but never got a synced record. False for a log's first file.
+    /// Whether the last file (`number`) was created but never got a synced record. False if it is also the first file.
     fn is_unfinished(&self, number: u64, bytes: &[u8]) -> bool {
         let spot = Spot { file: number, offset: 0 };
         self.at != Spot::default()

@@ -3,7 +3,7 @@
 //! Replication and the state machine read entries from this cache. The files are read only for older entries.
 //!
 //! Invariants:
-//! - Every entry that the writer thread has not written yet is here.
+//! - This cache holds every entry that the writer thread has not yet written to the files.
 //! - Entries are contiguous, from `first` to the end of the log.
 //! - Every log entry below `first` can be read from the files: no queued write will replace it.
 
@@ -12,11 +12,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-/// Maximum size of the log entries kept in memory: four 1 MiB batches, as much as the leader has in flight to an
-/// up-to-date follower. Uploading a large object fills the whole cache.
+/// Maximum total size of the log entries kept in memory. It equals the four 1 MiB batches that the leader may have in
+/// flight to an up-to-date follower. Uploading a large object fills the whole cache.
 pub(super) const TAIL_BYTES_MAX: usize = 4 << 20;
 
-/// The indexes and newest entries of a log.
+/// A log's range of indexes, and a cache of its newest entries.
 pub(super) struct Tail {
     /// The log's range: from the first readable index to one past the last.
     log: Range<u64>,
@@ -38,7 +38,7 @@ struct Entry {
 }
 
 impl Tail {
-    /// Creates the tail of a log whose entries have the indexes `log` and are all in the files.
+    /// Creates an empty cache. `log` is the log's range of indexes; all those entries are already in the files.
     pub(super) fn new(log: Range<u64>, bytes_max: usize) -> Self {
         let first = log.end;
         let entries = VecDeque::new();

@@ -1,12 +1,12 @@
 //! The end of the log, where records are appended.
 //!
-//! A group of records takes one write and one sync. Invariants:
+//! Appending a group of records costs one write and one sync. Invariants:
 //! - A record is written once, after all earlier ones, and is never rewritten.
 //! - A log file is fully synced before its end offset is written to the first record of the next file.
 //! - A sync marker (`mark` in the code) records how far the log was synced, to distinguish damage from an unfinished
-//!   write. After each sync, the marker is written, unsynced, to the file `synced` and to the log file's last block. If
-//!   the process is killed, `synced` has the latest marker. After a power cut, the last block has at least the previous
-//!   marker, which the latest sync made durable.
+//!   write. After each sync, the marker is written to the file `synced` and to the log file's last block, without
+//!   another sync. If the process is killed, `synced` has the latest marker. After a power cut, the last block has at
+//!   least the previous marker, because the latest sync made that one durable.
 
 use std::fs::File;
 use std::io;
@@ -61,7 +61,7 @@ pub(super) struct End {
 }
 
 impl Tip {
-    /// Durably creates an empty log in `path`, removing anything that is there.
+    /// Durably creates an empty log in the directory `path`. If `path` already exists, removes it first.
     pub(in crate::store) fn create(path: &Path, fault: Fault) -> Result<Self, StoreError> {
         let create = || {
             files::create_dir(path)?;
@@ -127,7 +127,7 @@ impl Tip {
         self.files.remove_before(self.summary.log.start)
     }
 
-    /// Buffers a record after the last one. The next flush writes it.
+    /// Appends a record to the write buffer, and returns its position. The next flush writes the buffer to the file.
     fn put(&mut self, record: &Record) -> io::Result<Spot> {
         let spot = self.at;
         let header = Header::new(record, spot, self.before, self.synced);

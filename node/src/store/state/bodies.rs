@@ -10,7 +10,7 @@
 //! replicated. A marked body is deleted, at the latest, when the database is next opened.
 //!
 //! Invariants:
-//! - If a body's head row or file exists, it is complete. Its other rows are written first and removed last.
+//! - A body is complete if its file or head row exists. Its other rows are written before the head and removed after.
 //! - A read either returns bytes that match the requested hash, or fails (see [`Damaged`]).
 
 use std::io;
@@ -30,8 +30,8 @@ pub type Hash = [u8; 32];
 /// A body to add (with its bytes) or to remove (`None`).
 pub type BodyChange = (Hash, Option<Arc<[u8]>>);
 
-/// The database's segment and cache sizes. Rows are read from memory, so the cache only serves writes and occasional
-/// body reads.
+/// The database's segment and cache sizes. The node reads state rows from its in-memory map, so sled's cache serves
+/// only writes and occasional reads of bodies.
 pub(crate) const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 2 << 20 };
 const BODIES: u8 = 0x03;
 const MARKS: u8 = 0x04;
@@ -56,7 +56,7 @@ pub(crate) struct Bodies {
 }
 
 impl Bodies {
-    /// Durably creates an empty store in `path`, removing anything that is there.
+    /// Durably creates an empty store in the directory `path`. If `path` already exists, removes it first.
     pub(crate) fn create(path: &Path, fault: Fault) -> Result<Self, StoreError> {
         let db = Db::create(path, SIZES, fault.clone())?;
         Ok(Self { db, files: Files::open(path, fault)? })
@@ -76,12 +76,12 @@ impl Bodies {
         &self.db
     }
 
-    /// Whether the body is stored in its own file. If so, it must be removed separately from a database batch.
+    /// Whether the body is stored in its own file. A database batch cannot remove such a body.
     pub(crate) fn is_in_file(&self, hash: &Hash) -> bool {
         self.files.path_of(&name(hash)).exists()
     }
 
-    /// Adds the row writes that carry out `action` on body `hash` to `changes`, a checkpoint's batch.
+    /// Translates `action` on body `hash` into row writes, and adds those writes to the checkpoint's batch `changes`.
     pub(crate) fn stage(
         &self,
         changes: &mut Changes,
@@ -113,7 +113,8 @@ impl Bodies {
     }
 
     fn stage_put(&self, changes: &mut Changes, hash: &Hash, bytes: &[u8]) -> io::Result<()> {
-        // Also use a file if the sled page is damaged. Writing there would stop the node, again after each restart.
+        // A small body also goes into a file if its sled page is damaged. A write to that page would stop the node, and
+        // would stop it again after each restart.
         if Self::is_for_file(bytes) || self.keys_of(hash)?.is_none() {
             return self.put_file(hash, bytes);
         }
@@ -143,7 +144,7 @@ impl Bodies {
         self.files.share(&name(hash), &to.files)
     }
 
-    /// Makes the files durable before a checkpoint refers to them.
+    /// Makes the body files durable. Call this before writing a checkpoint that refers to them.
     pub(crate) fn sync_files(&self) -> io::Result<()> {
         self.files.sync()
     }
@@ -175,7 +176,7 @@ impl Bodies {
 
     /// Reads a body and verifies its hash; `None` if it does not exist.
     ///
-    /// An `InvalidData` error means that this body is damaged, while the store stays usable; see [`Damaged`].
+    /// An `InvalidData` error means that this body is damaged. The rest of the store stays usable; see [`Damaged`].
     pub(crate) fn read(&self, hash: &Hash) -> io::Result<Option<Vec<u8>>> {
         let (mut path, mut found) = self.read_file(&name(hash))?;
         if found.is_none()
@@ -324,7 +325,7 @@ pub(super) mod tests {
         let hash = *blake3::hash(&small).as_bytes();
         let bodies = made(&temp);
         bodies.put(&hash, &small).expect("put");
-        // Write more data after the body. In its newest segments, sled would mistake damage for the end of its log.
+        // sled mistakes damage in its newest segments for the end of its log, so write more data after the body.
         for number in 1..800 {
             let (hash, more) = body(ROW_BYTES_MAX / 2 + number);
             bodies.put(&hash, &more).expect("put");

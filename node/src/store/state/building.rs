@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A finished generation is synced, and its rows and bodies were read back and compared with the input.
-//! - If anything fails or the build is dropped, the directory is removed, immediately or at the next open.
+//! - If the build fails or is dropped, its directory is removed, either at once or when the store is next opened.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -158,7 +158,7 @@ impl Steps {
     }
 }
 
-/// Counts rows, and sums their checksums independently of their order.
+/// A count of rows and the sum of their checksums. Neither depends on the order in which the rows are added.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Tally {
     rows: u64,

@@ -7,16 +7,16 @@
 //! - *Syncing.* [`Db::sync`] flushes sled, and the flush syncs through [`sync`]. A second sync then goes through our
 //!   own file handle, which also sees the write-back errors that sled only logs.
 //! - *Creating.* sled syncs neither its `conf` nor any directory, so [`Db::create`] syncs them.
-//! - *Reading back.* After `kill -9`, rows may exist only in the page cache, so opening a database ends with a sync.
-//!   After a failed sync, cached rows may never reach the disk, so opening begins by dropping the cached pages.
+//! - *Reading back.* After a failed sync, the page cache may hold rows that will never reach the disk. So opening a
+//!   database first drops the cached pages. After `kill -9`, rows may not be synced yet. So opening ends with a sync.
 //! - *Hanging.* If a write fails on one of sled's own threads, a flush may wait forever. A watch thread checks for such
 //!   errors.
 //!
 //! sled's periodic flusher is disabled, because it syncs even when nothing was written. Without the flusher, sled still
 //! reuses space as part of its writes.
 //!
-//! Invariant: a crash preserves a prefix of the rows and batches that one thread wrote, in call order. (sled's recovery
-//! stops at the first hole in its log, and both sync safeguards preserve that behaviour.)
+//! Invariant: if a row or batch survives a crash, so does everything that the same thread wrote before it. (sled's
+//! recovery stops at the first hole in its log, and both sync safeguards preserve that behaviour.)
 
 use std::fs::{self, File};
 use std::io;
@@ -50,7 +50,7 @@ pub(crate) struct Sizes {
     /// The segment size: a power of two, fixed when the database is created. A tree node of 17 rows or 257 keys must
     /// fit in a quarter of a segment (see [`rows`]).
     pub(crate) segment: usize,
-    /// The size of sled's page cache. sled exceeds this size; see [`rows`].
+    /// The configured size of sled's page cache. In practice sled uses more memory than this; see [`rows`].
     pub(crate) cache: u64,
 }
 
@@ -82,7 +82,7 @@ pub(crate) struct Db {
 }
 
 impl Db {
-    /// Durably creates a new database in `path`, removing anything that is there.
+    /// Durably creates a new database in the directory `path`. If `path` already exists, removes it first.
     pub(crate) fn create(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
         if path.exists() {
             fs::remove_dir_all(path).map_err(StoreError::io("remove", path))?;
@@ -179,7 +179,7 @@ impl Db {
         self.tree.remove(key).map(drop).map_err(|error| self.fail("write", &error))
     }
 
-    /// Writes changes one by one; a crash may leave a prefix of them.
+    /// Writes the changes one by one, not atomically. After a crash, only the first few of them may be on disk.
     pub(crate) fn write(&self, changes: Changes) -> io::Result<()> {
         changes.0.into_iter().try_for_each(|(key, row)| match row {
             Some(row) => {
@@ -232,16 +232,16 @@ impl Db {
 impl Drop for Db {
     fn drop(&mut self) {
         if self.fault.text().is_some() {
-            // After a fault, leak the database. Closing it would write again, and leave the disk contents unknown.
+            // After a fault, leak the database: closing it would make sled write again, with an unknown result on disk.
             std::mem::forget(self.tree.clone());
         }
     }
 }
 
-/// Reloads a file's page cache from the disk.
+/// Drops a file's pages from the page cache, and reads the file from the disk again.
 ///
-/// After a failed sync, the kernel may keep unwritten pages and treat them as written (see [`sync::rewrite`]). Reading
-/// the file once, sequentially, is faster than sled's scattered reads.
+/// After a failed sync, the kernel may keep unwritten pages and treat them as written (see [`sync::rewrite`]). The file
+/// is read here because one sequential read refills the cache faster than sled's scattered reads would.
 fn reload(path: &Path) -> io::Result<()> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -263,7 +263,7 @@ fn open_recovering(path: &Path, config: &sled::Config) -> Result<sled::Db, Store
     open_unlocked(config).map_err(|error| refused(path, error))
 }
 
-/// Opens the database, waiting for an earlier instance in this process to release its file.
+/// Opens the database. If an earlier sled instance in this process still holds the file lock, waits for it.
 ///
 /// The data directory's lock keeps other processes out.
 fn open_unlocked(config: &sled::Config) -> sled::Result<sled::Db> {

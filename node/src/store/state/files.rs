@@ -1,8 +1,8 @@
 //! Stores each large value in its own file, next to the database that refers to it.
 //!
-//! sled keeps written data in memory: the last page in each of its 256 cache shards, and some segments that wait for
-//! the disk. Storing 64 MiB of large values in two databases took 40 MiB more memory. A file leaves nothing in memory,
-//! and is written only once.
+//! Large values would cost memory in sled, which retains the last page in each of its 256 cache shards, and the
+//! segments that wait for the disk. With 64 MiB of large values in two databases, sled used 40 MiB of extra memory. A
+//! separate file leaves nothing in memory, and is written only once.
 //!
 //! Invariants:
 //! - A file that exists under its final name is complete on disk, because it is first written under a temporary name

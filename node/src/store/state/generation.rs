@@ -1,5 +1,5 @@
-//! One generation of the state: a sled database with rows (see `table`) and small bodies, and the files of large
-//! bodies (see `bodies`).
+//! One generation of the state. It consists of a sled database, which holds the rows (see `table`) and the small object
+//! bodies, and of one file for each large body (see `bodies`).
 //!
 //! Invariant: each checkpoint is one atomic batch, so the database always holds the state at one applied log index.
 
@@ -51,7 +51,7 @@ impl Generation {
         Ok((Self { table, bodies, number, applied_index }, rows))
     }
 
-    /// Writes changes and their applied index, atomically and durably.
+    /// Writes `changes` and records `applied_index` as the last applied log entry, in one atomic and durable batch.
     pub(crate) fn commit(&mut self, mut changes: Changes, applied_index: u64) -> io::Result<()> {
         changes.put(APPLIED.to_vec(), &applied_index.to_be_bytes());
         self.bodies.sync_files()?;

@@ -1,15 +1,15 @@
 //! The replicated state on disk: its rows, and the bodies that they refer to.
 //!
-//! While a node runs, the state in memory is authoritative and the log makes it durable. This database only saves
-//! replaying the whole log at a restart, so it may lag. Writes are buffered, keeping only the newest value per key.
-//! They go to disk as atomic *checkpoints*, each of which covers everything up to one applied entry.
+//! While a node runs, the state in memory is authoritative and the log makes it durable. This database exists so that a
+//! restart need not replay the whole log. It may therefore lag behind. Writes are buffered, keeping only the newest
+//! value per key. They go to disk as atomic *checkpoints*, each of which covers everything up to one applied entry.
 //!
 //! Object bodies are not kept in memory, but read from this store by hash. A reader first pins a state (see [`Pins`]).
 //! That state's bodies then stay readable until the pin is dropped, even across a snapshot install.
 //!
 //! Invariants:
-//! - An opened database holds the rows of exactly one applied index, never part of an entry. It also holds every body
-//!   that those rows refer to.
+//! - An opened database holds the rows as of exactly one applied index, never only some of an entry's changes. It also
+//!   holds every body that those rows refer to.
 //! - [`StateStore::synced_index`] is never ahead of what would survive a power cut.
 //! - Memory is bounded: [`StateStore::write`] blocks while too much is queued.
 //! - A returned body matches the requested hash. Reading a damaged or missing body fails without affecting anything
@@ -149,8 +149,8 @@ impl StateStore {
         Ok((Self(Arc::new(handle)), rows))
     }
 
-    /// Atomically writes the changes of the entries up to `applied_index`, the bodies that they added and removed, and
-    /// the matching header row.
+    /// Queues the effects of the log entries up to `applied_index` as one atomic write: the changed rows, the added and
+    /// removed bodies, and the matching header row.
     ///
     /// Returns before anything is on disk, but blocks while too much is queued. Fails if the store has failed, or if a
     /// key is longer than 8 KiB.
@@ -197,7 +197,8 @@ impl StateStore {
         self.0.shared.queue.full_for()
     }
 
-    /// Returns the registry of pins. Tell it of each newly published state, and take a pin before reading bodies.
+    /// Returns the registry of pins. Callers must report each newly published state to it, and must pin a state before
+    /// they read its bodies.
     pub fn pins(&self) -> &Pins {
         &self.0.shared.pins
     }
@@ -215,7 +216,7 @@ impl StateStore {
         body
     }
 
-    /// Whether the last read of this body found its copy damaged.
+    /// Whether this node's copy of the body was found damaged when it was last read.
     pub fn is_damaged(&self, hash: &Hash) -> bool {
         self.0.shared.damage.is_known(hash)
     }
@@ -246,7 +247,7 @@ impl StateStore {
         self.0.shared.synced_index.load(Ordering::Acquire)
     }
 
-    /// Checkpoints all earlier writes. They are durable when `done` is called with success.
+    /// Requests a checkpoint of all earlier writes. They are durable when `done` is called with success.
     pub fn sync(&self, done: Done) {
         self.0.shared.submit(Job::Sync(done));
     }
@@ -264,7 +265,7 @@ impl StateStore {
     /// Reclaims disk space by copying `state` to a new database in the background, while writes continue. Gives up
     /// before the free disk space falls below `spare_bytes`.
     ///
-    /// Does nothing if a rewrite is in progress, or if `state` is not the state after the last write.
+    /// Does nothing if a rewrite is in progress, or if `state` does not match the last write to this store.
     pub fn rewrite(&self, state: Box<dyn Contents>, spare_bytes: u64) {
         self.0.shared.submit(Job::Rewrite { state, spare_bytes });
     }
@@ -289,12 +290,12 @@ impl StateStore {
         Building::begin(&shared.dir, number, Box::new(|| Ok(())))
     }
 
-    /// Replaces everything with a state taken at `applied_index`. The new state consists of `rows` and the bodies
-    /// already in `building`.
+    /// Replaces the whole stored state with the state as of `applied_index`. The new state consists of `rows` and the
+    /// bodies already added to `building`.
     ///
-    /// The new state is read back, compared, synced, and activated by one rename. So a crash or an error leaves either
-    /// the old state or the new one. An error from `rows` leaves the old state in use. Blocks until done. The caller
-    /// must not write during this call.
+    /// The new state is synced, read back and compared with the input. Then one rename activates it, so a crash or an
+    /// error leaves either the old state or the new one. If `rows` yields an error, the old state stays in use. Blocks
+    /// until done. The caller must not write to the store during this call.
     pub fn install(
         &self,
         mut building: Building,
@@ -362,7 +363,7 @@ impl Shared {
         io::Error::other(text.unwrap_or_else(|| "the state store is closed".to_owned()))
     }
 
-    /// Calls the callbacks that wait for a checkpoint.
+    /// Passes `outcome` to every callback that is waiting for the current checkpoint.
     fn finish(&self, outcome: &io::Result<()>) {
         finish_all(&self.in_flight, outcome, self.dir.fault());
     }

@@ -14,7 +14,7 @@ const CHECKPOINT_CHANGES: usize = 1 << 16;
 /// Batches must be small: while sled applies one, small bodies cannot be read and sled frees no memory.
 const CHECKPOINT_ROWS: usize = 4096;
 const CHECKPOINT_BYTES: usize = 2 << 20;
-/// The bytes that removing a body adds to a checkpoint's size. An estimate, as the body's size is unknown here.
+/// How many bytes the removal of a body adds to a checkpoint. This is an estimate: the body's size is unknown here.
 const REMOVED_BODY_BYTES: usize = 4 << 10;
 const CONTAINER_BYTES: usize = 64;
 
@@ -51,7 +51,7 @@ pub(super) struct NewRow {
 /// The pending change of a body.
 pub(super) enum Body {
     Comes(Came),
-    /// The body is unused from log index `at` on. `came` is set if it was also added since the last checkpoint.
+    /// No row needs the body from log index `at` on. `came` is set if the body was added since the last checkpoint.
     Goes {
         at: u64,
         came: Option<Came>,

@@ -11,7 +11,7 @@ use crate::store::locked;
 /// The sources of bodies: the databases, and memory for the bodies that wait for a checkpoint.
 pub(super) struct Readable(Mutex<Inner>);
 struct Inner {
-    /// Bodies waiting for a checkpoint, each with the applied index that last added it.
+    /// Bodies that no checkpoint has written yet, each with the applied index at which it was most recently added.
     waiting: HashMap<Hash, (Arc<[u8]>, u64)>,
     /// The current generation first, followed by older ones that may still have readers.
     stores: Vec<Arc<Bodies>>,
@@ -32,12 +32,12 @@ impl Readable {
         }
     }
 
-    /// Drops the waiting bodies that a checkpoint has written to the database.
+    /// Frees the in-memory copies of the bodies added up to `applied_index`, because a checkpoint has written them.
     pub(super) fn written(&self, applied_index: u64) {
         locked(&self.0).waiting.retain(|_, (_, index)| *index > applied_index);
     }
 
-    /// Drops a waiting body from memory because its file was written. Keeps the body if it was added again since.
+    /// Frees the in-memory copy of a body that now has a file, unless the body was added again after `applied_index`.
     pub(super) fn is_in_file(&self, hash: &Hash, applied_index: u64) {
         let mut inner = locked(&self.0);
         if inner.waiting.get(hash).is_some_and(|(_, index)| *index <= applied_index) {

@@ -25,7 +25,7 @@ use crate::store::{DataDir, locked};
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The most disk space that the copy can use up between two checks of the free space.
 const STEP_ROOM_BYTES: u64 = 8 << 20;
-/// How many times the copying thread may add the changes made meanwhile. The writer thread adds the rest.
+/// Maximum rounds in which the copying thread catches up with new checkpoints. The writer thread copies what remains.
 const ROUNDS_MAX: usize = 8;
 /// Number of changes that the writer thread can add in the time that one checkpoint takes.
 const FEW_CHANGES: usize = 4096;
@@ -89,7 +89,7 @@ impl Rewrite {
         Ok(Self { thread, since, is_given_up })
     }
 
-    /// Lets `change` record a durable checkpoint's changes, so that they are later added to the copy.
+    /// Calls `change` to record the changes of a durable checkpoint. They are later added to the new generation.
     pub(crate) fn note(&self, change: impl FnOnce(&mut Since)) {
         change(&mut locked(&self.since));
     }
@@ -129,8 +129,8 @@ impl Since {
     }
 }
 
-/// Returns a callback that sleeps as long as the last step took (at most `PAUSE_MAX`), so that other work can run. The
-/// callback also checks whether the copy may continue.
+/// Returns a callback that throttles the copy, so that other work can run. Each call sleeps for the time that the last
+/// step of the copy took, at most `PAUSE_MAX`. It fails if the copy must stop.
 fn pause(dir: DataDir, spare_bytes: u64, is_given_up: Arc<AtomicBool>) -> Pause {
     let mut began = Instant::now();
     Box::new(move || {
@@ -236,7 +236,7 @@ mod tests {
         assert!(before > u64::from(BODIES) * BODY_BYTES as u64, "{before}");
 
         state.rewrite(left(), 0);
-        // Bodies that are added or removed during the rewrite must change in both generations.
+        // A body that is added or removed during the rewrite must be added or removed in both generations.
         for number in BODIES..BODIES + 20 {
             let (hash, bytes) = body(number);
             let gone = (number.is_multiple_of(2)).then(|| (body(number - 1).0, None));

@@ -4,8 +4,8 @@
 //! last page in each of its 256 shards regardless of size, and checks sizes only after 64 accesses to a shard. With
 //! large rows, a database used as much memory as was written to it.
 //!
-//! With rows above 16 KiB, a tree node (17 rows and their keys, before it splits) could exceed a quarter of the
-//! smallest segment. sled stores such nodes in separate files that it never syncs.
+//! A node of sled's B-tree holds 17 rows and their keys before it splits. With rows above 16 KiB, a node could exceed a
+//! quarter of the smallest segment. sled stores such large nodes in separate files that it never syncs.
 //!
 //! The first row of a value, its *head*, holds a version, the CRC-32 of the whole value, the number of rows, the
 //! value's length, and the first bytes. The remaining rows, its *parts*, hold only bytes.
@@ -23,7 +23,7 @@ use crate::store::StoreError;
 pub(crate) const ROW_BYTES_MAX: usize = (16 << 10) - 8;
 /// Maximum value size: 60 MiB, far above any limit of the upper layers.
 pub(crate) const VALUE_BYTES_MAX: usize = 60 << 20;
-/// A larger value is split into 1 KiB rows instead of 16 KiB rows, or is stored in a file, which costs two syncs.
+/// A value above this size is either split into 1 KiB rows (not 16 KiB) or stored in a file. A file costs two syncs.
 pub(crate) const LARGE_BYTES: usize = 128 << 10;
 /// The row size for large values, also chosen to fill an allocator size class.
 const SMALL_ROW_BYTES: usize = (1 << 10) - 8;
@@ -144,7 +144,7 @@ impl<'a> Head<'a> {
         Ok(Self { crc, parts, bytes, data })
     }
 
-    /// Reassembles the value. `part` fetches rows by number.
+    /// Reassembles the value from this head and its parts. Calls `part` with each part number to fetch that row.
     pub(crate) fn join<E: From<RowError>>(
         self,
         mut part: impl FnMut(u16) -> Result<Option<sled::IVec>, E>,

@@ -5,8 +5,8 @@
 //! 02 hash part:u16    a large row in parts: length of the key (u32), key, value; the hash is BLAKE3 of the key
 //! ```
 //!
-//! If a B-tree node exceeds a quarter of a segment, sled writes it to a file that it never syncs. Such a node has up to
-//! 20 rows or 320 keys. To keep nodes below that size, a row with a long key or a large value is split into parts.
+//! If a B-tree node exceeds a quarter of a segment, sled writes it to a file that it never syncs. A node can hold up to
+//! 20 rows or 320 keys. To keep nodes small enough, a row with a long key or a large value is split into parts.
 //!
 //! All rows are also in memory. They are read from here only at startup, when the digest is checked.
 
@@ -30,7 +30,7 @@ const PART_BYTES: usize = (4 << 10) - 8;
 /// Remembers which rows are split into parts, so that a write can remove old parts without reading the database.
 #[derive(Default)]
 pub(super) struct Table {
-    /// The number of parts, by the key of the row.
+    /// Maps the key of each split row to its number of parts.
     parts: HashMap<Arc<[u8]>, u16>,
 }
 
@@ -69,7 +69,7 @@ impl Table {
         self.parts.get(key).map_or(0, |parts| usize::from(*parts) * PART_BYTES)
     }
 
-    /// Appends to `changes` what is needed to update or remove a row. The caller must write `changes`.
+    /// Adds to `changes` the writes that set row `key` to `value`, or remove it if `None`. The caller must apply them.
     pub(super) fn stage(&mut self, changes: &mut Changes, key: &[u8], value: Option<&[u8]>) {
         let had = if self.parts.is_empty() { 0 } else { self.parts.remove(key).unwrap_or(0) };
         let whole_key = || [&[WHOLE], key].concat();

@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //! - A checkpoint atomically covers all rows and bodies up to one applied entry.
-//! - A body is removed only when no reader has a state that refers to it. Until then, the body is marked for removal.
-//!   The mark is in the same checkpoint that removes the last reference, so a crash cannot leak the body.
-//! - A large body is written to its file before the start of the checkpoint that refers to the body. A crash in between
-//!   leaves the file unreferenced until the log, which also has the body, is replayed.
+//! - A body is removed only when no reader has a state that refers to it. Until then, it is only marked for removal.
+//!   One checkpoint both removes the last reference and writes the mark, so a crash cannot leak the body.
+//! - A large body is written to its file before the checkpoint that refers to the body starts. After a crash in
+//!   between, no row refers to the file. The log also has the body, so replaying the log restores the reference.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -54,7 +54,7 @@ struct Retired {
 #[derive(Default)]
 struct Marked {
     at: HashMap<Hash, u64>,
-    /// Sorted by index. Some items are stale, because the body was marked again or is back in use.
+    /// The marks, sorted by log index. An item is stale if its body has since been marked again or is back in use.
     order: VecDeque<(u64, Hash)>,
 }
 
@@ -138,7 +138,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes large bodies to their files, to free their memory.
+    /// Writes large bodies to their files, so that their in-memory copies can be freed.
     fn put_files(
         &mut self,
         bodies: Vec<BodyChange>,
@@ -332,7 +332,7 @@ impl Writer {
     /// Records this generation in CURRENT, so that the next start uses it.
     fn name_generation(&self, number: u64) -> io::Result<()> {
         let dir = &self.shared.dir;
-        // A failure must stop the node, because the file CURRENT may then name either generation.
+        // If this write fails, CURRENT may name either the old or the new generation. So the node must stop.
         dir.set_layout(|layout| layout.generation = number)
             .map_err(|error| dir.fault().fail("write CURRENT", &error))
     }

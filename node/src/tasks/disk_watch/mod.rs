@@ -18,7 +18,7 @@ use crate::request::quota::{NoRoom, QuotaLevel, Space};
 use crate::runtime;
 use crate::store::DataDir;
 
-/// Interval between disk checks. Even at 100 MB/s, one interval uses far less than the default free-space reserve.
+/// Interval between disk checks. Even writes at 100 MB/s fill far less than the default reserve in one interval.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for asking a peer about its disk. Two network round trips are added to it.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
@@ -27,7 +27,7 @@ const ANSWER_MAX: Duration = Duration::from_millis(300);
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a leadership transfer between nearby nodes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
-/// Number of bytes on disk that each unwritten byte of the state will take.
+/// Factor from the size of the state's unwritten changes to the disk space that they will take.
 const STATE_COPIES: u64 = 2;
 
 /// Checks the free disk space periodically. Also checks at once when the leader changes, or when this node has accepted
@@ -94,7 +94,7 @@ impl Node {
         let looking = Arc::clone(self.quota.looking()).acquire_owned();
         let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
         let looking = looking.map_err(io::Error::other)?;
-        // Read the unwritten bytes before the free space, so that bytes written in between count twice, not never.
+        // Read the unwritten size first. Bytes written before `statvfs` runs are then counted twice instead of missed.
         let unwritten = self.store.unsynced_bytes() * STATE_COPIES;
         let path = self.dir.path().to_owned();
         let look = runtime::blocking(move || {
@@ -203,8 +203,8 @@ async fn hand_over(node: &Node, answers: &[(u64, peer::SpaceResponse)]) -> bool 
     }
 }
 
-/// Whether a voter has enough free space to take over as leader. Its disk must not be slow either, or it would hand
-/// leadership back.
+/// Whether a voter can take over as leader: its disk must have enough free space and must not be slow. A voter with a
+/// slow disk would give up the leadership again.
 fn has_room(answer: &peer::SpaceResponse) -> bool {
     !answer.low && stall::keeps_up(answer)
 }

@@ -1,13 +1,14 @@
 //! Detects a stalled disk and moves leadership away from it.
 //!
-//! Each node measures how long a write has waited while the disk completed no sync. After one second the disk *hangs*.
-//! The disk is then *slow* until ten seconds pass without a hang. A leader with a slow disk resigns in favour of
-//! a voter whose disk keeps up. The leader does not rely on its own Raft instance, which may already be blocked on the
-//! disk. Instead, the leader holds its calls and follows the next leader that it hears from (see [`Pace`]).
+//! Each node measures how long a write has waited while the disk completed no sync. After one second, the disk is said
+//! to *hang*. It then counts as *slow* until ten seconds pass without a hang. A leader with a slow disk resigns in
+//! favour of a voter with a healthy disk. The leader's own Raft instance may already be blocked on the disk, so the
+//! leader does not rely on it. Instead, it lets calls wait, and follows the next leader that it hears from (see
+//! [`Pace`]).
 //!
 //! Invariants:
-//! - Leadership moves only if the other voters whose disks keep up form a majority of all voters. Only such a majority
-//!   can elect a leader and commit its entries. So leadership never circulates among slow disks.
+//! - Leadership moves only if the followers with healthy disks make up a majority of all voters. Only such a majority
+//!   can elect a leader and commit its entries. So leadership never circulates among nodes with slow disks.
 //! - Checking for a stall never blocks on disk IO.
 //! - A node does not stand for election while its disk hangs.
 //!
@@ -33,9 +34,9 @@ const HANGS_AFTER: Duration = Duration::from_secs(1);
 /// How long a disk counts as slow after a hang. This is longer than most pauses between writes, so a pause does not
 /// make the disk look healthy.
 const SLOW_FOR: Duration = Duration::from_secs(10);
-/// A voter's disk counts as healthy if it is idle or has completed a sync within this time. The limit is below
-/// `HANGS_AFTER`, because the voters received the stalled write only moments after the leader. With the same limit,
-/// their stalled disks would still look healthy when the leader notices its own stall.
+/// A voter's disk counts as healthy if it is idle or has completed a sync within this time. The other voters receive a
+/// write moments after the leader, so their stalls begin slightly later. This limit must therefore be below
+/// `HANGS_AFTER`. Otherwise their stalled disks would still look healthy when the leader notices its own stall.
 const KEEPS_UP_WITHIN: Duration = Duration::from_millis(500);
 /// Maximum duration of a write on a busy disk, which may need several syncs to work through its queue. If a write takes
 /// longer, the disk is treated as hung, even if it occasionally completes a sync.
@@ -47,13 +48,13 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOK_AGAIN_EVERY: Duration = Duration::from_millis(250);
 /// Timer resolution. A check that must run after a given time is scheduled for that time plus this margin.
 const FINEST: Duration = Duration::from_millis(1);
-/// If a check runs this late, the process was paused, so the disk is not to blame for the delayed writes.
+/// If a check runs this late, we assume that the process was paused, and do not blame the disk for delayed writes.
 const LATE_MAX: Duration = Duration::from_millis(500);
 /// How long a resigning leader waits to hear from its successor, not counting network delay. An election takes a few
 /// milliseconds, or two election timeouts if the successor was missing an entry.
 const TAKE_OVER_MAX: Duration = Duration::from_millis(600);
 
-/// Whether a voter's answer shows a healthy disk: not slow, and not stalled for `KEEPS_UP_WITHIN` or longer.
+/// Whether a voter's disk is healthy: it is not marked slow, and its current wait is shorter than `KEEPS_UP_WITHIN`.
 pub(super) fn keeps_up(answer: &peer::SpaceResponse) -> bool {
     !answer.slow && Duration::from_millis(answer.disk_waits_ms) < KEEPS_UP_WITHIN
 }
@@ -68,8 +69,8 @@ pub(crate) struct Waits {
 }
 
 impl Waits {
-    /// `log` and `applying` are how long the log and the apply step have been waiting. `last_sync` is the time since
-    /// the last completed sync.
+    /// Computes the waits. `log` is how long the Raft log has been waiting for the disk, and `applying` is how long the
+    /// state machine has been waiting for it. `last_sync` is the time since the last completed sync.
     fn new(log: Duration, applying: Duration, last_sync: Duration) -> Waits {
         let hangs = log.min(last_sync).max(log.saturating_sub(WRITE_MAX));
         Waits {

@@ -25,7 +25,7 @@ pub(super) struct Changes(BTreeMap<Trouble, Seen>);
 #[derive(Default)]
 struct Seen {
     is_logged: bool,
-    /// Since when the problem has been present but not logged, or gone but not logged as ended.
+    /// When the problem appeared or disappeared, if that change has not been logged yet.
     differs: Option<Instant>,
 }
 

@@ -1,7 +1,7 @@
 //! Computes a health verdict for the cluster, on any node.
 //!
-//! Each node writes a [`report`] of what it knows first-hand. Once a second, its [`survey`] collects the reports of all
-//! other nodes, including the reports that they have collected. So a node learns what the leader knows even if it
+//! Each node writes a [`report`] of what it knows first-hand. Once a second, its [`survey`] fetches from every other
+//! node that node's own report and the reports that it has collected. So a node gets the leader's report even if it
 //! reaches the leader only through a third node. The [`verdict`] is a pure function of the reports.
 //!
 //! Invariant: no step waits for a quorum or a disk.
@@ -32,7 +32,7 @@ impl Node {
         self.judge(self.report())
     }
 
-    /// Asks all nodes for new reports and computes the cluster's health. For a late node, uses its stored report.
+    /// Computes the cluster's health from new reports. If a node does not answer in time, uses its previous report.
     pub(crate) async fn fresh_health(&self) -> v1::ClusterHealth {
         let distances = &self.peers.roster().distances;
         let ask = async |id| {

@@ -6,8 +6,9 @@ use holdfast_proto::v1::{
     BrokenLink, ClusterHealth, Follower, Link, MemberHealth, MemberState, NodeReport, Verdict,
 };
 
-/// A link is broken once it has failed for this many milliseconds, and the leader has been in contact with both ends
-/// for `REACHED_MS_MIN`. The second condition gives the calling node time to notice that the other end is back.
+/// A link between two nodes counts as broken once it has failed for this many milliseconds, provided that the leader
+/// has been in contact with both nodes for `REACHED_MS_MIN`. That proviso gives the calling node time to notice that
+/// the other node is reachable again.
 const FAILING_MS_MIN: u64 = 2000;
 const REACHED_MS_MIN: u64 = 5000;
 
@@ -39,8 +40,8 @@ impl Facts<'_> {
         }
     }
 
-    /// False if this node does not know the members yet, or cannot have the current leader's report. That report is
-    /// unavailable if the leader runs an older release, or has not reported since its election.
+    /// Whether this node can compute a verdict. It cannot if it does not know the members yet. Nor can it if the
+    /// leader's report is missing because the leader runs an older release or has not reported since its election.
     fn can_judge(&self) -> bool {
         let Some(own) = self.reports.get(&self.own) else { return false };
         let is_reached = self.link(self.own, own.leader_id).is_none_or(|link| !link.failing);
@@ -168,7 +169,7 @@ impl Facts<'_> {
         u32::try_from((1..).take_while(may_fail).count()).unwrap_or(u32::MAX)
     }
 
-    /// Returns by how many the voters that satisfy `counts` exceed a quorum; `None` if they are fewer than a quorum.
+    /// Counts the voters for which `counts` is true, and subtracts the quorum size. `None` if they are not a quorum.
     fn spare(&self, counts: impl Fn(u64) -> bool) -> Option<usize> {
         let spare = |voters: &BTreeSet<u64>| {
             voters.iter().filter(|id| counts(**id)).count().checked_sub(voters.len() / 2 + 1)

@@ -17,9 +17,9 @@ use crate::runtime::{self, watch};
 /// How often the leader checks whether a learner has caught up or a change can be completed.
 const COMPLETE_EVERY: Duration = Duration::from_millis(50);
 
-/// Completes pending membership work. Promotes learners that want to vote and have caught up. Also finishes a change or
-/// removal that an earlier leader left incomplete. Until then, the cluster also needs a majority of the old voters
-/// (joint consensus), and one more failure could cost it that majority.
+/// Promotes learners that want to vote and have caught up. Also finishes a membership change or removal that an earlier
+/// leader left incomplete. While a change is incomplete, the cluster needs majorities of both the new and the old
+/// voters (joint consensus), and one more failure could cost it the majority of the old voters.
 ///
 /// Runs until the node stops. Does nothing unless this node is the leader.
 pub(crate) async fn complete(node: Arc<Node>, mut lead: watch::Receiver<Lead>) {
@@ -84,8 +84,8 @@ fn look(raft: &Raft) -> Left {
     left(membership.membership(), metrics.last_log_index, metrics.replication.as_ref())
 }
 
-/// `replication` holds the index up to which each node's log is known to match the leader's. `last` is the leader's
-/// last index.
+/// Determines which membership work is left. `replication` maps each node to the last entry known to match the leader's
+/// log. `last` is the leader's last log index.
 fn left(
     membership: &Membership,
     last: Option<u64>,

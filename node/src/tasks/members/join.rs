@@ -29,7 +29,8 @@ pub(crate) struct Joiner {
 }
 
 impl Node {
-    /// Adds a node and returns its id. If its data directory (incarnation) has joined before, only updates endpoints.
+    /// Adds a node and returns its id. If a member already has the same data directory (incarnation), only updates that
+    /// member's endpoints.
     pub(crate) async fn join(&self, joiner: Joiner, deadline: Instant) -> Result<u64, Refused> {
         for endpoint in [&joiner.member.peer_endpoint, &joiner.member.client_endpoint] {
             check_endpoint(endpoint)?;
@@ -91,7 +92,7 @@ impl Node {
         Ok(node_id)
     }
 
-    /// Records a member's new address while this node is not the leader.
+    /// Notes the new address of a member. Used on a node that is not the leader, and so cannot change the membership.
     async fn note_moved(&self, moved: &Member, deadline: Instant) {
         let members = self.peers.roster().members();
         let known = members.iter().find(|(_, member)| member.incarnation == moved.incarnation);
@@ -159,7 +160,7 @@ fn same_place(old: &Member, new: &Member) -> bool {
     old.peer_endpoint == new.peer_endpoint && old.client_endpoint == new.client_endpoint
 }
 
-/// Refuses a new node at a member's address, even if that member is down. One process would otherwise act as two nodes.
+/// Refuses a new node at a member's address, even if that member is down, so that no process acts as two nodes.
 fn must_be_free(members: &BTreeMap<u64, Member>, endpoint: &str) -> Result<(), Refused> {
     match members.iter().find(|(_, member)| member.peer_endpoint == endpoint) {
         Some((node, _)) => {

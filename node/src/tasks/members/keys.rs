@@ -19,8 +19,7 @@ use crate::tasks::rejoin;
 const GREETINGS_MAX: usize = 10;
 
 impl Node {
-    /// Records the key of every member, so that the members can use TLS. No node can join while the returned guard is
-    /// held.
+    /// Records every member's key, so that the members can use TLS. No node can join while the returned guard is held.
     pub(crate) async fn record_keys(
         &self,
         own_key: &str,
@@ -50,8 +49,7 @@ impl Node {
         )))
     }
 
-    /// Checks the key of a joining node, or of a member that reports a new address. `recorded` is the member's existing
-    /// row.
+    /// Checks the key of a node that joins or reports a new address. `recorded` is its row if it is already a member.
     pub(super) fn must_be_invited(
         &self,
         Joiner { member: joiner, secret, .. }: &Joiner,

@@ -15,10 +15,10 @@ use crate::request::leadership::{Epoch, Lead, Leader};
 use crate::request::node::Node;
 use crate::runtime::{self, Instant};
 
-/// A member counts as silent if it has not answered for this long, plus a heartbeat interval and network delay. Even a
-/// member with a busy disk answers sooner.
+/// A member counts as silent if it has not answered for this long, plus a heartbeat interval and network delay. The
+/// limit is long enough even for a member with a busy disk.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
-/// Time allowed, besides network delay, for the chosen successor to become fit to lead. It may have just started.
+/// How long to wait, beyond network delay, until the chosen successor can lead. That node may have just started.
 const FIT_WITHIN: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Round trips allowed for a leadership transfer. The request, the successor's election and its first heartbeat take
@@ -117,7 +117,7 @@ impl Node {
     pub(crate) async fn transfer_lead(&self, term: u64, heir: u64) {
         let patience = Duration::from_millis(2 * self.config.election_max_ms);
         let (deadline, raft) = (self.hand_over_deadline(patience), self.raft.clone());
-        // Step down if the transfer times out. A separate task does this even if the caller disconnects, and then ends.
+        // Step down if the transfer times out. This runs in its own task, so it happens even if the caller disconnects.
         runtime::spawn(async move {
             runtime::sleep(deadline.saturating_duration_since(runtime::now())).await;
             step_down(&raft, term, heir).await;
@@ -164,8 +164,8 @@ async fn step_down(raft: &Raft, term: u64, heir: u64) {
     };
     if still_leads {
         tracing::warn!(term, "n{heir} did not take over; stepping down for an election");
-        // This vote is never delivered, so it elects no leader. The successor's real vote request is still checked
-        // against this node's log.
+        // The successor never receives this vote, so the vote elects no leader. When the successor really asks for a
+        // vote, its log is still compared with this node's log.
         let longest = Some(LogId::new_term_index(term + 1, 0));
         let mut request = VoteRequest::new(Vote::new(term + 1, heir), longest);
         request.leadership_transfer = true;

@@ -83,8 +83,8 @@ impl Node {
         self.take_out(node_id, deadline).await
     }
 
-    /// Transfers leadership if this node is being removed, and returns the new leader once that leader is ready. A
-    /// leader could remove itself, but writes would then wait for an election.
+    /// If this node is the one being removed, transfers leadership and returns the new leader once it is ready. Without
+    /// a transfer, the leader would remove itself, and writes would have to wait for an election.
     pub(crate) async fn hand_over_if_leaving(
         &self,
         leaving: u64,
@@ -110,7 +110,8 @@ impl Node {
             self.must_keep_quorum(&voters, node_id)?;
         }
         self.dismiss(leaving, deadline).await?;
-        // Removed ids are stored in members' rows. Save this id, and those in its row, in a remaining member's row.
+        // The ids of removed nodes are stored in the rows of members. Copy the leaving node's own id, and the ids
+        // stored in its row, to the row of a remaining member.
         let marks: BTreeSet<u64> = leaving.removed.iter().copied().chain([node_id]).collect();
         let others = || members.iter().filter(|(id, _)| **id != node_id);
         let keeper = others().next().filter(|_| !marks.is_subset(&removed_ids(others())));

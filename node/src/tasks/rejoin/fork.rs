@@ -1,8 +1,9 @@
 //! Decides when voters that run on copies of their data directories continue as a new cluster (decision 25).
 //!
-//! Only a leader elected by *unmoved* voters, those on their original directories, can confirm that a copy is safe. If
-//! they cannot elect one, the voter with the newest log decides on a *fork* once all voters answer. It announces the
-//! fork in each peer handshake, and the other voters follow. `serve::fork` then applies the fork to the directory.
+//! A voter is *unmoved* if it runs on its original directory. Only a leader elected by unmoved voters can confirm that
+//! a copy is safe. If the unmoved voters cannot elect a leader, the voter with the newest log waits until all voters
+//! answer, and then decides on a *fork*. That voter announces the fork in each peer handshake, and the other voters
+//! follow. `serve::fork` then applies the fork to the directory.
 //!
 //! Safety does not depend on the voters agreeing. Each decision has its own cluster id and lists one directory per
 //! voter, and only the fork's founder has the initial state. The delays in this module have only two purposes: a fork
@@ -22,9 +23,9 @@ use crate::store::boot_count::{Fork, Guest};
 
 /// Pause between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long all voters must answer before forking, if all run on copies. This gives the original nodes time to start.
+/// If all voters run on copies, they must answer for this long before a fork, so that the originals have time to start.
 const STEADY_COPIES: Duration = Duration::from_secs(1);
-/// The same delay if the fork includes a node on its original directory, which the old cluster then loses.
+/// Replaces `STEADY_COPIES` if a voter runs on its original directory. The fork takes that voter from the old cluster.
 const STEADY_UNMOVED: Duration = Duration::from_secs(5);
 /// The delay before this node logs what it is waiting for.
 const TELL_AFTER: Duration = Duration::from_secs(2);
@@ -41,7 +42,7 @@ struct Present {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Plan {
-    /// No fork is needed: no voter runs on an unconfirmed copy, or the other voters can elect a leader to confirm it.
+    /// No fork is needed. Either no voter runs on an unconfirmed copy, or a leader can be elected to confirm the copy.
     Nothing,
     Wait(String),
     Found,
@@ -168,7 +169,7 @@ fn has_leader(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.values().any(|it| it.leader_id != 0 && !is_powerless(it.leader_id))
 }
 
-/// Whether the nodes on their original directories can elect a leader alone, judging by each candidate's own log.
+/// Whether the nodes on their original directories can elect a leader without the votes of nodes that run on copies.
 fn can_elect(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.iter().any(|(id, candidate)| {
         let grants = |voter: &&u64| {
@@ -226,7 +227,7 @@ fn names(ids: &[u64]) -> String {
 mod tests {
     use super::*;
 
-    /// Builds voters with equal logs, from n1 on, one per letter: `c` is a copy, `u` is unmoved, and `-` is absent.
+    /// Builds one voter per character, with equal logs: `c` runs on a copy, `u` on its original, and `-` is absent.
     fn voters(kinds: &str) -> Vec<Present> {
         let node_ids: Vec<u64> = (1..).take(kinds.len()).collect();
         let present = |(id, kind)| {

@@ -3,15 +3,14 @@
 //! Raft is safe only if each member remembers its votes and the entries that it acknowledged. So before a node votes or
 //! acknowledges anything, it asks the other nodes what they have heard from it:
 //! - A node that has lost data, or was removed, stops permanently and must join again as a new node.
-//! - A node that runs on a copy is *in doubt*, even if the operator asserts that no other node runs on that directory.
-//!   The node may have lost data that no reachable node knows about. The node neither votes nor stores anything until a
-//!   quorum of other nodes has confirmed a leader. Even then, the node does not vote until it has every entry that was
-//!   committed by that time. Those entries cover all the node's earlier promises, because a quorum without this node
-//!   overlaps every quorum that included this node.
+//! - A node that runs on a copy of its directory is *in doubt*, even if the operator asserts that no other node runs on
+//!   that directory. It may have lost data that no reachable node knows about. So it neither votes nor stores anything
+//!   until a quorum of other nodes has confirmed a leader. Even then, it does not vote until it has every entry that
+//!   was committed by that time. That quorum overlaps every earlier quorum that included the node, so those entries
+//!   cover all the node's earlier promises.
 //! - If so many voters are in doubt that the rest cannot form a quorum, the voters continue as a new cluster (`fork`).
 //!
-//! One case is not detected: a node's disk was rolled back in place, and all nodes that had heard from that node are
-//! down.
+//! A disk that was rolled back in place goes undetected if all nodes that had heard from its node are down.
 
 #[cfg(not(feature = "sim"))]
 pub(crate) mod fork;
@@ -52,8 +51,8 @@ pub(crate) enum Unfit {
     Copy(String),
 }
 
-/// Warns if several members are recorded at one address. Releases before level 2 counted one answer from that address
-/// once for each of those members. They may therefore have acknowledged writes that only one node had stored.
+/// Warns if several members are recorded at one address. Before feature level 2, one answer from that address counted
+/// as an answer from each of them. The cluster may thus have acknowledged writes that only one node had stored.
 pub(crate) fn warn_of_shared_address(peers: &Peers) {
     let own = peers.own().node_id;
     let members = peers.roster().members();
@@ -123,7 +122,7 @@ fn is_waiting_copy(answer: &peer::HelloResponse) -> bool {
     answer.began_at.is_none() && answer.standing.as_ref().is_some_and(|standing| standing.in_doubt)
 }
 
-/// The rejoin status that this node reports to others.
+/// Builds the status that this node reports to other nodes, including its log position and whether it is in doubt.
 pub(crate) fn describe(node: &Node) -> peer::Standing {
     let roster = node.peers.roster();
     let (term, membership) = {

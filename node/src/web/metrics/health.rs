@@ -1,6 +1,6 @@
 //! Metrics for the cluster's health as this node sees it, and for this node's connections to other members.
 //!
-//! Every node reports on every member, so that a leader's time series continue after the leader dies.
+//! Every node exports metrics about every member, so that the time series about a leader continue after it dies.
 
 use std::fmt;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! ([`Counters`](crate::request::counters::Counters), the log's group commits), and gauges are read from the node at
 //! each scrape. `docs/metrics.md` lists every name, which a test checks.
 //!
-//! Names are in base units, and end in `_seconds`, `_bytes`, or `_total` for counters.
+//! Values are in base units. Names end in the unit (`_seconds`, `_bytes`), and the names of counters end in `_total`.
 
 mod health;
 mod page;

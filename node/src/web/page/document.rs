@@ -40,7 +40,7 @@ pub(super) struct Status<'a> {
     pub(super) query: &'a Query,
 }
 
-/// The page of a node that cannot show the cluster.
+/// The page that a node serves in place of the status page when it cannot show the cluster.
 #[derive(Template)]
 #[template(path = "notice.html")]
 pub(super) struct Notice {

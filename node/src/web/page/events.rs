@@ -27,7 +27,7 @@ pub(super) enum Part {
 }
 use Part::{Name, Text};
 
-/// Formats one line per event. A line names its event's namespace unless that is `chosen`, the one being viewed.
+/// Formats one line per event. `chosen` is the namespace being viewed; lines about other namespaces name theirs.
 pub(super) fn lines(events: &[Event], chosen: &str, now: Duration) -> Vec<Line> {
     let line = |event: &Event| {
         let mut parts = sentence(event.what.as_ref()?);

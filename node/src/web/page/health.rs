@@ -38,7 +38,7 @@ pub(super) struct Health {
     /// A warning that says why and how far this node's lists of masters, change sources and locks may be out of date.
     pub(super) behind: Option<String>,
     pub(super) findings: Vec<Finding>,
-    /// How long ago the last backup was taken, and when.
+    /// The age of the last backup, and the time at which it was taken.
     pub(super) backup: Option<(String, Clock)>,
     pub(super) nodes: Vec<NodeRow>,
 }
@@ -47,7 +47,7 @@ pub(super) struct Headline {
     /// The CSS class that sets the colour and shape.
     pub(super) tone: &'static str,
     pub(super) word: &'static str,
-    /// The verdict in the past tense. It completes the sentence "The cluster …" once the page is out of date.
+    /// The verdict in the past tense. When the page is out of date, it shows "The cluster" followed by this text.
     pub(super) was: &'static str,
     /// A sentence that says how many nodes may fail without stopping writes.
     pub(super) spare: String,
@@ -189,7 +189,7 @@ fn behind(cluster: &Cluster, facts: &Facts) -> Option<String> {
     if not_ready.is_none() && cluster.verdict != Verdict::NoQuorum {
         return None;
     }
-    // Also measure how long a majority has been silent, because a node may still hear from a leader without a quorum.
+    // This node may still hear from a leader that has lost its quorum. So also measure how long a majority is silent.
     let mut silences: Vec<_> = cluster.voters().map(|it| it.silent.unwrap_or_default()).collect();
     silences.sort_unstable();
     let without_majority = silences.get(cluster.quorum() - 1).copied().unwrap_or_default();

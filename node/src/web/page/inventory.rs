@@ -1,7 +1,7 @@
 //! All masters, change sources and locks of a namespace, sorted and prepared for searching.
 //!
-//! The time to read an inventory grows with its size. So the result is cached for all viewers, for a multiple of the
-//! time that the read took.
+//! These lists are called an inventory, and a large one is slow to read. So all viewers share a cached copy. The longer
+//! the read took, the longer the copy is kept.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,11 +14,11 @@ use holdfast_machine::{Fault, State, locks, masters, values};
 use crate::monitoring::plugin::{self, Layout, MasterReport, Poll, Polls, Recorded, SourceReport};
 use crate::runtime::{self, Instant};
 
-/// An inventory is cached for this multiple of the time it took to read. So reading uses 2% of one core.
+/// An inventory stays cached this many times as long as reading it took. That limits reading to 2% of one core.
 const KEPT_FACTOR: u32 = 50;
-/// Maximum cache time. Without it, a host that stalls during a read would keep that result cached far too long.
+/// Maximum cache time. Without this limit, a read that was slowed by a stalled host would be cached far too long.
 const KEPT_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of namespaces listed for each of masters, change sources and locks. Viewers can type in others.
+/// Maximum length of each list of namespaces (with masters, change sources or locks). Viewers can type in others.
 const NAMESPACES_MAX: usize = 1000;
 /// Maximum number of pages of 1,000 objects scanned for the plug-in's poll records, as in `holdfast changesource list`.
 const OBJECT_PAGES_MAX: usize = 20;
@@ -39,7 +39,7 @@ pub(super) struct Inventory {
     pub(super) locks: Vec<Lock>,
 }
 
-/// A change source, whether its Buildbot masters share one database or each have their own.
+/// A change source. Used both for Buildbot masters that share one database and for those with separate databases.
 pub(super) struct Source {
     pub(super) report: SourceReport,
     pub(super) fence: Option<u64>,
@@ -145,7 +145,7 @@ impl Reader<'_> {
 
     fn polls(&self, masters: &[MasterReport], recorded: &Recorded<'_>) -> Result<Polls, Fault> {
         let mut names = plugin::source_names(masters, recorded);
-        // If masters share a database, none reports a released change source. Find its name in the poll records.
+        // With a shared database, no master reports a released change source. So look for its name in the poll records.
         let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
         let mut after = has_shared.then_some(0);
         for _ in 0..OBJECT_PAGES_MAX {

@@ -17,7 +17,7 @@ use crate::monitoring::words::{ago, human};
 pub(super) const NAMESPACE_LINKS_MAX: usize = 12;
 /// Maximum number of search words used. The limit exists because each word is looked up in every row.
 pub(super) const SEARCH_WORDS_MAX: usize = 8;
-/// The page shows an inventory's age once the age exceeds this time, which is one refresh interval.
+/// If the cached lists are older than this (one refresh interval), the page shows their age.
 const UNTOLD_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The page's namespace selector: the namespace being viewed, and links to choose another.
@@ -57,7 +57,7 @@ pub(super) struct MasterRow<'a> {
     /// How long the master's lease lasts, or when the master was last active.
     pub(super) lease: String,
     pub(super) idle: Option<&'a str>,
-    /// The number of the master's change sources. If the master has any, `link` leads to them.
+    /// How many change sources the master owns. If it owns any, `link` is the URL that lists them.
     pub(super) owns: String,
     pub(super) link: Option<String>,
     pub(super) layout: &'static str,

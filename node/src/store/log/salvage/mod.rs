@@ -1,15 +1,16 @@
-//! Reads a log that `replay` refuses, and repairs the log if nothing important is lost.
+//! Reads a log that `replay` rejects as damaged, and repairs it if the damaged records are no longer needed.
 //!
-//! Applied entries may be lost, because the stored state already contains their effects. Only the later entries and the
-//! vote matter. There are three kinds of damage:
+//! Losing applied entries is harmless, because the stored state already contains their effects. Only the entries that
+//! are not yet applied and the vote matter. There are three kinds of damage:
 //!
 //! - One flipped bit in a header is corrected using the header's checksum.
-//! - A damaged payload loses one record, and its header still identifies that record.
+//! - If a payload is damaged, that one record is lost. Its header still tells which record it was.
 //! - Anything else is a *gap* in the chain of records. A gap may hide votes, entries and truncations, so data before a
 //!   gap is trusted only once a later record confirms it.
 //!
 //! Invariants:
-//! - Salvaged entries were all in the log at the same time: truncated ones never mix with their replacements.
+//! - The salvaged entries were all in the log at the same time. They never include both an entry that was truncated and
+//!   an entry that was written after that truncation.
 //! - A repaired log has the last vote, and every synced entry after the stored state's applied index.
 
 #[cfg(test)]
@@ -40,15 +41,15 @@ pub(crate) struct Remains {
     pub(crate) end: Option<u64>,
     /// Whether every record header since the first of `entries` was readable, so that no truncation was missed.
     is_chained: bool,
-    /// The last vote. The outer `Option` is `None` if a later vote may have been lost.
+    /// The last vote. `Some(None)` means that the log had no vote; `None` means that the last vote may have been lost.
     vote: Option<Option<Vec<u8>>>,
     /// The commit position. It is allowed to be out of date.
     committed: Option<Vec<u8>>,
 }
 
 impl LogStore {
-    /// Reads the entries of a log that cannot be opened, starting at index `from`. Does not change the log. `older`
-    /// receives each readable entry before `from`. Blocks.
+    /// Salvages the entries from index `from` on, out of a log that is too damaged to open. Calls `older` with each
+    /// readable entry before `from`. Does not change the log. Blocks for disk IO.
     pub(crate) fn remains(
         dir: &DataDir,
         from: u64,
@@ -61,9 +62,8 @@ impl LogStore {
         read(&path, from, older).map_err(StoreError::io("read", &path))
     }
 
-    /// Replaces a log that cannot be opened. The new log is purged up to the stored state's applied index, as
-    /// [`LogStore::purge_to`] would do. If the replacement would lose anything, returns `false` and changes nothing.
-    /// Blocks.
+    /// Replaces a log that is too damaged to open. The new log is purged up to `applied_index`, as by
+    /// [`LogStore::purge_to`]. If the vote or a later entry would be lost, returns `false` and changes nothing. Blocks.
     pub(crate) fn repair(
         dir: &DataDir,
         applied_index: u64,
@@ -76,7 +76,7 @@ impl LogStore {
 }
 
 impl Remains {
-    /// Whether `entries` reach the end of the log.
+    /// Whether the salvaged `entries` include every entry from index `from` to the end of the log.
     pub(crate) fn is_complete(&self) -> bool {
         let reaches = |end| end <= self.from || (self.is_chained && end == self.next());
         self.end.is_some_and(reaches)
@@ -187,8 +187,8 @@ fn read(path: &Path, from: u64, mut older: impl FnMut(u64, &[u8])) -> io::Result
     Ok(remains)
 }
 
-/// Reads the header at `at`. If that position was synced but the header is invalid, tries to correct the header. If the
-/// correction fails, returns the next intact header.
+/// Reads the header at `at`. If the header is invalid although that position was synced, tries to correct one flipped
+/// bit. If that fails, returns the next intact header.
 fn next_header(bytes: &[u8], at: Spot, before: u32, was_synced: bool) -> Option<(Spot, Header)> {
     let found = bytes.get(at.offset as usize..)?.first_chunk::<HEADER_BYTES>()?;
     let whole = Header::parse(found, at).map(|header| (at, header));

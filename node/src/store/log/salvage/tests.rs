@@ -57,7 +57,7 @@ impl Written {
         self.temp.path().join("raft-log")
     }
 
-    /// Reads the log with one of its files temporarily modified.
+    /// Damages log file `number` with `change`, salvages the entries from index `from` on, and restores the file.
     fn read_with(&self, number: u64, from: usize, change: impl FnOnce(&mut Vec<u8>)) -> Remains {
         let file = file_path(&self.path(), number);
         let whole = fs::read(&file).expect("read");

@@ -20,7 +20,7 @@ use crate::request::node::Node;
 use crate::runtime::{self, locked};
 use observer::{Observer, Sight};
 
-/// The pause between two observations, exchanges or writes. The pause limits the cost of a flood of events.
+/// How long each task pauses between two rounds of its work. The pause limits the cost of a flood of events.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for exchanging events with a member, not counting network delay.
 const ANSWER_MAX: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! Turns one node's successive views of the cluster into events.
 //!
-//! Invariant: a node records only changes that it has observed. If the node learns of a change only after a start, a
-//! pause or a partition, it cannot know when the change happened.
+//! Invariant: a node records only changes that it saw happen. It skips a change that happened while it was stopped,
+//! paused or partitioned, because it cannot know the time of that change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(super) struct Sight {
     pub(super) unix_ms: u64,
     pub(super) term: u64,
     pub(super) leader: Option<u64>,
-    /// How long ago the node heard from a leader.
+    /// The time since this node last heard from a leader.
     pub(super) silence: Option<Duration>,
     /// Whether the node is the leader or has caught up.
     pub(super) is_ready: bool,
@@ -36,7 +36,7 @@ pub(super) struct Sight {
 #[derive(Default)]
 pub(super) struct Observer {
     looked: Option<Instant>,
-    /// The last term with a leader, and that leader.
+    /// The most recent term that had a leader, and that leader's node id.
     led: Option<(u64, u64)>,
     /// The time at which the last leader disappeared or lost its quorum.
     leaderless: Option<Instant>,
