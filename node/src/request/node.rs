@@ -192,7 +192,7 @@ impl Node {
         state
     }
 
-    /// Returns the term and the log index that another node must reach before it serves a linearizable read.
+    /// Returns the term and log index that a linearizable read on another node must see, or why they are unavailable.
     pub(crate) async fn read_index(&self, deadline: Instant) -> Result<(u64, u64), &'static str> {
         // The leader must be ready. A leader does not know what earlier leaders committed until it has applied its own
         // first entry.
@@ -229,7 +229,7 @@ impl Node {
         }
     }
 
-    /// Holds a request while there is no leader, until the term or the leader changes.
+    /// Holds a request while there is no leader, until the term or the leader changes or the deadline is near.
     async fn hold(
         &self,
         request: &Request,

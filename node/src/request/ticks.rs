@@ -20,7 +20,7 @@ const UNSTAMPED_MS_MAX: u64 = 1000;
 /// Maximum time without an entry right after an election. The value is one heartbeat interval, which is longer than
 /// most disks need to store an entry.
 const UNSTAMPED_MS_MIN: u64 = 50;
-/// If this leader's entries have advanced the clock by t, its next entry is due within t / `STAMPED_PARTS`.
+/// Once a leader has advanced the clock by t, its next entry is due in t / `STAMPED_PARTS`, within the limits above.
 const STAMPED_PARTS: u64 = 8;
 /// Minimum pause between two ticks. Several ticks are needed if more deadlines are due than one entry can handle.
 const TICK_PAUSE: Duration = Duration::from_millis(2);

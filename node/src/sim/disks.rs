@@ -62,7 +62,7 @@ impl World {
     }
 
     /// Returns an error message unless a majority of the voters have the last applied entry of node `id` on disk. Skips
-    /// entries written before a disk was swapped, because the new disk may lack them.
+    /// the check while the voters change, and for entries from before a disk swap, which the new disk may lack.
     #[must_use]
     pub fn too_few_copies(&self, id: u64) -> Option<String> {
         let state = self.node(id)?.applied.state();

@@ -7,7 +7,7 @@ use holdfast_machine::{Command, Request, State, fenced, keyed, stm, values};
 pub(crate) struct Demand {
     /// The maximum number of bytes that the request adds to the state.
     pub(super) growth: u64,
-    /// Number of bytes written: the request's size. If the request changes part of a value, that value's size is added.
+    /// Bytes to be written: the request's size, plus the size of any value that the request partly changes.
     pub(super) bytes: u64,
     /// Whether the request stores data, by adding new data or by overwriting old data.
     pub(super) stores: bool,

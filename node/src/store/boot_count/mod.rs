@@ -41,9 +41,9 @@ pub struct Had {
 pub(crate) struct BootRecord {
     /// The number of starts. The release of commit ea948bb does not count starts.
     pub(crate) starts: u64,
-    /// Whether the directory is a copy whose node has not yet verified that no data is missing.
+    /// Whether the directory is a copy that has not yet been accepted as the original.
     pub(crate) is_copy: bool,
-    /// Describes the data that the directory has lost. If set, the node may never vote or acknowledge entries again.
+    /// Why the node may never vote or acknowledge again: it lost data, or a new cluster was recovered from its data.
     pub(crate) forgot: Option<String>,
     /// A random number that tells copies of the directory apart. Each copy gets a new one; 0 before the first copy.
     pub(crate) ticket: u64,

@@ -37,7 +37,7 @@ pub(super) struct Boots {
 #[derive(Clone)]
 struct Own {
     boot: BootRecord,
-    /// The location of LIFE on the file system, as stored in LIFE itself to detect copies; `None` until LIFE exists.
+    /// LIFE's identity in the file system, as stored in LIFE itself to detect copies; `None` until LIFE exists.
     file: Option<Place>,
     /// Whether HEARD has ever existed.
     had_heard: bool,
@@ -112,7 +112,7 @@ impl DataDir {
         self.boots().change(self.path(), |boot| boot.forget(why))
     }
 
-    /// Describes the data loss that permanently bars this node from voting and acknowledging entries, if there is one.
+    /// Returns why this node may never vote or acknowledge again (lost data, or a recovery); `None` if not barred.
     pub fn forgot(&self) -> Option<String> {
         locked(&self.boots().own).boot.forgot.clone()
     }
@@ -171,8 +171,8 @@ impl Boots {
         let Own { mut boot, file, had_heard } = locked(&self.own).clone();
         let is_here =
             is_in_place(file, &dir.join(LIFE)).map_err(unwritable(dir, "look at LIFE"))?;
-        // The rewritten LIFE file records its own location on disk, and so looks like an original. If the old file was
-        // a copy, keep that fact in the `is_copy` flag.
+        // The rewritten LIFE file records its own identity in the file system, and so looks like an original. If the
+        // old file was a copy, keep that fact in the `is_copy` flag.
         boot.is_copy |= !is_here;
         if !is_here || boot.ticket == 0 {
             boot.ticket = new_ticket();

@@ -86,7 +86,7 @@ impl DataDir {
         locked(&self.0.written).map(|written| written.identity)
     }
 
-    /// Durably writes `identity` to IDENTITY, with the current format version and the directory's location on disk.
+    /// Durably writes `identity` to IDENTITY, with the current format version and the directory's `Place`.
     ///
     /// # Errors
     /// If IDENTITY cannot be written, or the directory has been used but has no identity.
@@ -114,7 +114,7 @@ impl DataDir {
         self.write_unchecked(identity, false)
     }
 
-    /// Deletes the log and the state from a directory in which IDENTITY was never written.
+    /// Deletes the log, the state, TRUST and CURRENT from a directory in which IDENTITY was never written.
     pub(crate) fn remove_stores(&self) -> io::Result<()> {
         assert!(self.identity().is_none(), "the stores of a node are never removed");
         for name in names(&self.0.path)?.into_iter().filter(|name| is_database(name)) {

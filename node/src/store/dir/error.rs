@@ -37,9 +37,9 @@ pub enum DirError {
         path: PathBuf,
         /// The node that owns the original directory.
         node_id: u64,
-        /// The directory's file system location, as recorded in IDENTITY.
+        /// The directory's identity in the file system, as recorded in IDENTITY.
         written: Place,
-        /// The directory's actual file system location.
+        /// The directory's actual identity in the file system.
         found: Place,
     },
     /// The directory itself is the original, but its files were copied into it.

@@ -50,7 +50,7 @@ impl Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Written {
     pub(crate) identity: Identity,
-    /// The file system location of IDENTITY itself; `None` if the release of commit ea948bb wrote the file.
+    /// The `Place` of the file IDENTITY itself; `None` if the release of commit ea948bb wrote the file.
     pub(crate) file: Option<Place>,
     /// Whether this node is the founder of a new cluster, and has yet to start that cluster for the first time.
     pub(crate) founds: bool,

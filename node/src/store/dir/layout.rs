@@ -11,7 +11,7 @@ use crate::store::sync;
 
 /// The current format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
 const FORMAT: u32 = 3;
-/// The format version that CURRENT has while the directory has no log and no state. Every release can read it.
+/// The format version of CURRENT while the directory is empty or has the legacy layout. Every release can read it.
 const FIRST_FORMAT: u32 = 1;
 pub(super) const CURRENT: &str = "CURRENT";
 pub(super) const LOG: &str = "raft-log";
