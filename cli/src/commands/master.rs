@@ -1,4 +1,4 @@
-//! `holdfast master`: shows the live masters and what they own. `expire` marks a master inactive and frees its claims.
+//! `holdfast master`: shows which masters are alive and what they own. `expire` ends a master's lease and its claims.
 
 use clap::{Args, Subcommand};
 use holdfast_client::{ChangeSource, Master};

@@ -106,7 +106,7 @@ fn with_security(mut json: Value, security: Security) -> Value {
     json
 }
 
-/// Reads the Buildbot masters' reports, or returns `None` on timeout. Reports never affect the verdict or exit code.
+/// Reads the Buildbot masters' reports; `None` on an error or timeout. They never affect the verdict or exit code.
 async fn plugin_report(probe: &Probe, assessment: &Assessment, namespace: &str) -> Option<Report> {
     // Ask only the nodes that have answered, so that we do not wait for the others a second time.
     let client = probe.client(&assessment.answering).with_namespace(namespace).with_local_reads();

@@ -49,7 +49,7 @@ impl Destination {
         Ok(Destination { path: path.to_owned(), to })
     }
 
-    /// Like [`Destination::open`], but refuses streams that are unsuitable for secrets, such as a terminal.
+    /// Like [`Destination::open`], for secrets. Refuses a terminal; warns if a stream goes to a file others can read.
     pub(crate) fn for_secret(path: &Path, output: Output) -> Outcome<Destination> {
         let destination = Destination::open(path)?;
         let (Some(stream), name) = (destination.stream(), name(path)) else {

@@ -209,7 +209,7 @@ pub(crate) fn print_json(value: &Value) {
     print(&Audience::of(&io::stdout()).json(value.to_string()));
 }
 
-/// Prints trusted text without escaping it. Colour codes are stripped unless stdout is a terminal.
+/// Prints trusted text without escaping it. By default, colour codes are stripped unless stdout is a terminal.
 pub(crate) fn print_styled(text: &str) {
     let mut stdout = anstream::stdout();
     leave_if_unwritten(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));

@@ -2,8 +2,8 @@
 //!
 //! Invariant: an error's help text mentions lost disks and `holdfast recover` in only two cases:
 //! - Nodes that were started with `--moved` are waiting for the other voters.
-//! - Neither the caller nor the node that gave the verdict gets an answer from a majority of the voters. In addition,
-//!   the caller reaches the node that gave the verdict at that node's own address.
+//! - The voters that answer either the caller or the node that gave the verdict are too few for a majority. In
+//!   addition, the caller reaches the node that gave the verdict at that node's own address.
 
 use std::collections::BTreeMap;
 

@@ -56,7 +56,7 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     Ok(())
 }
 
-/// Collects the change sources by the name of their group. Sources without a group are left out.
+/// Collects the change sources by group name. No group is empty, and sources without a group are left out.
 fn by_group(sources: &[ChangeSource]) -> BTreeMap<&str, Vec<&ChangeSource>> {
     let mut groups: BTreeMap<&str, Vec<&ChangeSource>> = BTreeMap::new();
     for source in sources {

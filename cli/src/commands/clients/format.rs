@@ -2,7 +2,7 @@
 //!
 //! curl and older releases of Prometheus read a CA only from a separate file, so `NAME.ca.pem` is written too.
 //!
-//! Invariants: the secret token is written only to the configuration file, and no existing file is overwritten.
+//! Invariants: the secret token appears only in the configuration, and no existing file is overwritten.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};

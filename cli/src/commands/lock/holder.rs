@@ -75,7 +75,7 @@ impl Holder<'_> {
     async fn acquire(&self, signals: &mut Signals) -> Result<HeldLock, Skip> {
         let Some(period) = &self.period else { return self.hold(signals).await?.ok_or(Skip::Busy) };
         let record = signals.unless(Record::open(self.connection, self.name, period)).await??;
-        // If the command was already started in this period, skip it now instead of queueing for the lock first.
+        // If a caller has already recorded this period, skip the command now instead of queueing for the lock first.
         if let Some(run) = signals.unless(record.find(self.connection)).await?? {
             return Err(Skip::AlreadyRun(run));
         }

@@ -5,7 +5,7 @@
 //! write carries the lock's fence.
 //!
 //! Invariants:
-//! - The key is created before the command starts, so the command never runs twice in one period.
+//! - The key is created before the command starts, so the command never runs twice for the same period.
 //! - Only one caller creates a key, even if several hold the lock at the same time.
 //! - Periods are never ordered by date. They are compared only for equality, and evicted in write order. A host with a
 //!   wrong clock may write a far-future key, but that key blocks no other period and is evicted like any other key.
@@ -85,7 +85,7 @@ impl<'a> Record<'a> {
         Ok(Record { state, object, period })
     }
 
-    /// Returns who started the command in this period and when, or `None` if nobody has.
+    /// Returns who recorded this period as used and when, or `None` if nobody has.
     pub(super) async fn find(&self, connection: &Connection) -> Outcome<Option<Run>> {
         let found = connection.ok(self.state.get(self.object, &self.period.key).await).await?;
         Ok(found.map(|value| Run::read(&value.bytes)))

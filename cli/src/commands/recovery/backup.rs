@@ -1,8 +1,8 @@
 //! `holdfast backup`: writes a backup of a running cluster, or of a stopped node's data directory.
 //!
 //! Invariant: a backup gets its final name only after it is on disk and has been read back. Older backups are deleted
-//! only after that. A file is deleted only if this command generated its name for the same cluster. A download may have
-//! to restart, so even a backup for a pipe is first written to disk and read back.
+//! only after that, and only if their names have the form that this command generates for the same cluster. A download
+//! may have to restart, so even a backup for a pipe is first written to disk and read back.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

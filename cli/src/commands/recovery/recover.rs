@@ -1,4 +1,4 @@
-//! `holdfast recover`: creates a new cluster from the surviving data directory that has the most complete log.
+//! `holdfast recover`: creates a new cluster from the surviving data directory that has the most up-to-date log.
 
 use std::env::temp_dir;
 use std::path::PathBuf;

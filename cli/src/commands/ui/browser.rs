@@ -38,7 +38,7 @@ pub(super) async fn open(commands: Vec<String>, link: String, output: Output) {
     }
 }
 
-/// Splits a command into program and arguments. The link replaces `%s`, or is appended if there is no `%s`.
+/// Splits a command into one or more words. The link replaces `%s`, or is appended if there is no `%s`.
 fn words(command: &str, link: &str) -> Vec<String> {
     // If the whole command is a file's path, do not split it at spaces. Windows browsers under WSL have such paths.
     let mut words: Vec<String> =

@@ -182,8 +182,8 @@ async fn get(
     let (stream, request): (Box<dyn Transport>, _) = match credential::chosen() {
         None => (Box::new(stream), request),
         Some(chosen) => {
-            // Reread the credential file, because its token may have been rotated. The file is briefly missing during a
-            // rotation; in that case use the copy in memory.
+            // Reread the credential file, because its token may have been rotated. The file may be missing briefly
+            // while it is being replaced; in that case use the copy in memory.
             let file = match chosen.path().is_file() {
                 true => CredentialFile::read(chosen.path())?,
                 false => chosen.file().clone(),

@@ -2,8 +2,8 @@
 //!
 //! The first node forms a new cluster, and the others join it. A node that has been a voter is restarted without the
 //! flags that form or join a cluster. If its directory was wiped, the node thus notices that instead of initialising
-//! the directory again. If a new cluster fails to start, its processes and data are removed. If an existing cluster
-//! fails to start, its running nodes keep running.
+//! the directory again. If a new cluster on empty directories fails to start, its processes and data are removed. If
+//! any other cluster fails to start, its running nodes keep running.
 
 use std::fs;
 use std::path::PathBuf;
@@ -178,7 +178,7 @@ impl Launch {
         Ok(())
     }
 
-    /// Cleans up after a new cluster failed to start. Does nothing for a cluster that existed before.
+    /// Cleans up after a new cluster failed to start. Does nothing if the cluster or any node's data existed before.
     async fn give_up(&mut self, places: &Places) {
         if !self.is_new {
             return;
