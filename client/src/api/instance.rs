@@ -1,8 +1,8 @@
 //! A secret that identifies one installation of a master, so that the cluster can tell a restart from a second copy.
 //!
-//! A restarted master presents the secret that opened its earlier lease, and so takes that lease over at once. Another
-//! installation with the same name must wait until the lease ends. Programs with the same secret could take each
-//! other's lease. So two running programs must never share a secret, even if they use one directory or copies of it.
+//! A restarted master presents the secret that opened its earlier lease, and so gets a new lease at once. Another
+//! installation with the same name must wait until the lease ends. Programs with the same secret could end each other's
+//! lease. So two running programs must never share a secret, even if they use one directory or copies of it.
 //!
 //! The secret file contains the machine id, device and inode with which it was created. A running program holds an
 //! exclusive lock (`flock(2)`) on the file. If another program has locked the file, or if those three values no longer

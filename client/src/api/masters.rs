@@ -41,7 +41,7 @@ pub struct Master {
 pub struct Lease {
     /// The id of the lease: the revision at which it was opened. Ids therefore increase and are never reused.
     pub id: u64,
-    /// The id of the master that holds the lease. The master is active while the lease is live.
+    /// The id of the master that is active while this lease is live; 0 for a lease that is only for locks.
     pub master: i64,
     /// How long the lease lasts after each renewal.
     pub ttl: Duration,

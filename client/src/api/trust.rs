@@ -128,8 +128,8 @@ impl Trust {
         self.client.administer(proto::RenewTrustRequest { authority, token_hashes }).await.map(drop)
     }
 
-    /// Asks one node to create a new cluster. The members are the nodes listed in that node's seed file. Makes only one
-    /// attempt. Changes nothing if the cluster already exists.
+    /// Asks one node to create a new cluster from its seed file. The members are the nodes in that node's configured
+    /// list. Makes only one attempt. Changes nothing if the cluster already exists.
     ///
     /// # Errors
     /// [`Error::Unavailable`] while any node listed in the seed does not answer; refused as `INIT_REFUSED`. The call is

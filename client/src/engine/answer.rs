@@ -150,7 +150,7 @@ impl Answer {
     }
 }
 
-/// Infers which attempts a refusal applies to (its `Reach`). Needed for older nodes, which do not report this.
+/// Makes a safe guess at which attempts a refusal applies to (its `Reach`). Older nodes do not report this.
 fn unsaid_reach(reason: &str, code: Code) -> &'static str {
     match (reason, code) {
         ("OVERLOADED" | "OTHER_CLUSTER", _) | (_, Code::Unavailable) => "node",

@@ -17,7 +17,7 @@ use super::rpc::{Call, Write};
 use super::session::{Session, Sessions};
 use crate::ground::{BootTime, ClientConfig, Deadline, Error, locked};
 
-/// Maximum number of spare sessions. When a lease is closed, the client keeps its session for a new lease to reuse.
+/// Maximum number of spare sessions. The client keeps the session of a closed lock lease for a new lease to reuse.
 const SPARES_MAX: usize = 16;
 
 /// A client of one cluster. Clones are cheap, and share connections and the session.

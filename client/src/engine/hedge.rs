@@ -5,7 +5,7 @@
 //! slow disks the delay is longer, which avoids most needless attempts.
 //!
 //! Invariants:
-//! - `attempt_timeout` sets the delay between attempts. The delay is shortened only if that setting has its default.
+//! - `attempt_timeout` sets the latest time for each attempt. With a non-default value, measured latency is ignored.
 //! - A low measured latency shortens only the delay before the second attempt, which is then called an *early* attempt.
 //! - An endpoint is marked as failed only after `attempt_timeout` without an answer.
 
@@ -19,8 +19,8 @@ use crate::ground::{ATTEMPT_TIMEOUT, locked};
 
 /// Maximum number of concurrent attempts of one call. Enough to get around two hung nodes.
 const ATTEMPTS_MAX: usize = 4;
-/// Shortest delay before a call's second attempt. Sending it sooner would not help: if the leader hangs, the follower
-/// that receives the attempt holds it until a new leader is elected.
+/// Shortest delay before an early attempt. Sending it sooner would not help: if the leader hangs, the follower that
+/// receives the attempt holds it until a new leader is elected.
 const EARLY_MIN: Duration = Duration::from_millis(350);
 /// The second attempt is sent early once the first attempt has waited for `MARGIN` times the highest recent latency.
 const MARGIN: u32 = 3;

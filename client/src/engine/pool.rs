@@ -1,7 +1,7 @@
 //! The endpoints of one cluster, and which of them to ask next.
 //!
 //! Invariants:
-//! - Each answer names the leader. The pool ignores that hint if it already has a hint from a newer Raft term.
+//! - An answer may name the leader. The pool ignores that hint if it already has a hint from a newer Raft term.
 //! - Answers from any cluster other than the client's (`cluster_id`) are discarded, because sessions, ids and revisions
 //!   are valid in one cluster only.
 
@@ -22,7 +22,7 @@ use super::retry::Attempts;
 use crate::ground::{ClientConfig, Error, Header, locked};
 
 /// Maximum number of endpoints to remember. A client reaches this limit only after many membership changes. A new
-/// endpoint then replaces an endpoint that was learned from a node (not configured) and no longer answers.
+/// endpoint then replaces one that was learned from a node (not configured), preferably one that no longer answers.
 const ENDPOINTS_MAX: usize = 64;
 
 #[derive(Debug)]

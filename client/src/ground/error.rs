@@ -107,7 +107,7 @@ impl Error {
         }
     }
 
-    /// Returns what happened at each endpoint if the call failed to get an answer; `None` for a refusal or lost lease.
+    /// Returns what happened at each endpoint; `None` for a refusal, an expired session or a lost lease.
     #[must_use]
     pub fn cause(&self) -> Option<&Cause> {
         match self {

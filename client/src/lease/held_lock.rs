@@ -11,9 +11,9 @@ use crate::ground::{Applied, Error};
 
 /// A lock that this program holds. A background task renews the lock, and logs a warning if the lock is lost.
 ///
-/// [`HeldLock::release`] frees the lock, and fails if it had already been lost. Dropping a `HeldLock` frees the lock in
-/// the background. [`Client::close`](crate::Client::close) waits until the lock is free, and runtime shutdown waits for
-/// at most 2 s. After [`std::process::exit`] the lock stays taken until its ttl has passed.
+/// [`HeldLock::release`] frees the lock, and fails if its lease was already lost. Dropping a `HeldLock` frees the lock
+/// in the background. [`Client::close`](crate::Client::close) waits until the lock is free, and runtime shutdown waits
+/// for at most 2 s. After [`std::process::exit`] the lock stays taken until its ttl has passed.
 #[derive(Debug)]
 pub struct HeldLock {
     name: String,

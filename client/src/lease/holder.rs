@@ -6,7 +6,7 @@
 //!
 //! - The holder measures time on CLOCK_BOOTTIME, from *before the first transmission* of the last successful renewal.
 //! - The holder subtracts a margin of 1 % plus 10 ms for clock drift.
-//! - A lease with a grace period is also lost if no heartbeat is answered for that period (see `attach`).
+//! - While a lease is attached to a node, it is also lost if no heartbeat is answered for its grace period (`attach`).
 //!
 //! Invariants:
 //! - Once the local expiry has passed, the lease is lost permanently. Callers, the renewal task and reply handling all
@@ -179,7 +179,7 @@ impl LeaseHolder {
         self.held.lease
     }
 
-    /// Returns the id of the master that holds the lease.
+    /// Returns the id of the master that holds the lease; 0 for a lease that is only for locks.
     #[must_use]
     pub fn master(&self) -> i64 {
         self.held.lease.master

@@ -159,8 +159,8 @@ impl Grantable for LockRequest {
     }
 }
 
-/// Converts a refusal about `slots` to `UPGRADE_PENDING`. A request with a capacity asks for zero slots, and a node
-/// that is too old to support capacities refuses that number.
+/// Converts an older node's refusal of zero `slots` to `UPGRADE_PENDING`, which newer nodes return during an upgrade. A
+/// request with a capacity asks for zero slots, so that a node without support for capacities refuses it.
 fn explain_old_node(error: Error) -> Error {
     let is_about_slots = matches!(&error, Error::Refused { reason, fields, .. }
         if reason == "OUT_OF_BOUNDS" && fields.get("field").is_some_and(|field| field == "slots"));

@@ -46,7 +46,7 @@ pub(super) struct Held {
     pub(super) lock: OnceLock<String>,
     pub(super) loss_logged: Once,
     /// Keeps the instance's secret file locked while the lease is held. Otherwise another program could use the secret
-    /// to take over this lease, and the holder would not notice until the next renewal.
+    /// to end this lease at once, and the holder would not notice until the next renewal.
     pub(super) _instance: Option<Instance>,
 }
 

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - The cursor moves past a revision only after its changes were delivered, or after a node reported that it has no
 //!   matching change. So no change is missed or repeated.
-//! - A watch is bound to one cluster id. The watch ends if a different cluster starts to answer at the endpoints.
+//! - A watch is bound to one cluster id. The watch ends if the client finds that this cluster has been replaced.
 //! - A watch fails with `COMPACTED` only if every node that answers has discarded the changes after the cursor.
 
 pub(super) mod events;
