@@ -78,7 +78,7 @@ impl Faults {
         Ok(Faults { cluster, proxies, random, counts: BTreeMap::new(), overlaps: 0 })
     }
 
-    /// Returns the addresses of the proxies, in node order. Clients must use them, or they will bypass injected faults.
+    /// Returns the proxies' addresses, in node order. Faults between clients and nodes affect only these addresses.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.proxies.iter().map(Proxy::address).collect()
@@ -137,7 +137,7 @@ impl Faults {
         match kind {
             Kind::Kill => self.cluster.start_node(node),
             Kind::Pause => self.cluster.resume(node),
-            // `heal` restores the whole network, so it also ends any other network fault that is still active.
+            // `heal` restores all links between nodes, so it also ends any other cut that is still active.
             Kind::CutOff | Kind::Mute | Kind::Deaf => {
                 self.cluster.heal();
                 Ok(())

@@ -132,8 +132,8 @@ impl Plan {
         }
     }
 
-    /// Returns the variables that the plan overwrites or deletes, each with the modification revision that was read
-    /// earlier. If one of these variables still has that revision later, the plan has not been applied.
+    /// Returns the variables that the plan writes and that existed when read, each with the modification revision that
+    /// was read. If one of these variables still has that revision later, the plan has not been applied.
     fn telling(&self) -> Vec<(Key, u64)> {
         let seen = |key: &Key| self.comparisons.get(key)?.mod_revision.filter(|seen| *seen > 0);
         self.writes.keys().filter_map(|key| Some((key.clone(), seen(key)?))).collect()

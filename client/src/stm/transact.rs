@@ -196,8 +196,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Locks the transaction's variables within this process, so that this client's other transactions on them wait.
-    /// Returns false if it had to wait for a lock, because the previous holder has probably changed the values read.
+    /// Locks the transaction's variables in this process, so that this client's conflicting transactions wait. Returns
+    /// false if it had to wait, as the values read are then probably stale. Always true for `ReadCommitted`.
     async fn take_turn(&mut self) -> bool {
         if self.turn.as_ref().is_some_and(|turn| turn.covers(&self.footprint)) {
             return true;

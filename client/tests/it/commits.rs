@@ -72,8 +72,8 @@ async fn busy_is_said_within_the_budget() -> Result<(), Error> {
     let took = began.elapsed();
     assert!(took >= BUDGET && took < bound(BUDGET + Duration::from_millis(500)), "{took:?}");
     assert!(x.is_changed() && x.version() == 0, "nothing was committed");
-    // The node may delay its rejection until the request's timeout ends. That timeout must therefore be shorter than
-    // the client's retry budget. In a past bug, a rejection came 10 ms late, leaving the outcome unknown.
+    // The node may hold the commit for almost the request's whole timeout, which must therefore be shorter than the
+    // client's retry budget. In a past bug, a rejection came 10 ms late, leaving the outcome unknown.
     let told = node.seen("commit")[0].timeout;
     assert!(
         told <= BUDGET - Duration::from_millis(20) && (told > BUDGET / 2 || !is_timed()),

@@ -117,7 +117,7 @@ async fn copy_of_a_variable_is_of_its_cluster() -> Result<(), Box<dyn std::error
     copy.set(&2)?;
     let error = in_time(copy.commit()).await.expect_err("it was read elsewhere");
     assert!(error.to_string().contains(OTHER), "{error}");
-    // A transaction still works on the new cluster, because it reruns. So does a commit without comparisons.
+    // A transaction works on the new cluster, because it reruns. A commit without comparisons is simply sent.
     let add = async |transaction: holdfast_client::stm::Transaction| {
         let sum = transaction.get::<i64>(&key).await?.unwrap_or(0) + 1;
         transaction.put(&key, &sum)?;

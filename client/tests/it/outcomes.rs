@@ -203,7 +203,7 @@ async fn dropped_write_is_given_up() -> Result<(), Error> {
     in_time(client.state().set(1, "key", "next")).await?;
     let seen = node.seen("set_state");
     assert_eq!(seen.iter().map(Seen::value).collect::<Vec<_>>(), ["dropped", "next"]);
-    // The previous write is abandoned. To tell the cluster so, this write must go through the Raft log.
+    // Late attempts of the previous write must now be ignored. Only a write through the log tells the cluster so.
     assert_eq!(seen[1].context.map(|c| (c.seq, c.first_incomplete)), Some((2, 2)));
     assert!(seen[1].is_resent());
     in_time(client.state().set(1, "key", "last")).await?;

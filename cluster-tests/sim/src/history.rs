@@ -153,7 +153,7 @@ pub struct Led {
 pub struct Ended {
     /// When the last injected fault (such as a crash or a partition) ended.
     pub healed: Duration,
-    /// When the cluster first acknowledged a write that was sent after the injected faults had ended.
+    /// When the cluster acknowledged the test write that is sent once the injected faults have ended.
     pub wrote: Option<Duration>,
     /// Each node's applied state, after the nodes had time to catch up.
     pub states: BTreeMap<u64, State>,

@@ -59,7 +59,7 @@ pub(super) struct Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // After a commit, the staging directory is already gone. If the removal fails, a later sweep deletes it.
+        // A commit of several objects has already moved the directory. If the removal fails, a later sweep deletes it.
         let _left = fs::remove_dir_all(&self.path);
     }
 }

@@ -7,7 +7,7 @@ use holdfast_machine::{Command, Event, Reply, changesources, values};
 use crate::History;
 
 pub(super) fn check(history: &History) -> Vec<String> {
-    // For each change source, maps each revision that changed its ownership to the new owner.
+    // For each change source, maps each revision that changed its ownership to the new owner's token, if any.
     let mut owners: BTreeMap<i64, BTreeMap<u64, Option<u64>>> = BTreeMap::new();
     for (revision, events) in history.events() {
         for event in events {

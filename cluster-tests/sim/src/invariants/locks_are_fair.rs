@@ -1,5 +1,5 @@
 //! L1, L4: no waiter starves. If lease A is already waiting for a lock when lease B is opened, B never gets the lock
-//! before A.
+//! while A still waits.
 //!
 //! This invariant does not check that the first waiter ever gets the lock. Such a bug is detected anyway, because the
 //! client would wait forever and the simulation would not finish.

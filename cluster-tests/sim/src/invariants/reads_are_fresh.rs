@@ -37,7 +37,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     broken
 }
 
-/// Checks that reads returned the up-to-date value of each key, not just a recent enough revision.
+/// Checks that each value read is the value that was written at its revision, if that write was acknowledged.
 fn items(history: &History) -> Vec<String> {
     let mut written: BTreeMap<&str, BTreeMap<u64, &[u8]>> = BTreeMap::new();
     for (call, reply, _) in history.replies() {

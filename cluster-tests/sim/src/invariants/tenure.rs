@@ -71,7 +71,7 @@ pub(super) fn renewals(history: &History) -> BTreeMap<u64, Vec<Renewal>> {
 }
 
 /// Returns when a holder stopped relying on its lease, given that it got a claim or lock at time `from`. A renewal
-/// postpones that moment only if the renewal's answer arrived before the lease expired.
+/// postpones that moment only if the renewal's answer arrived before the lease expired by the holder's clock.
 pub(super) fn relied_on(renewals: &[Renewal], from: Duration) -> Duration {
     let before = renewals.iter().filter(|renewal| renewal.known <= from);
     let mut until = before.map(|renewal| renewal.over).max().unwrap_or_default();

@@ -3,8 +3,8 @@
 //! docs/benchmarks.md has the method.
 //!
 //! Each table row gets two new clusters with default settings. A round measures first one cluster and then the other,
-//! with the same code (`system`). The table shows each cluster's median over the rounds, and the median ratio between
-//! the clusters. Other load on the machine slows both clusters, so the ratio is steadier than either cluster's result.
+//! with the same code (`system`). The table shows each cluster's median over the rounds, and the median ratio per
+//! round. Other load on the machine slows both clusters, so it affects the ratio less than either cluster's result.
 
 mod delays;
 mod etcd;
