@@ -42,7 +42,7 @@ fn nobody_waits_long_where_nothing_listens() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A call to a node that is waiting to join must report what the node waits for, and not just "transport error".
+/// A node that is waiting to join must log what it waits for, and not just "transport error".
 // N2
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_at_the_wrong_place_is_explained() -> anyhow::Result<()> {

@@ -65,7 +65,7 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
 }
 
 /// When many callers compare-and-set one value at once, all but one fail and must retry. The leader lets those callers
-/// retry one after another, so that they do not conflict again.
+/// retry one after another, so that they conflict less often.
 // S3
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
@@ -99,8 +99,8 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
     let all = count * each;
     let value = cluster.client().state().get(object, "number").await?.context("no number")?;
     ensure!(value.bytes == all.to_string().into_bytes(), "{value:?} after {all} changes");
-    // The leader lets conflicting callers retry in turn. Otherwise, every caller would compute every update. A turn is
-    // reserved for only 5 ms, so this bound on `runs` depends on timing.
+    // The leader lets conflicting callers retry in turn. Otherwise, each update would take about one run per caller. A
+    // turn is reserved for only 5 ms, so this bound on `runs` depends on timing.
     if is_timed() {
         ensure!(runs < all * count / 4, "{runs} runs for {all} changes");
     }

@@ -34,7 +34,7 @@ async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()>
     ensure!(keys == 2 * kills, "{keys} of {} acknowledged writes are there", 2 * kills);
     let took = Percentiles::of(took);
     report("leader kill -9: kill to first acknowledged write", &took);
-    // Followers notice that the leader's process has exited, so fail-over must be faster than any election timeout.
+    // Followers notice that the leader's process has exited, so the median must be below any election timeout.
     ensure!(took.median() < bound(millis(100)), "{took}");
     ensure!(took.worst() < bound(Duration::from_secs(1)), "{took}");
     cluster.finish().await

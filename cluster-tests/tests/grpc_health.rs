@@ -20,7 +20,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
-/// The names to ask the health service about: "" for the node as a whole, and each service on the client port.
+/// The names to ask the health service about: "" for the node as a whole, and most services on the client port.
 const SERVICES: [&str; 12] = [
     "",
     "holdfast.v1.State",

@@ -20,7 +20,7 @@ type Name = Vec<String>;
 #[derive(Default)]
 struct Source {
     paths: Vec<Name>,
-    /// The file's re-exports. Within a top-level module, each counts as an import only in the files that use it.
+    /// The file's re-exports. One from the same top-level module counts as an import only in the files that use it.
     exports: Vec<Name>,
     /// What the file's `use` lines bring into scope.
     aliases: BTreeMap<String, Name>,

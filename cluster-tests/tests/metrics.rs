@@ -257,7 +257,7 @@ async fn locks_and_a_new_leader_are_shown(cluster: &Cluster, leader: usize) -> a
     shown.context(text)
 }
 
-// With a single node, followers cannot form a quorum, so every write must wait for this node's log sync.
+// Uses a single node, so that every write must wait for this node's log sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_write_in_turn_counts_as_a_sync() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Default::default()).await?;

@@ -148,7 +148,7 @@ async fn many_ids_list_at_one_revision_while_writes_go_on() -> anyhow::Result<()
     store.save(&root).await?;
 
     let is_over = AtomicBool::new(false);
-    // The writer creates and removes objects in pairs, so at any revision both objects exist or neither does.
+    // The writer creates objects in pairs, so at any revision both objects exist or neither does.
     let write = async {
         let mut written = 0_usize;
         while !is_over.load(Ordering::Relaxed) {

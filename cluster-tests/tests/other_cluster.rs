@@ -20,7 +20,7 @@ use tonic_types::StatusExt as _;
 /// Time limit for a node to refuse a call that carries the id of another cluster.
 const REFUSED_WITHIN: Duration = Duration::from_millis(300);
 
-/// Sample gRPC methods. They cover every service, and unary, client-streaming and server-streaming calls.
+/// Sample gRPC methods. They cover most services, and unary, client-streaming and server-streaming calls.
 const CALLS: [&str; 14] = [
     "holdfast.v1.State/SetState",
     "holdfast.v1.State/Export",

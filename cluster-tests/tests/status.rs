@@ -105,7 +105,7 @@ fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
     ensure!(status_json(&local, 3)?["verdict"] == "unreachable", "not unreachable");
     ensure!(local.run("state get demo key --timeout 1s")?.code == Some(3), "a read reached nobody");
 
-    // Restart the killed nodes. As the help text says, one of them would be enough to restore the quorum.
+    // All three nodes are down. Restart two of them, which is enough to restore the quorum.
     local.env = slow_elections();
     local.ok(&format!("local start {leader}"))?;
     local.ok(&format!("local start {}", followers[0]))?;

@@ -15,7 +15,7 @@ use super::Journal;
 use super::node::Node;
 use super::site::Site;
 
-/// How long `holdfast status` must report the same problem before the operator discards data. Until then, the nodes may
+/// How long `holdfast status` must keep the same exit code before the operator discards data. Until then, the nodes may
 /// still recover by themselves.
 const LASTING: Duration = Duration::from_secs(12);
 /// Maximum number of repair steps. If the operator needs more, the program's advice is going in circles.

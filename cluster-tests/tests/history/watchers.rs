@@ -64,7 +64,7 @@ impl Watcher {
         self.client.watch(options).await
     }
 
-    /// Handles a `COMPACTED` error by skipping the discarded changes. Another watcher must have recorded those changes.
+    /// On `COMPACTED`, skips the changes that no answering node still has. Another watcher must have recorded them.
     fn skip(&mut self, error: Error, through: u64) -> anyhow::Result<()> {
         let Error::Refused { reason, fields, .. } = &error else { return Err(error.into()) };
         ensure!(reason == "COMPACTED", "{error}");

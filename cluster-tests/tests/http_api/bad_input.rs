@@ -1,5 +1,5 @@
-//! Nodes must refuse malformed requests, URLs meant for other key-value stores, and cross-site requests. A refused
-//! request must not change the state. // H1 H2
+//! Nodes must refuse malformed requests, requests in other key-value stores' styles, and requests that other web sites
+//! make. A refused request must not change the state. // H1 H2
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, Options};

@@ -81,7 +81,7 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
-/// Returns the binary of release `commit` if `UPDATE_GOLDENFILES` is set and `archive` does not exist yet.
+/// Returns the binary of release `commit`, if available, when `UPDATE_GOLDENFILES` is set and `archive` is missing.
 pub(super) fn to_record(commit: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();
     if is_wanted { released(commit) } else { Ok(None) }

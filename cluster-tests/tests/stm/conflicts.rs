@@ -405,7 +405,7 @@ async fn large_reads_are_of_one_revision() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// T4: when transactions of one program use the same variable, the client queues them so that they do not conflict.
+// T4: when transactions of one program use the same variable, the client queues them so that they conflict less often.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_of_one_program_queue_up() -> anyhow::Result<()> {
     let (tasks, rounds): (u64, u64) = (timed(16, 4), scale(100, timed(20, 5)));
