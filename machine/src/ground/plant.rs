@@ -34,7 +34,7 @@ pub enum Plant {
     StagedIsSeen,
     /// Only a transaction's first comparison is checked.
     OnlyFirstCompared,
-    /// A lock admits one more holder than its capacity allows.
+    /// A lock admits one more holder than it has slots.
     OneSlotMore,
     /// A lock that has one free unit accepts a holder of any weight.
     WeightIgnored,

@@ -44,7 +44,7 @@ pub(super) enum WatchEnded {
     TooMany {
         allowed: usize,
     },
-    /// This node has not heard from a leader for a long time, so other nodes may have newer changes.
+    /// This node has had no leader, or has lagged behind it, for so long that other nodes may have newer changes.
     OutOfTouch,
     Stopping,
 }

@@ -144,8 +144,8 @@ impl Check {
         let Some(credential) = caller.credential() else { return Ok(()) };
         let (id, mut state) = (trust::id_of(&credential.hash), node.applied.state());
         if rule.needs == Needs::Admin && !rule.is_local {
-            // These calls have no session, through which the leader would notice that the credential was removed. This
-            // node may not have applied such a removal yet, so catch up with the leader and check again.
+            // These calls have no session, so the leader would not notice that the credential was removed. This node
+            // may not have applied such a removal yet, so catch up with the leader and check again.
             state = self.newest().await?;
         }
         self.check_present(&state)?;

@@ -33,8 +33,8 @@ pub(crate) async fn check(State(gate): State<Gate>, mut request: Request, next: 
     let holder = link.key().and_then(|key| gate.peers()?.roster().holder(key));
     let is_hello = request.uri().path() == HELLO;
     if holder.is_some() && holder == claimed {
-        // The caller's use of TLS proves that the cluster has committed the switch to TLS. Switch this node now. Do not
-        // wait for the log entry, because there may be no leader to send it until one is elected over TLS.
+        // A member uses TLS only after the cluster has committed the switch to TLS. Switch this node now. Do not wait
+        // for the log entry, because there may be no leader to send it until one is elected over TLS.
         gate.security().trust(|trust| trust.network = Network::Secured);
         link.passed(Pass::Member);
     } else if !gate.security().is_secured() {

@@ -31,7 +31,7 @@ pub(crate) struct Rule {
     /// The request's session; 0 if the request has none.
     pub(super) session: u64,
     pub(super) owned: Option<(Owned, u64)>,
-    /// A lock's name and a fencing token for that lock. One of the caller's leases must hold the lock.
+    /// A lock's name and a fencing token. If a lease holds the token, the caller must own that lease or be an admin.
     pub(super) grant: Option<(String, u64)>,
     /// The text after the call's name in the audit line; `None` if the call is not audited.
     pub(super) audit: Option<String>,

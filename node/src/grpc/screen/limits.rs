@@ -21,8 +21,8 @@ const IDS_PER_LOAD_MAX: u64 = 65_536;
 const FILTERS_MAX: u64 = 64;
 /// A list that is not in [`LIMITS`] may always have this many items.
 const OTHER_ITEMS: u64 = 4096;
-/// In a large request, a list may exceed `OTHER_ITEMS`: it may have one item per this many bytes of the request. The
-/// list of calls in a `Pipeline` message always meets this limit, because each encoded call takes more bytes than this.
+/// In a large request, a list without a specific limit may have one item per this many bytes of the request. The list
+/// of calls in a `Pipeline` message always meets this limit, because each encoded call takes more bytes than this.
 const OTHER_ITEM_BYTES: u64 = 24;
 
 /// The lists in `holdfast.v1` that have a specific limit.

@@ -21,7 +21,7 @@ use crate::request::node::Node;
 use crate::runtime;
 
 /// Maximum concurrent body reads across all `LoadObjects` calls. More would not be faster. Each read may use one of the
-/// file descriptors that the node reserves for uses other than connections (see `serve::accept`).
+/// file descriptors that the node reserves for uses other than client connections (see `serve::accept`).
 const READS_MAX: usize = 64;
 static READS: Semaphore = Semaphore::const_new(READS_MAX);
 

@@ -49,7 +49,7 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
         0 => call.read(None).await?.header().revision,
         from => from - 1,
     };
-    // If this node's history lacks the start revision, fail before responding, so that the client tries another node.
+    // If the requested changes were already discarded, fail before responding, so that the client tries another node.
     let kept = node.applied.history().behind(cursor, 0);
     kept.map_err(|oldest| node.watch_ended(WatchEnded::Compacted { oldest }))?;
     Ok(feed::stream(call.node, "watch", |feed| async move {

@@ -1,4 +1,4 @@
-//! Merges the event lists of nodes. If several nodes recorded the same event, `rank` decides which record is kept.
+//! Merges the event lists of nodes. Picks the best record of each event, and decides which events to keep.
 //!
 //! Invariant: a record is only replaced by one with a better `rank`, and only dropped to make room for newer records.
 //! So the lists converge as nodes exchange them.

@@ -262,7 +262,7 @@ async fn greet(
     }
 }
 
-/// Connects and returns the other end's identity. On a secured node, fails if the other end's TLS key is unknown.
+/// Connects and returns the other end's identity. With TLS, a node that claims to be a member must have a known key.
 pub(super) async fn hello(
     roster: &Roster,
     dialer: &Dialer,

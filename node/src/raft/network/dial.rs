@@ -59,7 +59,7 @@ impl Dialer {
         Ok((channel(stream, settings, step).await?, key))
     }
 
-    /// Connects to another node's client port. A secured node verifies that it has reached the `expected` node.
+    /// Connects to another node's client port. A secured node checks the other end's key or CA against `expected`.
     pub(crate) async fn client(
         &self,
         endpoint: &str,

@@ -104,7 +104,7 @@ impl Peers {
         })
     }
 
-    /// Asks another node for the hash of its state at log `index`. Returns `None` if that node no longer has the hash.
+    /// Asks another node for the hash of its state at log `index`. The answer omits the hash if that node lacks it.
     pub(crate) async fn digest(
         &self,
         node: u64,

@@ -14,7 +14,7 @@ use openraft::raft::AppendEntriesRequest;
 use crate::raft::types::TypeConfig;
 use crate::runtime::{self, Instant, watch};
 
-/// Maximum delay of a commit notice. A nearby client's next write arrives sooner, and makes the notice unnecessary.
+/// Maximum delay of a commit notice. Enough for a nearby client to send its next write, which replaces the notice.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 /// A burst of entries ends when the gap between two entries exceeds this time.
 const BURST_GAP_MAX: Duration = Duration::from_millis(10);
@@ -28,7 +28,7 @@ pub(crate) struct Notices(watch::Sender<Awaited>);
 struct Awaited {
     /// A follower needs to be told without delay about commits up to this log index.
     index: u64,
-    /// The followers that serve watches, and so are told of every commit without delay.
+    /// The followers whose watches currently need to be told of every commit without delay.
     watched: BTreeSet<u64>,
 }
 
@@ -56,7 +56,7 @@ impl Notices {
         });
     }
 
-    /// Filters the appends to a follower: briefly delays each empty append, and drops it if another append follows.
+    /// Filters a follower's appends: briefly delays a notice unless it is awaited, and drops it if an append follows.
     pub(crate) fn merged<S>(
         &self,
         follower: u64,
