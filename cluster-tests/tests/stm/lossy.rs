@@ -22,7 +22,7 @@ const SHARED_IN: usize = 4;
 const CUT_FOR: Duration = millis(400);
 /// A client's longest pause between commits. Pausing lets some commits begin while the connections are cut.
 const PAUSE_MAX: Duration = millis(20);
-/// The time limit of the test when it runs at full scale.
+/// How long a run at full scale waits until every kind of failure has occurred.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
 /// The outcomes of one client's commits.

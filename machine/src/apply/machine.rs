@@ -292,7 +292,7 @@ mod tests {
         LogPosition { term, index }
     }
 
-    /// Builds a state with one session and one lease.
+    /// Builds a state with one session.
     fn some_state() -> State {
         let mut state = State::new();
         let open = sessions::Command::Open { idle_ms: 10_000 };

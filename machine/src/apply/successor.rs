@@ -7,7 +7,7 @@
 //!
 //! - Values, variables, stored objects, masters and change sources keep their ids and revisions.
 //! - Everything with a deadline has ended: sessions, idempotency keys, rights to create, uncommitted uploads, and
-//!   leases (with their claims, locks and queues). This module expires them by applying ticks that advance the clock.
+//!   leases (with their claims, locks and queues). Ordinary clock ticks end them, so no connector needs special code.
 //! - The CA, the credentials and the seed are kept. Invitations are revoked.
 //! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
 

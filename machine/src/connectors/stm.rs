@@ -266,8 +266,8 @@ impl Command {
     }
 }
 
-/// Appends the session id to each key. When the leader looks for pending writes to these keys (`apply/admit.rs`), it
-/// then finds only writes of the same session.
+/// Appends the session id to each key, so that the leader finds only this session's pending writes to these keys.
+/// Pending writes of other sessions do not affect a commit's answer (`apply/admit.rs`).
 fn in_session(session: u64, keys: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     keys.map(|key| [key.as_slice(), &session.to_be_bytes()].concat()).collect()
 }

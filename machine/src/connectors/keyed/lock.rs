@@ -1,5 +1,5 @@
-//! Locks for callers without a session. Taking such a lock opens an *implicit* lease, which ends when the lock is
-//! released. So the holder needs to remember only its fencing token.
+//! Locks for callers without a session. Taking such a lock opens an *implicit* lease, which ends when the holder
+//! releases the lock or stops renewing it. So the holder needs to remember only its fencing token.
 //!
 //! Invariants:
 //! - This module renews or ends only implicit leases. Any other lease may hold further locks, and is renewed by its own

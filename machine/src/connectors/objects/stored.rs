@@ -32,7 +32,7 @@ const OBJECTS: Table<(String, u64, u64), Object> = Table::new(0x60, "stored obje
 /// The placeholder upload id in the key of an object's settled (permanent) row. Such a row belongs to no upload.
 const SETTLED: u64 = 0;
 
-/// The row of a stored or staged object, always written whole. `mod_revision` is set when a staged row is settled.
+/// The row of a stored or staged object, always written whole. Only a settled row has its `mod_revision` set.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Object {
     /// The revision that made the object visible; 0 in a staged row.

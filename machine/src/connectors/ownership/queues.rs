@@ -91,7 +91,7 @@ where
         Ok(self.ahead(txn.view(), (namespace, thing), ticket, WAITERS_PER_SOURCE_MAX)?)
     }
 
-    /// Adds a new waiter to a queue whose current length is given. Returns the waiter's ticket (its sort key).
+    /// Adds a lease that is not waiting yet to a queue of `length` waiters. Returns the lease's ticket (its sort key).
     pub(crate) fn insert(
         &self,
         txn: &mut Txn<'_>,

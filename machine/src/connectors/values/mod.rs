@@ -49,7 +49,7 @@ use crate::ground::{Bytes, level};
 pub enum Command {
     /// Finds an object, or creates it.
     GetObjectId { namespace: String, name: String, class_name: String },
-    /// Overwrites a value. Skipped if another session's concurrent write to the value is applied first.
+    /// Overwrites a value, unless the check of `if_revision` or `noted_revision` fails.
     Set {
         namespace: String,
         object: i64,

@@ -3,8 +3,8 @@
 //! # Model
 //!
 //! A lock has one slot, unless its first caller asks for more. A lease takes a free slot, or queues for one. The holder
-//! gets a fencing *token*: the revision of the grant. To prove ownership, the holder attaches the token to its writes
-//! ([`fenced`](crate::fenced)) or shows it to external systems. Slots are numbered from 0, and may have names.
+//! gets a fencing *token*: the revision of the grant. The token proves ownership in writes ([`fenced`](crate::fenced)),
+//! and to external systems that compare tokens. Slots are numbered from 0, and may have names.
 //!
 //! A lock with one unnamed slot can be shared. To share it, a lease specifies the lock's *capacity* in units, and takes
 //! some of those units. The number of units taken is the lease's *weight*. Each such holder also has a slot number and

@@ -1,6 +1,6 @@
 //! The rows that describe a lock's holders and waiters, and that track how much of the lock's capacity is used.
 //!
-//! A *party* is a holder or waiter. A party has a row for as long as the party's lease holds or awaits the lock.
+//! A *party* is a holder or waiter. `Command::Ask` adds its row, which stays while the lease holds or awaits the lock.
 
 use super::rows::{CAPACITIES, Capacity, Key, PARTIES, Party};
 use super::want::Requester;
