@@ -63,10 +63,10 @@ pub enum StoreError {
         /// How much disk space is free.
         free_bytes: u64,
     },
-    /// The startup self-test found that, in this binary, flushing a sled database does not sync it to the disk.
+    /// The startup self-test found that, in this binary, flushing a sled database makes no real sync call.
     #[error("sync-not-real: flushing a database in {} did not sync it to the disk", path.display())]
     SyncNotReal {
-        /// The path of the temporary database that the self-test used.
+        /// The directory in which the self-test created its temporary database.
         path: PathBuf,
     },
     /// An earlier write or sync failed, so this process writes nothing more.

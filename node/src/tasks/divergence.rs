@@ -1,7 +1,7 @@
 //! Detects nodes whose states have diverged.
 //!
-//! All nodes record a digest of their state at the same log indexes. Each node compares its digest with the voters'. If
-//! a majority of the voters disagrees with a node, that node's state is wrong and it stops. If digests differ without
+//! All nodes record a digest of their state at the same log indexes, and the voters compare theirs. If a majority of
+//! the voters shares one digest, a voter with another digest has a wrong state and stops. If digests differ without
 //! such a majority, nobody knows which is wrong. Writes are then refused, with an alarm, until the nodes agree.
 
 use std::collections::BTreeMap;

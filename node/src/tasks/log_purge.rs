@@ -119,8 +119,8 @@ impl<F: Fn(Range<u64>) -> u64> Limits<F> {
         (self.bytes_in)(snapshot.map_or(0, |snapshot| snapshot + 1)..u64::MAX) >= bytes_max
     }
 
-    /// Returns the index up to which the log can be purged; `None` if everything is kept. `slowest` is the slowest
-    /// follower's match index. Low disk space reduces `bytes_max`, but that never purges entries after `slowest`.
+    /// Returns the index up to which the log can be purged; `None` if everything is kept. `slowest` is the lowest match
+    /// index of the live followers. Low disk space reduces `bytes_max`, but that alone purges no entry after `slowest`.
     fn purgeable(&self, snapshot: u64, bytes_max: u64, slowest: u64) -> Option<u64> {
         let beyond_entries = snapshot.checked_sub(self.keep_entries);
         let for_room = self.beyond(snapshot, bytes_max).map(|upto| upto.min(slowest));

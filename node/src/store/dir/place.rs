@@ -11,7 +11,7 @@
 //! Invariants:
 //! - Device numbers are never compared. They depend on the order in which disks are detected, and btrfs and overlayfs
 //!   assign them at each mount.
-//! - If the file system offers none of the three properties, two `Place` values count as the same file.
+//! - If none of the three properties can be compared, two `Place` values count as the same file.
 //!
 //! A snapshot or clone of a whole disk is not detected as a copy, because it keeps all three properties.
 

@@ -4,7 +4,7 @@
 //! directory inside it private. The files that sled creates are private because of the program's umask.
 //!
 //! Invariant: permissions change only on files that a node has written, and symlinks are not followed.
-//! `admin.credential` is left alone: it was always created private, so wider permissions are the operator's choice.
+//! `admin.credential` is left alone: it was always created private, and the operator may have shared it on purpose.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, Permissions};

@@ -70,8 +70,8 @@ fn copy_state(dir: &DataDir, number: u64) -> Result<(Building, u64), StoreError>
         return Ok((begin().map_err(StoreError::io("write", &to))?, 0));
     }
     // The rows may exist both in sled and in row files. The second release migrated the rows first, then the log. If it
-    // stopped in between, the first release may have run again and changed the rows in sled. So in that case the row
-    // files are ignored.
+    // stopped in between, the first release may have run again and changed the rows in sled. So prefer the row files
+    // only if the log was migrated too.
     let has_files = dir.layout().log == LogFormat::Files && row_files::are_in(&path);
     let old = if sled_rows::are_in(&path) && !has_files {
         sled_rows::read(&path, dir.fault().clone())?

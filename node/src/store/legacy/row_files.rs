@@ -40,7 +40,7 @@ pub(super) fn read(path: &Path) -> Result<Old, StoreError> {
         let cause = "not all of it can be read".to_owned();
         return Err(StoreError::Corrupt { path: path.join("base"), cause });
     };
-    // Ignore `changes` if its last checkpoint is older than `base`. A crash or damage to the file can cause that.
+    // After a crash, `changes` may begin before `base`. If also damaged, it may end before `base`, and is then ignored.
     if let (Some(mut newer), _) = read_file(&path.join("changes"))?
         && newer.applied_index >= old.applied_index
     {

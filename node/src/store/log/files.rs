@@ -108,7 +108,8 @@ impl Files {
         Ok(())
     }
 
-    /// Removes each file whose entries all have an index below `first`. A removed file may reappear after a power cut.
+    /// Removes the oldest files that have only entries before `first`, but never the last file. A removed file may
+    /// reappear after a power cut.
     pub(super) fn remove_before(&self, first: u64) -> io::Result<()> {
         let removed = self.index().take_before(first);
         removed.into_iter().try_for_each(|number| fs::remove_file(file_path(&self.path, number)))

@@ -6,8 +6,8 @@
 //! large/<hash in hex>               a large body (see `files`), or a small one whose place in the database is damaged
 //! ```
 //!
-//! Bodies are read on demand, never all at once. A body that is no longer needed gets a removal mark, a row that is not
-//! replicated. A marked body is deleted, at the latest, when the database is next opened.
+//! Bodies are read on demand, never all at once. An unreferenced body that cannot be deleted yet gets a removal mark, a
+//! row that is not replicated. A marked body is deleted, at the latest, when the database is next opened.
 //!
 //! Invariants:
 //! - A body is complete if its file or head row exists. Its other rows are written before the head and removed after.
@@ -41,7 +41,7 @@ const MARKS: u8 = 0x04;
 pub(crate) enum Action<'a> {
     /// Write the body.
     Put(&'a [u8]),
-    /// Write no data, because the body is in a file that was written before the checkpoint.
+    /// Keep the body, and clear any removal mark. Its file was written before the checkpoint.
     Keep,
     /// Remove a body that is stored in the database, not in a file.
     Remove,

@@ -179,7 +179,7 @@ impl Db {
         self.tree.remove(key).map(drop).map_err(|error| self.fail("write", &error))
     }
 
-    /// Writes the changes one by one, not atomically. After a crash, only the first few of them may be on disk.
+    /// Writes the changes one by one, not atomically. A crash may keep those up to some point and lose the rest.
     pub(crate) fn write(&self, changes: Changes) -> io::Result<()> {
         changes.0.into_iter().try_for_each(|(key, row)| match row {
             Some(row) => {

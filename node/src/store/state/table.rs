@@ -64,7 +64,8 @@ impl Table {
         Ok(table)
     }
 
-    /// Estimates the bytes in the stored parts of row `key`. Removing them costs sled as much as writing them.
+    /// Estimates the bytes in the stored parts of row `key`. Removing them costs as much as writing them, because sled
+    /// rewrites their B-tree nodes.
     pub(super) fn parts_bytes(&self, key: &[u8]) -> usize {
         self.parts.get(key).map_or(0, |parts| usize::from(*parts) * PART_BYTES)
     }

@@ -111,7 +111,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Computes the health of member `id` from this node's own view, for when there is no leader's report.
+    /// Computes the health of member `id` from this node's own view, for when no leader with a quorum is known.
     fn unled(&self, id: u64) -> MemberHealth {
         let report = self.reports.get(&id);
         let is_silent =

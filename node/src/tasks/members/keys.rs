@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A node's key is recorded once: when it joins with an invitation or the seed file, or when the cluster is secured.
 //! - A node may join with the seed file only if the seed lists its name (client endpoint) and no member has that name.
-//! - Before a node is removed, its invitation is revoked and its name is taken off the seed, so that it cannot rejoin.
+//! - Before a node is removed, its invitation and its name in the seed are revoked, so it cannot use either to rejoin.
 
 use holdfast_machine::{Command, Request, trust};
 use openraft::ChangeMembers;

@@ -1,8 +1,8 @@
 //! Decides when voters that run on copies of their data directories continue as a new cluster (decision 25).
 //!
-//! A voter is *unmoved* if it runs on its original directory. Only a leader elected by unmoved voters can confirm that
-//! a copy is safe. If the unmoved voters cannot elect a leader, the voter with the newest log waits until all voters
-//! answer, and then decides on a *fork*. That voter announces the fork in each peer handshake, and the other voters
+//! A voter is *unmoved* unless it runs on a copy that is still unconfirmed. If the unmoved voters cannot elect a
+//! leader, no node can confirm that the copies are safe. The voter with the most up-to-date log then waits until all
+//! voters answer, and decides on a *fork*. That voter announces the fork in each peer handshake, and the other voters
 //! follow. `serve::fork` then applies the fork to the directory.
 //!
 //! Safety does not depend on the voters agreeing. Each decision has its own cluster id and lists one directory per
@@ -42,7 +42,7 @@ struct Present {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Plan {
-    /// No fork is needed. Either no voter runs on an unconfirmed copy, or a leader can be elected to confirm the copy.
+    /// No fork is needed: no voter runs on an unconfirmed copy, or a leader exists or can be elected to confirm it.
     Nothing,
     Wait(String),
     Found,
@@ -169,7 +169,7 @@ fn has_leader(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.values().any(|it| it.leader_id != 0 && !is_powerless(it.leader_id))
 }
 
-/// Whether the nodes on their original directories can elect a leader without the votes of nodes that run on copies.
+/// Whether some node, judging by its own log, can win an election without the nodes that run on unconfirmed copies.
 fn can_elect(standings: &BTreeMap<u64, &peer::Standing>) -> bool {
     standings.iter().any(|(id, candidate)| {
         let grants = |voter: &&u64| {

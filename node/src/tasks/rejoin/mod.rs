@@ -122,7 +122,7 @@ fn is_waiting_copy(answer: &peer::HelloResponse) -> bool {
     answer.began_at.is_none() && answer.standing.as_ref().is_some_and(|standing| standing.in_doubt)
 }
 
-/// Builds the status that this node reports to other nodes, including its log position and whether it is in doubt.
+/// Builds the rejoin status that this node reports to others, including its log position and whether it is in doubt.
 pub(crate) fn describe(node: &Node) -> peer::Standing {
     let roster = node.peers.roster();
     let (term, membership) = {

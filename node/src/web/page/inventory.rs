@@ -14,7 +14,7 @@ use holdfast_machine::{Fault, State, locks, masters, values};
 use crate::monitoring::plugin::{self, Layout, MasterReport, Poll, Polls, Recorded, SourceReport};
 use crate::runtime::{self, Instant};
 
-/// An inventory stays cached this many times as long as reading it took. That limits reading to 2% of one core.
+/// An inventory stays cached this many times as long as reading it took. So reading it uses about 2% of one core.
 const KEPT_FACTOR: u32 = 50;
 /// Maximum cache time. Without this limit, a read that was slowed by a stalled host would be cached far too long.
 const KEPT_MAX: Duration = Duration::from_secs(30);

@@ -135,7 +135,7 @@ impl Call {
         Check::new(&self.api.node, name, self.caller.clone(), request, || self.deadline())
     }
 
-    /// Runs the access check, if there is one, and records it in the audit log.
+    /// Runs the access check, if there is one. If it passes and the call is an audited one, writes the audit line.
     pub(super) async fn pass(&self, rule: Option<&Check>) -> Result<()> {
         if let Some(rule) = rule {
             rule.run().await?;

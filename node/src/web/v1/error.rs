@@ -84,7 +84,7 @@ impl Error {
             .field("applied", "unknown".into())
     }
 
-    /// Adjusts the error so that it does not claim "nothing was applied". Use it after a request's first write.
+    /// Turns a 503 error's "nothing was applied" into "outcome unknown". Use it after a request's first write.
     pub(super) fn after_a_write(self) -> Error {
         if self.0.status != StatusCode::SERVICE_UNAVAILABLE {
             return self;

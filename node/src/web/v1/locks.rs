@@ -41,7 +41,7 @@ struct Target {
     timeout_ms: u64,
 }
 
-/// A drop guard that ends a waiter's lease if its request fails or is cancelled while waiting for the lock.
+/// A drop guard that ends a waiter's lease if its request fails or is cancelled, unless it has an idempotency key.
 struct Cleanup(Option<(Target, u64)>);
 
 pub(super) async fn list(call: Call) -> Result<Response> {
