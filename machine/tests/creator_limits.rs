@@ -1,5 +1,5 @@
-//! S5, G9: tests the queue of callers that wait to create a value. Its size is limited, and writing the value empties
-//! it at once. If many waiters expire together, removal takes several log entries; meanwhile those waiters are ignored.
+//! S5, G9: tests the queue of callers that wait to create a value. The queue has a size limit, and is emptied when the
+//! value is written. If many waiters expire together, removal takes several log entries; meanwhile they are ignored.
 
 use holdfast_machine::creators::{self, Command as Creation, Reply as Told};
 use holdfast_machine::limits::{CREATORS_EXPIRED_PER_ENTRY_MAX, CREATORS_PER_ITEM_MAX};

@@ -20,7 +20,7 @@ pub(crate) enum Exit {
     Unreachable,
     /// Nodes answer, but the cluster cannot write.
     CannotWrite,
-    /// The cluster refused the call, e.g. because of a stale fence, an exceeded limit, or a member that it still needs.
+    /// The cluster refused the call, e.g. a write with a stale fence or over a limit, or removing a needed member.
     Refused,
     /// The cluster is not healthy, but writes work.
     Degraded,

@@ -71,7 +71,7 @@ pub(crate) struct Opened<R> {
 }
 
 impl<R: Part> Opened<R> {
-    /// Waits for the first part.
+    /// Wraps a streamed response, after waiting for its first message.
     pub(crate) async fn of(
         response: Response<Streaming<R>>,
     ) -> Result<Response<Opened<R>>, Status> {

@@ -41,7 +41,7 @@ pub enum Writes {
     /// Writes every copy, changed or not, so every variable's version increases. The STM of Python's Axon does this.
     #[default]
     All,
-    /// Writes only changed copies. Two callers never conflict over a variable that neither of them changes.
+    /// Writes a variable only if the caller changed it. Callers never conflict over a variable that neither changes.
     Changed,
 }
 

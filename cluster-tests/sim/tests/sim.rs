@@ -15,7 +15,7 @@ use holdfast_sim::{Counts, MOVING, Outcome, Plan, Plant, run};
 
 /// How long each simulation injects faults, in simulated time.
 const LASTS: Duration = Duration::from_secs(60);
-/// How long faults are injected if they include address changes and disk losses. These are slower to simulate.
+/// Replaces `LASTS` in seeds with address changes and disk losses. Those seeds are slow to simulate, so it is shorter.
 const MOVES_LAST: Duration = Duration::from_secs(40);
 /// How many violations of one invariant are printed.
 const NAMED_MAX: usize = 3;

@@ -147,7 +147,7 @@ async fn rounds(
             }
         };
         for done in waiting.drain(..) {
-            // The reader may have given up at its deadline, in which case there is nothing to clean up.
+            // A failed send is harmless: the reader has given up at its deadline.
             let _ = done.send(outcome);
         }
     }

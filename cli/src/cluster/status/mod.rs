@@ -67,7 +67,7 @@ pub(crate) struct NodeView {
     pub(crate) reason: Option<String>,
     /// The node's state, as the cluster sees it.
     pub(crate) state: State,
-    /// The cause of the node's state, if the nodes report one.
+    /// What is wrong with this node, if the cluster reports a cause.
     pub(crate) problem: Option<String>,
     /// The time since the cluster last heard from this node, if known.
     pub(crate) silent: Option<Duration>,

@@ -36,7 +36,7 @@ pub(super) async fn run(
     let mut has_moved = false;
     let mut source = find(connection, name).await?;
     loop {
-        // Read the queue before the owner. Otherwise both reads would miss a master that gets the claim between them.
+        // Read the queue first, then the owner. In the other order, both reads would miss a waiter that becomes owner.
         let queue = queue(connection, source.id).await?;
         source = find(connection, name).await?;
         let owner = source.claimant.as_ref();

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::files::{Destination, input};
 use crate::output::{Code, Failure, Outcome, Output, shell};
 
-/// The program that reads a credential.
+/// The format of a credential file, named after the program that will read the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum CredentialFormat {
     /// NAME.credential, for this command and the client libraries

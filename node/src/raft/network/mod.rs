@@ -25,7 +25,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Timeout for each round trip while connecting, used when the round-trip time to the node is unknown.
 const STEP_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the message of an error's root cause. The errors that wrap it only name transport layers.
+/// Returns the message of an error's root cause. The outer errors add nothing but the names of transport layers.
 fn deepest_cause(error: &(dyn std::error::Error + 'static)) -> String {
     error.source().map_or_else(|| error.to_string(), deepest_cause)
 }

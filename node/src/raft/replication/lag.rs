@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::runtime::{self, Instant, locked};
 
-/// A node has caught up if a catch-up round takes at most this long. Enough for several of the longest round trips.
+/// A node has caught up if a catch-up round takes at most this long. This allows several round trips to a far node.
 const ROUND_MAX: Duration = Duration::from_secs(2);
 /// If the leader is silent for this long, the measurement of whether this node has caught up starts over.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
