@@ -7,7 +7,7 @@
 //!
 //! 1. `args`: the list of commands, parsing, help and completions
 //! 2. `commands`: the flags and the code of each subcommand
-//! 3. `serve`: runs one node, with its settings and log. `playground`: the local cluster, the benchmark and the demo
+//! 3. `serve`, `playground`: running one node, and running the local cluster, the benchmark and the demo
 //! 4. `cluster`: finding a cluster, calling it and judging its health, and the related flags
 //! 5. `files`: files that the user names, and the export format
 //! 6. `system`: signals, environment variables and processes

@@ -175,7 +175,8 @@ fn faults(name: &str, root: &str) -> std::io::Result<BTreeSet<String>> {
     }
     for (module, targets) in &imports {
         let Some(own) = found.level(module) else {
-            faults.insert(format!("{root} does not list the room of {module}"));
+            let room = module.split("::").nth(1).unwrap_or(module);
+            faults.insert(format!("{root} must list `{room}` before the colon of a numbered line"));
             continue;
         };
         let is_up = |to: &&String| found.level(to).is_some_and(|to| to != own && to.0 <= own.0);

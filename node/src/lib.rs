@@ -5,7 +5,7 @@
 //! A room is a top-level module. Each room imports only the rooms below it in this list, and
 //! `cluster-tests/tests/imports.rs` checks that rule.
 //!
-//! 1. `recovery`: works on the data directory of a stopped node; `sim`: simulates whole clusters from a random seed
+//! 1. `recovery`, `sim`: tools for the data directory of a stopped node, and the simulation of whole clusters
 //! 2. `serve`: starting and stopping a node, and its two ports
 //! 3. `web`: the HTTP interface, the status page and the metrics
 //! 4. `grpc`: the services for clients and for other nodes, and who may call them

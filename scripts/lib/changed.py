@@ -71,9 +71,11 @@ def tests_of(path: str, topics: dict[str, list[str]]) -> list[str]:
     if re.match(r"python/tests/(?!support/)\w+/", path) and file.is_file():
         is_test = file.name.startswith("test_")
         return [str((file if is_test else file.parent).relative_to("python"))]
-    patterns = (pattern for pattern in topics if pattern != "default")
+    patterns = (pattern for pattern in topics if pattern not in ("default", "always"))
     found = [test for pattern in patterns if re.search(pattern, path) for test in topics[pattern]]
-    return found or (topics["default"] if SOURCE.match(path) else [])
+    if SOURCE.match(path):
+        return (found or topics["default"]) + topics["always"]
+    return found
 
 
 def has_tests(module: Path) -> bool:
