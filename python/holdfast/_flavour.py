@@ -281,21 +281,7 @@ class WatchFacade(Facade[watch.Watch]):
 
 
 class ClientFacade:
-    """The base of every flavour of client.
-
-    Connects with the first call. The constructor fails only for a wrong type or a deadline of 0; an
-    invalid address or credential file is reported by the first call.
-
-    Args:
-        endpoints: initial nodes, as ``"host:port,host:port"`` or a sequence. None: those in
-            ``HOLDFAST_ENDPOINTS``, else those in the credential file, else ``127.0.0.1:7480``. One
-            reachable node is enough.
-        credential: the path of the credential file for a secured cluster, which is read for each
-            new connection. None: ``HOLDFAST_CREDENTIAL``, else plain text.
-        namespace: the namespace of all calls, 1 to 1,024 bytes. None: ``HOLDFAST_NAMESPACE``, else
-            the credential file's only namespace (read now), else ``default``.
-        deadline: the time-out of a call in seconds, including retries, elections and queueing.
-        session_idle: how long the cluster keeps the unused session, in seconds.
+    """The base of every flavour of client; see ``holdfast.Client`` for the arguments.
 
     Attributes:
         engine: sends the calls; shared by all namespaces.
@@ -351,7 +337,7 @@ class ClientFacade:
 
 
 def endpoints_of(endpoints: str | Sequence[str] | None, default: str) -> list[str]:
-    """The initial endpoints; see :class:`ClientFacade`."""
+    """The initial endpoints; see ``holdfast.Client``."""
     if endpoints is None:
         endpoints = os.environ.get("HOLDFAST_ENDPOINTS", "").strip() or default
     if isinstance(endpoints, str):

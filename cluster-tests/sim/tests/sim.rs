@@ -154,7 +154,7 @@ const PLANTED: [(Plant, &str, u64); 18] = [
     (Plant::LightOvertakes, "locks_are_fair", 1),
     (Plant::LockNotChecked, "locks_have_their_slots", 1),
     (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 6),
-    // Few simulations with this bug reach their end, so detect it through stale reads, which occur early.
+    // Few runs with this bug reach their end, but stale reads expose the bug early.
     (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 6),
 ];
 /// Maximum number of seeds to try for each deliberate bug. One of them must expose the bug.

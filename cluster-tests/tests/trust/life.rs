@@ -172,7 +172,7 @@ async fn clocks_that_are_a_year_wrong_stop_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Tests restoring a backup that was made by nodes whose clocks are ahead of the clock that `holdfast restore` sees.
+/// Restores a backup on a machine whose clock is behind the clocks of the original nodes.
 fn restore_from_the_future(cluster: &Cluster) -> anyhow::Result<()> {
     let (file, dir) = (cluster.dir().join("file"), cluster.dir().join("restored"));
     cluster.succeed(&["backup", text(&file), "--verify"])?;

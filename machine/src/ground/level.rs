@@ -20,7 +20,7 @@
 //! # Invariants
 //!
 //! - The level increases by one at a time and never decreases, so there is no way back to an older build.
-//! - A repeated request for the same level changes nothing. The first raise to level 2 fixes where session ids begin.
+//! - A repeated request for the same level changes nothing. Only the first raise to level 2 sets the session id base.
 //! - Raising the level does not change the revision, so a new cluster's first write has the same revision at any level.
 
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,9 @@
 //! Decides whether this node can currently serve linearizable calls, and if not, why.
 //!
 //! A leader is ready while a quorum answers it. A follower or learner is ready while it hears from the leader, can
-//! reach the leader, and has caught up. A node stops being ready after one election timeout or a few round trips
-//! without that contact, because another node may lead by then. A node whose Raft is blocked on the disk is not ready,
-//! because it cannot apply what the others commit. A node whose disk is only slow is ready, and reports the slow disk.
+//! reach the leader, and has caught up. Readiness ends after a silence of one election timeout (longer on slow links),
+//! because another node may lead by then. A node whose Raft is blocked on the disk is not ready, because it cannot
+//! apply what the others commit. A node whose disk is only slow is ready, and reports the slow disk.
 
 use std::fmt;
 use std::time::Duration;

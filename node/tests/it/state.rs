@@ -240,7 +240,7 @@ fn a_body_that_is_removed_before_its_state_is_published_stays() {
 
 // N3
 #[test]
-fn a_snapshot_brings_its_bodies_and_the_old_ones_stay_for_whoever_reads_them() {
+fn a_snapshot_brings_its_bodies_and_the_old_ones_stay_for_their_readers() {
     let temp = tempfile::tempdir().expect("a directory");
     let (state, _) = open(temp.path());
     write_bodies(&state, vec![comes(1)], 1);

@@ -1,4 +1,4 @@
-//! Saves objects to a cluster. Assigns ids to new objects, then sends all in one request or, if too large, as a stream.
+//! Saves objects to a cluster, and assigns ids to new ones. A small save is one request, and a large one is a stream.
 
 use holdfast_proto::v1 as proto;
 use tokio::time::Instant;

@@ -9,8 +9,8 @@
 //! A lease may have a *grace* period. The lease's holder is *attached* to a node while that node watches the holder's
 //! connection. If the connection breaks, the node can shrink the lease's remaining time to the grace period. The node's
 //! command carries the last renewal number that the node heard from the holder. If the lease was renewed after that,
-//! the holder has moved to another node, and the lease is not shrunk. No node would notice the death of a holder that
-//! is not attached, so such a holder renews its lease only for the grace period.
+//! the holder has moved to another node, and the lease is not shrunk. While a holder is not attached, nodes cannot see
+//! it die, so each of its renewals lasts only for the grace period.
 //!
 //! # Invariants
 //!

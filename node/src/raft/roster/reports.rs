@@ -25,8 +25,8 @@ struct Kept {
 }
 
 impl Reports {
-    /// Stores each report in an answer, if the report is newer than the stored one. The whole round trip is added to
-    /// each report's age, so that relaying never makes a report look newer.
+    /// Stores the reports from `answer` that are newer than the stored ones. The whole round trip is added to each
+    /// report's age, so that relaying never makes a report look newer.
     pub(crate) fn take_in(&self, answer: peer::ReportResponse, round_trip: Duration) {
         let mut kept = locked(&self.0);
         kept.retain(|_, kept| kept.age() < AGE_MAX);

@@ -229,7 +229,7 @@ fn a_leader_that_went_back_gets_no_line_to_a_follower_that_remembers() {
     assert!(dials(2, progress(3, 100), None) && !dials(2, progress(3, 99), None));
     // After a normal restart, Raft reports the stored vote without an entry.
     assert!(dials(2, progress(3, 100), Some(peer::Progress { term: 3, last: None })));
-    // The boot count stays 1, as when a leader is rolled back together with its RAM. Only the log end shows the loss.
+    // A leader restored from a snapshot of its running VM keeps boot count 1. Only the log end shows the loss.
     assert!(dials(1, progress(2, 1), Some(progress(3, 100))));
     assert!(!dials(1, progress(2, 1), Some(progress(3, 99))));
 }
