@@ -31,8 +31,11 @@ from tests.support.secured import _shared_secured_cluster, secured  # noqa: F401
 
 pytest_plugins = ["tests.support.outcomes"]
 
-TEST_SECONDS_MAX = scale(60, 5) * HANG
-"""The time limit of one test with its fixtures. It ends waits that have no other limit."""
+TEST_SECONDS_MAX = scale(60, 10) * HANG
+"""The time limit of one test with its fixtures. It ends waits that have no other limit.
+
+On a loaded machine, the longest test takes four minutes.
+"""
 WORKERS = 4
 """More than there are cores, because most tests wait. Each worker starts its own clusters."""
 LONGEST_FIRST = [
