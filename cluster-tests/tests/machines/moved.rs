@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use holdfast_cluster_tests::machines::{self, Machine, address};
-use holdfast_cluster_tests::{HANG, bound, report, wait_for};
+use holdfast_cluster_tests::{HANG, bound, http, report, wait_for};
 
 use super::{
     all_there, client_of, is_known, leader, peer_addr, restart, start, status_of, steady, write,
@@ -20,6 +20,12 @@ fn a_node_at_a_new_address_is_in_use_at_once() -> anyhow::Result<()> {
         let (lead, before) = leader(site).await?;
         let is_follower = |machine: &&Machine| machine.number() != lead.number();
         let moved = site.machines().iter().rfind(is_follower).expect("two others");
+        // The bound holds for a node that is known to be near. The simulation has the other case.
+        wait_for("the leader has measured both links", HANG, async || {
+            let metrics = http::get(&lead.endpoint(), "/metrics").await.ok()?.body;
+            (metrics.matches("\nholdfast_link_round_trip_seconds{").count() == 2).then_some(())
+        })
+        .await?;
         moved.kill();
         let rest: Vec<u8> = (1..=3).filter(|number| *number != moved.number()).collect();
         write(&client_of(site, &rest), "while-it-was-away", 20).await?;

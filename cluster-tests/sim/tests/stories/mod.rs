@@ -40,6 +40,29 @@ fn a_node_may_come_back_under_another_name() {
     });
 }
 
+/// The leader first asks the silent old address, in case the caller is a copy. After ten seconds it has forgotten the
+/// node's distance, and waits long enough for the farthest node.
+#[test]
+fn a_moved_node_is_in_use_once_its_old_address_has_timed_out() {
+    // The leader keeps dialling the old address, so the node returns at several points of that cycle.
+    for away_ms in (11_000..12_000).step_by(200) {
+        story(3, async move |world| {
+            until("there is a leader", || world.leader().is_some()).await;
+            let leader = world.leader().unwrap();
+            let moved = leader % 3 + 1;
+            world.crash(moved);
+            world.route(&world.address(moved), &[]);
+            sim::sleep(Duration::from_millis(away_ms)).await;
+            let started = sim::now();
+            restart(world, &[(moved, "elsewhere", &[])]).await;
+            let follows = || world.lead(moved).is_some_and(|lead| lead.leader == Some(leader));
+            until("it hears the leader", follows).await;
+            let took_ms = (sim::now() - started).as_millis();
+            assert!((1000..2200).contains(&took_ms), "{took_ms} ms, after {away_ms} ms away");
+        });
+    }
+}
+
 #[test]
 fn nodes_that_trade_addresses_find_each_other() {
     story(3, async |world| {
