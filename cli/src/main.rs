@@ -2,7 +2,7 @@
 //!
 //! # Rooms
 //!
-//! Each room (top-level module) imports only the rooms listed below it. `cluster-tests/tests/imports.rs` checks this
+//! Each room (top-level module) imports only the rooms listed below it. `cluster-tests/tests/repository/imports.rs` checks this
 //! rule.
 //!
 //! 1. `args`: the list of commands, parsing, help and completions

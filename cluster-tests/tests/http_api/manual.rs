@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{Cluster, NodeProcess, skip};
 
 use super::{Caller, routes, run, shell};
-use crate::docs;
+use crate::support::docs;
 
 const PRINTS: &str = "#=> ";
 const HAPROXY: &str = "/usr/sbin/haproxy";

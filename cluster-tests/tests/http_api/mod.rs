@@ -18,7 +18,7 @@ use holdfast_cluster_tests::{Cluster, HANG, PATIENCE, holdfast};
 use holdfast_proto::tls;
 use serde_json::Value;
 
-use crate::docs;
+use crate::support::docs;
 
 /// The method and path of each operation in the OpenAPI file, apart from HEAD and OPTIONS.
 fn routes() -> anyhow::Result<BTreeSet<(String, String)>> {

@@ -10,7 +10,7 @@ use holdfast_cluster_tests::{Cluster, HANG, Options, scale};
 use super::faults::expect;
 use super::roles::add;
 use super::{Answer, Caller};
-use crate::metrics::Exposition;
+use crate::monitoring::metrics::Exposition;
 
 /// A request that is waiting at the node.
 struct Pending(JoinHandle<anyhow::Result<Answer>>);

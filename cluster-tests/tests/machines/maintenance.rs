@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::load::Load;
 use super::{begin, leader, votes};
-use crate::status::verdict;
+use crate::monitoring::status::verdict;
 
 #[test]
 fn programs_notice_nothing_of_maintenance() -> anyhow::Result<()> {

@@ -4,17 +4,14 @@
 
 mod false_quorum;
 mod form_again;
-mod load;
+pub(crate) mod load;
 mod lost;
 mod maintenance;
-mod migration;
 mod moved;
-mod old_data;
 mod older_copy;
 mod recovery;
 mod removed;
 mod three_machines;
-mod upgrade;
 mod wrong_address;
 
 use std::collections::BTreeMap;
@@ -27,15 +24,18 @@ use holdfast_cluster_tests::machines::{Machine, Site};
 use holdfast_cluster_tests::{HANG, as_flags, is_timed, wait_for, without_elections};
 
 /// How long to try a write that must not be acknowledged. This is longer than the slowest election.
-const REFUSED_FOR: Duration = Duration::from_secs(5);
+pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(5);
 /// How often nodes are asked whether they lead.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The name and class of the object that tests write to.
-const OBJECT: (&str, &str) = ("machines", "Test");
+pub(crate) const OBJECT: (&str, &str) = ("machines", "Test");
 
 /// Forms a cluster on the first machine and joins the others one by one, each with the extra arguments from `more`.
 /// Returns when all are voters. Node N is on machine N.
-async fn start(site: &Site, more: impl Fn(&Machine) -> Vec<String>) -> anyhow::Result<()> {
+pub(crate) async fn start(
+    site: &Site,
+    more: impl Fn(&Machine) -> Vec<String>,
+) -> anyhow::Result<()> {
     for machine in site.machines() {
         begin(site, machine, &more(machine)).await?;
     }
@@ -49,7 +49,7 @@ async fn begin(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Resul
 }
 
 /// Starts a node with the flags of its unit file: the first machine forms the cluster, and the others join it.
-fn serve_unit(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Result<()> {
+pub(crate) fn serve_unit(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Result<()> {
     let first = site.machine(1).endpoint();
     let mut args = if machine.number() == 1 { vec!["--form"] } else { vec!["--join", &first] };
     args.extend(more.iter().map(String::as_str));
@@ -57,12 +57,12 @@ fn serve_unit(site: &Site, machine: &Machine, more: &[String]) -> anyhow::Result
 }
 
 /// Restarts a machine's node at the machine's current address.
-fn restart(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn restart(machine: &Machine, more: &[&str]) -> anyhow::Result<()> {
     machine.serve(&[&["--peer-addr", &machine.peer_endpoint()], more].concat())
 }
 
 /// Returns the `--peer-addr` flag for this machine. The old release cannot work out its peer address without the flag.
-fn peer_addr(machine: &Machine) -> Vec<String> {
+pub(crate) fn peer_addr(machine: &Machine) -> Vec<String> {
     vec!["--peer-addr".to_owned(), machine.peer_endpoint()]
 }
 
@@ -72,12 +72,12 @@ fn steady(machine: &Machine) -> Vec<String> {
 }
 
 /// Polls a machine's node until it reports its status. Each attempt times out after one second.
-async fn status_of(machine: &Machine) -> anyhow::Result<NodeStatus> {
+pub(crate) async fn status_of(machine: &Machine) -> anyhow::Result<NodeStatus> {
     wait_for(&format!("{machine} answers"), HANG, async || machine.status().await.ok()).await
 }
 
 /// Waits until the leader sees `count` voters.
-async fn votes(site: &Site, count: usize) -> anyhow::Result<()> {
+pub(crate) async fn votes(site: &Site, count: usize) -> anyhow::Result<()> {
     wait_for(&format!("{count} nodes vote"), HANG, async || {
         let (_, status) = leads(site).await?;
         (voters(&status).len() == count).then_some(())
@@ -86,7 +86,7 @@ async fn votes(site: &Site, count: usize) -> anyhow::Result<()> {
 }
 
 /// Waits until a machine leads, and returns it with its status.
-async fn leader(site: &Site) -> anyhow::Result<(&Machine, NodeStatus)> {
+pub(crate) async fn leader(site: &Site) -> anyhow::Result<(&Machine, NodeStatus)> {
     wait_for("there is a leader", HANG, async || leads(site).await).await
 }
 
@@ -110,7 +110,7 @@ async fn answers(site: &Site) -> Vec<(&Machine, NodeStatus)> {
     answers.into_iter().flatten().collect()
 }
 
-fn voters(status: &NodeStatus) -> Vec<&Member> {
+pub(crate) fn voters(status: &NodeStatus) -> Vec<&Member> {
     status.members.iter().filter(|member| member.voter).collect()
 }
 
@@ -118,7 +118,7 @@ fn voters(status: &NodeStatus) -> Vec<&Member> {
 ///
 /// # Errors
 /// Fails if `test` fails, or if two machines were leader in the same term.
-async fn one_leader_a_term<T>(
+pub(crate) async fn one_leader_a_term<T>(
     site: &Site,
     test: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
@@ -154,13 +154,17 @@ async fn is_known(site: &Site, machine: &Machine) -> anyhow::Result<()> {
 }
 
 /// A client that uses only these machines, even if it learns of others.
-fn client_of(site: &Site, numbers: &[u8]) -> Client {
+pub(crate) fn client_of(site: &Site, numbers: &[u8]) -> Client {
     let endpoints = numbers.iter().map(|number| site.machine(*number).endpoint()).collect();
     site.client_with(|config| config.endpoints = endpoints)
 }
 
 /// Writes `count` values in sequence, and returns their keys. All must be acknowledged.
-async fn write(client: &Client, what: &str, count: usize) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn write(
+    client: &Client,
+    what: &str,
+    count: usize,
+) -> anyhow::Result<Vec<String>> {
     let (keys, ended) = try_write(client, what, count).await;
     ended.map(|()| keys)
 }
@@ -183,7 +187,7 @@ async fn try_write(client: &Client, what: &str, count: usize) -> (Vec<String>, a
 }
 
 /// Checks that all acknowledged writes exist.
-async fn all_there(client: &Client, keys: &[String]) -> anyhow::Result<()> {
+pub(crate) async fn all_there(client: &Client, keys: &[String]) -> anyhow::Result<()> {
     let state = client.state();
     let found = state.find_object_id(OBJECT.0, OBJECT.1).await;
     let object = found.context("read what was acknowledged")?;

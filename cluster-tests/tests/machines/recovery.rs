@@ -6,7 +6,7 @@ use holdfast_cluster_tests::{HANG, scale, wait_for};
 
 use super::three_machines::{ADMIN, install, join_others, run, says};
 use super::{all_there, client_of, leader, start, write};
-use crate::docs::blocks_of;
+use crate::support::docs::blocks_of;
 
 const PAGE: &str = "docs/backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";

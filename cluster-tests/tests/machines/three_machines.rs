@@ -198,5 +198,5 @@ fn unit_of(machine: &Machine, unit: &str) -> String {
 
 /// Returns the page's code blocks that are under `heading` and marked with `language`.
 fn blocks(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
-    crate::docs::blocks_of("docs/three-machines.md", heading, language)
+    crate::support::docs::blocks_of("docs/three-machines.md", heading, language)
 }

@@ -14,8 +14,8 @@ use holdfast_proto::v1::stm_client::StmClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::metrics::Exposition;
-use crate::raw::{Raw, refused};
+use crate::monitoring::metrics::Exposition;
+use crate::support::raw::{Raw, refused};
 
 const MIB: usize = 1 << 20;
 /// If a client stops reading a listing, the node ends the stream within this time.

@@ -10,7 +10,7 @@ use prost::Message as _;
 use tonic::Code;
 
 use super::{add, audited, text};
-use crate::wire::Wire;
+use crate::support::wire::Wire;
 
 const OF_ALL: &str = "Status GetHealth ListMembers GetLastBackup GetSecurity Exchange";
 const OF_SESSIONS: &str = "OpenSession KeepSession CloseSession";

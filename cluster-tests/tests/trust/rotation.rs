@@ -12,7 +12,7 @@ use holdfast_cluster_tests::{
 use holdfast_proto::v1;
 
 use super::{add, audited, client, is_private, text};
-use crate::wire::Wire;
+use crate::support::wire::Wire;
 
 /// Runs a read command with this credential file.
 fn read(cluster: &Cluster, file: &Path) -> anyhow::Result<Ended> {

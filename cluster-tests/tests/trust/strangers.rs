@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use super::{add, audited, key_of, new_node, text};
-use crate::wire::Wire;
+use crate::support::wire::Wire;
 
 const PEER_CALLS: &str =
     "Hello StreamAppend Vote PreVote TransferLeader InstallSnapshot Forward ReadIndex Digest Space";

@@ -1,4 +1,4 @@
-"""The Python of README.md runs; cluster-tests/tests/readme.rs runs the rest of it."""
+"""The Python of README.md runs; cluster-tests/tests/repository/readme.rs runs the rest of it."""
 
 from __future__ import annotations
 

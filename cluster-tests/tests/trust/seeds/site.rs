@@ -11,8 +11,8 @@ use holdfast_cluster_tests::{
 use holdfast_proto::v1::{InitRequest, InitResponse, InitStep};
 use tempfile::TempDir;
 
+use crate::support::wire::Wire;
 use crate::trust::text;
-use crate::wire::Wire;
 
 /// The nodes of one test. Node 0 founds the cluster, because its name sorts first.
 pub(super) struct Site {

@@ -1,0 +1,193 @@
+//! Tests links between nodes that are slow, or are cut in one or both directions.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::{Role, State};
+use holdfast_cluster_tests::{Cluster, HANG, Options, Percentiles, bound, millis, report, scale};
+use tokio::time::Instant;
+
+use crate::support::writers::Writers;
+
+async fn start(options: Options) -> anyhow::Result<Cluster> {
+    // Hide the other endpoints, so that a client that is given one node never switches to another.
+    Cluster::start(3, Options { network: true, hide_endpoints: true, ..options }).await
+}
+
+/// Cuts the leader's links with `cut`, and returns the leader and the time of the cut.
+async fn cut_leader(
+    cluster: &Cluster,
+    cut: fn(&Cluster, &[usize]),
+) -> anyhow::Result<(usize, Instant)> {
+    let is_cut = async || {
+        cluster.heal();
+        let leader = cluster.leader_now().await?;
+        cut(cluster, &[leader]);
+        let at = Instant::now();
+        // Check that the node still leads: an election may have happened between finding the leader and the cut.
+        (cluster.status(leader).await.ok()?.role == Role::Leader).then_some((leader, at))
+    };
+    cluster.wait("a leader is cut off", is_cut).await
+}
+
+/// A partitioned leader is replaced, acknowledges nothing more, and follows once it is reconnected.
+// N5 G1 G2
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_is_cut_off_is_replaced_and_then_follows() -> anyhow::Result<()> {
+    let cluster = start(Options::electing()).await?;
+    let state = cluster.client().state();
+    let object = state.get_object_id("partition", "Test").await?;
+    let (mut took, mut healed) = (Vec::new(), Vec::new());
+    for round in 0..scale(10, 2) {
+        let key = format!("key-{round}");
+        state.set(object, &key, "\"before\"").await?;
+        let (old, cut) = cut_leader(&cluster, Cluster::partition).await?;
+        let others = cluster.client_with(|config| {
+            config.endpoints.remove(old);
+        });
+        others.state().set(object, &key, "\"after\"").await?;
+        took.push(cut.elapsed());
+
+        let alone = cluster.client_only(old).with_timeout(millis(500)).state();
+        let written = alone.set(object, &key, "\"alone\"").await;
+        ensure!(written.is_err(), "n{} wrote without a quorum", old + 1);
+        let read = alone.get(object, &key).await;
+        ensure!(read.is_err(), "n{} read without a quorum: {read:?}", old + 1);
+
+        cluster.heal();
+        let heal = Instant::now();
+        let patient = cluster.client_only(old).state();
+        let read = patient.get(object, &key).await?.context("an acknowledged write is gone")?;
+        ensure!(read.bytes == b"\"after\"", "{read:?}");
+        healed.push(heal.elapsed());
+        cluster.settled().await?;
+    }
+    let (took, healed) = (Percentiles::of(took), Percentiles::of(healed));
+    report("leader cut off: cut to first acknowledged write", &took);
+    report("leader cut off: heal to its first linearizable read", &healed);
+    // Allow more time than after a kill: a partition closes no connection, so every wait has to time out.
+    ensure!(took.median() < bound(Duration::from_secs(2)), "{took}");
+    ensure!(healed.worst() < bound(Duration::from_secs(5)), "{healed}");
+    cluster.finish().await
+}
+
+/// A leader whose outgoing messages are lost is replaced, although it still receives messages from the other nodes.
+// N5
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_is_not_heard_is_replaced() -> anyhow::Result<()> {
+    let cluster = start(Options::electing()).await?;
+    let (old, cut) = cut_leader(&cluster, Cluster::mute).await?;
+    cluster.leader_other_than(old, HANG).await?;
+    report("leader not heard: cut to another leader", format!("{:?}", cut.elapsed()));
+    ensure!(cut.elapsed() < bound(Duration::from_secs(2)), "{:?}", cut.elapsed());
+    cluster.heal();
+    cluster.settled().await?;
+    cluster.finish().await
+}
+
+// N5
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_that_is_not_heard_disturbs_nobody() -> anyhow::Result<()> {
+    let cluster = start(Options::default()).await?;
+    let object = cluster.client().state().get_object_id("partition", "Test").await?;
+    // The follower hears its leader, so it starts no election. The follower's answers are lost, so the other two nodes
+    // continue without it.
+    let leader = cluster.leader().await?;
+    let term = cluster.status(leader).await?.header.term;
+    let mute = (0..3).find(|index| *index != leader).context("three nodes")?;
+    cluster.mute(&[mute]);
+    let others = cluster.client_with(|config| {
+        config.endpoints.remove(mute);
+    });
+    for round in 0..20 {
+        others.state().set(object, "while", round.to_string()).await?;
+    }
+    ensure!(cluster.status(leader).await?.header.term == term, "an election, for nothing");
+    cluster.heal();
+    cluster.settled().await?;
+    cluster.finish().await
+}
+
+/// If one direction of one link is cut, the cluster continues, whichever node leads.
+// N5
+#[tokio::test(flavor = "multi_thread")]
+async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
+    let cluster = start(Options::electing()).await?;
+    let state = cluster.client().state();
+    let object = state.get_object_id("partition", "Test").await?;
+    let mut took = Vec::new();
+    for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
+        let lost = [from].into();
+        cluster.network().change(|rules| rules.cut(&lost, &[to].into()));
+        let begin = Instant::now();
+        state.set(object, &format!("{from}-{to}"), "1").await?;
+        took.push(begin.elapsed());
+        cluster.heal();
+        cluster.settled().await?;
+    }
+    let took = Percentiles::of(took);
+    report("one direction lost: to the next acknowledged write", &took);
+    ensure!(took.worst() < bound(Duration::from_secs(5)), "{took}");
+    cluster.finish().await
+}
+
+/// A node that is 40 ms away delays no write, unless that node is the leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
+    let cluster = start(Options::default()).await?;
+    let leader = cluster.leader().await?;
+    let slow = (0..3).find(|index| *index != leader).context("three nodes")?;
+    let state = cluster.client_only(leader).state();
+    let object = state.get_object_id("slow", "Test").await?;
+    let quick = writes(&state, object, "before").await?;
+    let by = millis(40);
+    cluster.slow(slow, by)?;
+    let beside = writes(&state, object, "beside").await?;
+    // Now the leader is the slow one: a write waits for a round trip to another node.
+    cluster.slow(slow, Duration::ZERO)?;
+    cluster.slow(leader, by)?;
+    let through = writes(&state, object, "through").await?;
+    report("writes: nobody slow", &quick);
+    report("writes: one follower 40 ms away", &beside);
+    report("writes: the leader 40 ms away", &through);
+    ensure!(beside.median() < bound(by), "{beside}: it waits for the slow follower");
+    ensure!(through.best() >= 2 * by, "{through}: faster than the way there and back");
+    cluster.heal();
+
+    // If writes waited for this follower, each would take 20 s, and four of them would exceed `HANG`.
+    cluster.slow(slow, Duration::from_secs(10))?;
+    let far = tokio::time::timeout(HANG, writes(&state, object, "far")).await;
+    far.context("it waits for the slow follower")??;
+    // Kill the follower, or `finish` would wait 10 s for it. Healing would not speed up bytes already in flight.
+    cluster.kill(slow);
+    cluster.finish().await
+}
+
+async fn writes(state: &State, object: i64, key: &str) -> anyhow::Result<Percentiles> {
+    let mut took = Vec::new();
+    for round in 0..scale(50, 10) {
+        let begin = Instant::now();
+        state.set(object, key, round.to_string()).await?;
+        took.push(begin.elapsed());
+    }
+    Ok(Percentiles::of(took))
+}
+
+/// Writers continue while each leader is cut off in turn. No acknowledged write is lost or applied twice.
+// G1 G4
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_writes_survive_partitions() -> anyhow::Result<()> {
+    let cluster = start(Options::electing()).await?;
+    let clients: Vec<_> = (0..4).map(|nth| cluster.client_on(nth)).collect();
+    let writers = Writers::start(&clients, 1).await?;
+    for _ in 0..scale(10, 3) {
+        writers.go_on(20).await?;
+        let (old, _) = cut_leader(&cluster, Cluster::partition).await?;
+        cluster.leader_other_than(old, HANG).await?;
+        cluster.heal();
+        cluster.written_everywhere().await?;
+    }
+    let (acknowledged, _) = writers.end().await?;
+    report("writes through partitions, acknowledged and there", acknowledged);
+    cluster.finish().await
+}

@@ -1,0 +1,14 @@
+//! Disks that lose power, fill up, hang or damage their files.
+
+mod damage;
+mod damaged_body;
+mod damaged_voter;
+mod full_disk;
+mod hung_disk;
+pub(crate) mod million;
+mod power_cut;
+pub(crate) mod quota;
+mod reboot;
+mod salvage;
+mod stalled_follower;
+mod sync_count;

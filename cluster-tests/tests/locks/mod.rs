@@ -1,0 +1,8 @@
+//! Locks, through the Rust client and `holdfast lock`.
+
+mod command;
+mod costs;
+mod holders;
+pub(crate) mod named;
+mod once;
+mod storm;

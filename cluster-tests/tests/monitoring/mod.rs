@@ -1,0 +1,10 @@
+//! What a cluster reports: status, probes, metrics, logs and the page.
+
+mod events;
+mod log_pipe;
+pub(crate) mod metrics;
+mod page;
+mod ready;
+mod situations;
+pub(crate) mod status;
+mod ui;

@@ -1,0 +1,10 @@
+//! What operators do to nodes and their directories: found, copy, move, back up and restore.
+
+mod acts;
+mod backup;
+mod copies;
+mod first_steps;
+mod founding;
+mod identity;
+mod permissions;
+mod seeded;

@@ -1,0 +1,6 @@
+//! Code that the tests of several subjects share.
+
+pub(crate) mod docs;
+pub(crate) mod raw;
+pub(crate) mod wire;
+pub(crate) mod writers;

@@ -1,0 +1,5 @@
+//! The data and the nodes of every release work with this version. // N7
+
+mod migration;
+mod old_data;
+mod rolling;
