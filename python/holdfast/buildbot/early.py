@@ -75,7 +75,7 @@ def wrap(plugin: type[BuildbotService]) -> None:
     BuildbotServiceManager.reconfigServiceWithBuildbotConfig = reconfigure_plugin_first
     MQConnector.setup = lambda self: defer.Deferred.fromCoroutine(join_early(self))
     MQConnector.classes[settings.MQ_TYPE] = {
-        "class": "holdfast.buildbot.shared.mq.HoldfastMQ",
+        "class": "holdfast.buildbot.shared.messages.mq.HoldfastMQ",
         "keys": {"debug"},
     }
 

@@ -15,10 +15,11 @@ from buildbot.util.service import BuildbotService
 from twisted.internet import defer
 
 from holdfast._engine.credential import NOT_A_PATH, hide_tokens, is_secret
-from holdfast.buildbot import early, internals
-from holdfast.buildbot.cluster import ClusterSettings
-from holdfast.buildbot.notes import note_failure
-from holdfast.buildbot.separate import Separate
+from holdfast.buildbot import early
+from holdfast.buildbot.core import internals
+from holdfast.buildbot.core.cluster import ClusterSettings
+from holdfast.buildbot.core.notes import note_failure
+from holdfast.buildbot.separate.layout import Separate
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

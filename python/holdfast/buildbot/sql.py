@@ -25,8 +25,8 @@ from buildbot.db import enginestrategy
 from buildbot.db.model import Model
 from buildbot.util.sautils import hash_columns
 
-from holdfast.buildbot.export_file import BadExportError, Head, Reader, Writer
-from holdfast.buildbot.mirror import COPIES
+from holdfast.buildbot.export.file import BadExportError, Head, Reader, Writer
+from holdfast.buildbot.separate.mirror import COPIES
 from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
 
 CLUSTER_ID = "buildbot-sql"

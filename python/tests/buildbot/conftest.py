@@ -1,8 +1,4 @@
-"""One installation of Buildbot, and a pair of masters that the tests of a file share.
-
-Starting a master takes more than a second of processor time. So tests leave the pair as they
-found it, or with masters that ``pair.start()`` starts again.
-"""
+"""One installation of Buildbot, and database servers: PostgreSQL, and MariaDB at full scale."""
 
 from __future__ import annotations
 
@@ -10,19 +6,12 @@ import pytest
 
 from tests.support.scale import scale
 
-from .lock_bench import running
-from .masters import LEASE, Pair, Repository, Site, git_source, holdfast
+from .masters import Repository, Site
+from .servers import MariaDB, PostgreSQL, running
+from .shared.farm import Farm
 
 # These take minutes. They run at any scale if named on the command line.
-collect_ignore = scale([], ["test_lock_cases.py", "shared/test_lock_faults.py"])
-
-SCHEDULERS = """
-c['schedulers'].append(
-    schedulers.Nightly(name='n', builderNames=['b'], hour=3, onlyIfChanged=True)
-)
-"""
-WATCHDOG = 2.5 * LEASE
-"""The watchdog limit of the masters in ``pair``, in seconds."""
+collect_ignore = scale([], ["locks/test_lock_cases.py", "locks/test_lock_faults.py"])
 
 
 @pytest.fixture(scope="session")
@@ -32,57 +21,20 @@ def site(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def pair_cluster(cluster):
-    """The cluster of ``pair``."""
-    return cluster
-
-
-@pytest.fixture(scope="module")
-def pair_namespace(request):
-    """The namespace of ``pair``."""
-    return request.path.stem
-
-
-@pytest.fixture(scope="module")
 def repository(tmp_path_factory):
     """A git repository that the tests of a file share."""
     return Repository(tmp_path_factory.mktemp("git") / "repository")
 
 
-@pytest.fixture(scope="module")
-def pair_source(repository):
-    """The change source of ``pair``, as a line of ``master.cfg``."""
-    return git_source(repository)
+@pytest.fixture(scope="session", params=scale([PostgreSQL, MariaDB], [PostgreSQL]))
+def server(request):
+    with running(request.param) as started:
+        yield started
 
 
 @pytest.fixture(scope="module")
-def _pair(pair_cluster, pair_namespace, pair_source, site):
-    config = holdfast(pair_cluster, pair_namespace, lease=LEASE, watchdog=WATCHDOG)
-    config += pair_source + SCHEDULERS
-    config += f"from tests.buildbot import cut; cut.install(basedir, {pair_cluster.text!r})\n"
-    # The plug-in checks the database at each heartbeat of the master, and a few more times.
-    config += "from tests.buildbot.heart import beat; beat(12)\n"
-    both = Pair(*(site.master(f"{pair_namespace}-{name}", config) for name in "ab"))
-    yield both
-    both.stop()
-
-
-@pytest.fixture
-def pair(_pair):
-    """Two running masters, one of which owns the poller."""
-    _pair.start()
-    _pair.wait_poll(0)
-    return _pair
-
-
-@pytest.fixture(scope="module")
-def _bench(site, cluster, request):
-    with running(site, cluster, request.path.stem) as bench:
-        yield bench
-
-
-@pytest.fixture
-def bench(_bench):
-    """A master for lock tests, which must leave all locks free."""
-    yield _bench
-    _bench.check()
+def new_farm(site, server, cluster, tmp_path_factory):
+    """Makes a farm, for a ``with`` statement."""
+    return lambda cluster=cluster, **hosts: Farm(
+        site, tmp_path_factory.mktemp("farm"), server, cluster, **hosts
+    )

@@ -27,7 +27,7 @@ from holdfast._wire import calls
 from holdfast._wire import changesources_pb2 as wire
 from holdfast.buildbot.connectors.calls import Calls
 from holdfast.buildbot.connectors.claims import Claims, PlainClaims
-from holdfast.buildbot.notes import note_failure
+from holdfast.buildbot.core.notes import note_failure
 
 if TYPE_CHECKING:
     from holdfast.client import Client

@@ -18,11 +18,11 @@ from buildbot.process.build import Build
 from buildbot.process.buildrequestdistributor import BuildRequestDistributor
 from buildbot.steps.download_secret_to_worker import RemoveWorkerFileSecret
 
-from holdfast.buildbot import internals
-from holdfast.buildbot.locks.desk import Desk, plugin_of
+from holdfast.buildbot.core import internals
+from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.locks.owners import without_plugin
 from holdfast.buildbot.locks.real import RealLock, in_cluster, needs_of
-from holdfast.buildbot.shared.patches import Patches
+from holdfast.buildbot.locks.service import LockService, plugin_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -86,7 +86,7 @@ def _configured_names(new_config: Any) -> Iterator[str]:
 
 
 async def _pass(start_builds: Call, distributor: Any, builder: Any) -> None:
-    with Desk.of(distributor.master).reservations.during_pass(builder.name):
+    with LockService.of(distributor.master).reservations.during_pass(builder.name):
         await start_builds(distributor, builder)
 
 
@@ -101,27 +101,27 @@ async def _locks_of_request(
     """Buildbot starts the request if all locks that this returns are available."""
     request, master, of_worker = _request.get(), builder.master, in_cluster(worker.worker.locks)
     locks = [*await get(accesses, properties, builder, worker, config_version), *of_worker]
-    needs, desk = needs_of(locks), Desk.of(master)
+    needs, service = needs_of(locks), LockService.of(master)
     # Without the plug-in, the build starts and fails with the reason.
-    must_reserve = needs and request is not None and desk.has_cluster()
+    must_reserve = needs and request is not None and service.has_cluster()
     if not (must_reserve and all(lock.isAvailable(None, access) for lock, access in locks)):
         return locks
-    is_ready = await desk.reservations.is_ready(builder.name, request, needs)
+    is_ready = await service.reservations.is_ready(builder.name, request, needs)
     return locks if is_ready else [(_Taken(), None)]
 
 
 async def _start_build(start: Call, build: Any, worker: Any) -> None:
-    desk = Desk.of(build.master)
-    ticket = desk.reservations.take(build)
+    service = LockService.of(build.master)
+    ticket = service.reservations.take(build)
     if ticket is not None:
-        desk.owners.adopt(build, ticket)
+        service.owners.adopt(build, ticket)
     try:
         await start(build, worker)
     except Exception:
         # Buildbot never finishes such a build.
-        desk.owners.close(build)
+        service.owners.close(build)
         raise
-    desk.owners.settle(build)
+    service.owners.settle(build)
 
 
 async def _set_up_locks(set_up: Call, build: Any) -> None:
@@ -132,12 +132,14 @@ async def _set_up_locks(set_up: Call, build: Any) -> None:
 
 def _acquire_locks(acquire: Call, build: Any, *result: Any) -> Any:
     acquiring = acquire(build, *result)
-    Desk.of(build.master).owners.settle(build)
+    LockService.of(build.master).owners.settle(build)
     return acquiring
 
 
 def _get_next_step(get: Call, build: Any) -> Any:
-    if needs_of(build._locks_to_acquire) and not Desk.of(build.master).owners.is_inside(build):
+    if needs_of(build._locks_to_acquire) and not LockService.of(build.master).owners.is_inside(
+        build
+    ):
         # Buildbot would run the steps with `alwaysRun`, although another build may have the lock.
         build.steps[:] = [one for one in build.steps if isinstance(one, RemoveWorkerFileSecret)]
     return get(build)

@@ -13,15 +13,15 @@ from buildbot.process.build import Build
 from buildbot.process.results import EXCEPTION, RETRY
 from twisted.internet import defer
 
-from holdfast.buildbot.locks.cluster import label_of
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.stopping import stop_at_once
+from holdfast.buildbot.locks.calls import label_of
 from holdfast.buildbot.locks.ticket import Ticket
-from holdfast.buildbot.notes import note
-from holdfast.buildbot.stopping import stop_at_once
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.locks.cluster import LockCluster, Need
+    from holdfast.buildbot.locks.calls import LockCluster, Need
 
 
 def without_plugin(name: str) -> str:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 from buildbot.locks import LockAccess, RealMasterLock
 from buildbot.worker.base import AbstractWorker
 
-from holdfast.buildbot.locks.cluster import Need
-from holdfast.buildbot.locks.desk import Desk
+from holdfast.buildbot.locks.calls import Need
+from holdfast.buildbot.locks.service import LockService
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -63,7 +63,7 @@ class RealLock(RealMasterLock):
 
     @property
     def _owners(self) -> Owners:
-        return Desk.of(self.master).owners
+        return LockService.of(self.master).owners
 
 
 def in_cluster(locks: Iterable[tuple[Any, Any]] | None) -> list[tuple[RealLock, Any]]:

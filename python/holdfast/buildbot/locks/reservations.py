@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Callable, Optional
 
 from twisted.internet import defer
 
-from holdfast.buildbot.locks.cluster import Need
+from holdfast.buildbot.locks.calls import Need
 from holdfast.buildbot.locks.ticket import Ticket
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.locks.cluster import LockCluster
+    from holdfast.buildbot.locks.calls import LockCluster
 
 QUICK_S = 0.2
 """How long a pass waits for a new reservation, in seconds, so that a free lock needs no second

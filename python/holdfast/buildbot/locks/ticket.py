@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from twisted.internet import defer, task
 
-from holdfast.buildbot.cluster import BRIEF_S, RETRY_S, is_final
-from holdfast.buildbot.notes import note
-from holdfast.buildbot.outage import cause_of
-from holdfast.buildbot.shared.loops import spawn
+from holdfast.buildbot.core.cluster import BRIEF_S, RETRY_S, is_final
+from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.outage import cause_of
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.locks.cluster import Grant, LockCluster, Need
+    from holdfast.buildbot.locks.calls import Grant, LockCluster, Need
 
 PATIENCE_S = 2.0
 """How long a ticket initially holds locks while it waits for a later lock, in seconds."""

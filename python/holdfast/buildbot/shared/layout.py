@@ -13,34 +13,36 @@ import sqlalchemy as sa
 from buildbot import config
 from twisted.internet import defer
 
-from holdfast.buildbot.notes import note
-from holdfast.buildbot.shared import dialects, jobs, messages
-from holdfast.buildbot.shared.claims import Claims
-from holdfast.buildbot.shared.cleanup import clean_up, retry_running_builds
-from holdfast.buildbot.shared.events import QUEUED, Events
-from holdfast.buildbot.shared.feed import Feed
-from holdfast.buildbot.shared.holder import RELEASED, Holder
+from holdfast.buildbot.core.loops import Loop, spawn
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.patches import Patches
+from holdfast.buildbot.shared import subscriptions
+from holdfast.buildbot.shared.database import dialects
+from holdfast.buildbot.shared.database.feed import Feed
+from holdfast.buildbot.shared.database.heartbeat import Heartbeat
+from holdfast.buildbot.shared.database.members import Membership
+from holdfast.buildbot.shared.database.rows import CLASS_NAME, Rows
+from holdfast.buildbot.shared.database.transactions import Transactions, under
+from holdfast.buildbot.shared.failover.cleanup import clean_up, retry_running_builds
+from holdfast.buildbot.shared.failover.peers import Peers
+from holdfast.buildbot.shared.failover.takeover import TAKEN_OVER, Takeovers
 from holdfast.buildbot.shared.link import Link
-from holdfast.buildbot.shared.loops import Loop, spawn
-from holdfast.buildbot.shared.members import Membership
+from holdfast.buildbot.shared.messages.waits import Waits
 from holdfast.buildbot.shared.one import HoldfastOne
-from holdfast.buildbot.shared.patches import Patches
-from holdfast.buildbot.shared.peers import Peers
-from holdfast.buildbot.shared.pulse import Pulse
-from holdfast.buildbot.shared.reports import Reports
-from holdfast.buildbot.shared.rows import CLASS_NAME, Rows
-from holdfast.buildbot.shared.scheduler import Scheduler, is_scheduling
-from holdfast.buildbot.shared.source import Source
-from holdfast.buildbot.shared.takeover import TAKEN_OVER, Takeovers
-from holdfast.buildbot.shared.transactions import Transactions, under
-from holdfast.buildbot.shared.waits import Waits
-from holdfast.buildbot.shared.wants import CHANGED, Wanted, Wants
+from holdfast.buildbot.shared.reports.delivery import Reports
+from holdfast.buildbot.shared.reports.events import QUEUED, Events
+from holdfast.buildbot.shared.services import work
+from holdfast.buildbot.shared.services.claims import Claims
+from holdfast.buildbot.shared.services.holder import RELEASED, Holder
+from holdfast.buildbot.shared.services.registry import CHANGED, Configured, Registry
+from holdfast.buildbot.shared.services.scheduler import Scheduler, is_scheduling
+from holdfast.buildbot.shared.services.source import Source
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.cluster import ClusterSettings
-    from holdfast.buildbot.shared.members import Sighting
+    from holdfast.buildbot.core.cluster import ClusterSettings
+    from holdfast.buildbot.shared.database.members import Sighting
 
 Call = Callable[..., Any]
 
@@ -60,7 +62,7 @@ class Shared:
         self._settings = settings
         self._patches = Patches()
         self._fence = Patches()
-        self._configured = Wanted()
+        self._configured = Configured()
         self._ids: dict[tuple[Call, str], int] = {}
         self._was_active = False
         self._handing_over: defer.Deferred[None] | None = None
@@ -93,10 +95,10 @@ class Shared:
         self._is_joined = True
         await master.db.pool.do_with_transaction(self._membership.join)
         self._install()
-        self._pulse.start(self._settings.lease)
-        await self._wants.load()
+        self._heartbeat.start(self._settings.lease)
+        await self._registry.load()
         await self._expect(master.config)
-        await messages.resubscribe_reporters(master)
+        await subscriptions.resubscribe_reporters(master)
         await self._claims.adopt(self._patches, master.scheduler_manager, self._hold_scheduler)
         await self._claims.adopt(self._patches, master.change_svc, self._hold_source)
         await self._claims.adopt(self._patches, master.service_manager, self._hold_one)
@@ -111,7 +113,7 @@ class Shared:
         if self._is_joined and self._master.running:
             await self._claims.hand_back()
             await self._drain_reports()
-            await self._wants.leave()
+            await self._registry.leave()
             await self._withdraw()
 
     async def reconfigure(self, settings: ClusterSettings) -> None:
@@ -126,7 +128,7 @@ class Shared:
         self._settings = settings
         self._membership.configure(settings)
         self._link = Link(self._master, settings, self._site)
-        self._pulse.start(settings.lease)
+        self._heartbeat.start(settings.lease)
         for service in sources:
             self._link.poll_requests.install(service)
 
@@ -135,15 +137,15 @@ class Shared:
         return set(self._claims.active(self._claims.sources))
 
     def lease_id(self) -> int | None:
-        """See :class:`.pulse.Listener`."""
+        """See :class:`.heartbeat.Listener`."""
         return self._link.lease_id
 
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
-        """See :class:`.pulse.Listener`."""
+        """See :class:`.heartbeat.Listener`."""
         self._peers.sighted(others, seconds)
 
     def database_changed(self, is_answering: bool) -> None:
-        """See :class:`.pulse.Listener`."""
+        """See :class:`.heartbeat.Listener`."""
         if is_answering:
             note("the database answers again")
             self._link.resume()
@@ -157,7 +159,7 @@ class Shared:
 
     async def _create_parts(self) -> None:
         master = self._master
-        members, fences, claims, ledgers, self._marks, wants = [
+        members, fences, claims, ledgers, self._marks, registry = [
             await Rows.named(master, name)
             for name in ("members", "fences", "claims", "ledgers", "marks", "wants")
         ]
@@ -168,7 +170,7 @@ class Shared:
         self._membership = Membership(master, master.masterid, members, fences)
         self._membership.configure(self._settings)
         self._transactions = Transactions(master.db.pool, self._membership)
-        self._pulse = Pulse(master.reactor, self._membership, self)
+        self._heartbeat = Heartbeat(master.reactor, self._membership, self)
         self._peers = Peers()
         self._claims = Claims(master, claims)
         self._takeovers = Takeovers(
@@ -176,15 +178,15 @@ class Shared:
         )
         self._feed = Feed(master, ledgers)
         self._feeding = Loop(master.reactor, "looking for changes", self._feed_schedulers)
-        self._wants = Wants(master, wants, self._feed, self._marks, self._membership)
-        self._reports = Reports(master, self._membership, self._peers, self._wants)
-        self._events = Events(master, self._wants, self._reports)
+        self._registry = Registry(master, registry, self._feed, self._marks, self._membership)
+        self._reports = Reports(master, self._membership, self._peers, self._registry)
+        self._events = Events(master, self._registry, self._reports)
         self._waits = Waits(master)
         self._loops = [
             self._claims.loop,
             self._takeovers.loop,
             self._feeding,
-            self._wants.loop,
+            self._registry.loop,
             self._waits.loop,
             Loop(master.reactor, "storing this master's status", self._describe, 0.5),
         ]
@@ -192,8 +194,8 @@ class Shared:
     def _install(self) -> None:
         master, patches = self._master, self._patches
         self._fence.set(master.db.pool, "do", self._transactions.do)
-        jobs.install(master, patches)
-        messages.install(master, patches, self._events, self._reports, self._waits)
+        work.install(master, patches)
+        subscriptions.install(master, patches, self._events, self._reports, self._waits)
         self._events.install(patches)
         patches.set(master.data.updates, "masterStopped", self._master_stopped)
         patches.set(master.data.updates, "expireMasters", self._takeovers.expire)
@@ -210,7 +212,7 @@ class Shared:
         """
         for callback, filter_ in (
             (self._claims.loop.wake, RELEASED),
-            (self._wants.loop.wake, CHANGED),
+            (self._registry.loop.wake, CHANGED),
             (self._reports.loop.wake, QUEUED),
             (self._taken_over, TAKEN_OVER),
             (self._feeding.wake, ("changes", None, "new")),
@@ -222,13 +224,13 @@ class Shared:
     async def _withdraw(self) -> None:
         await self._claims.hand_back()
         self._patches.undo()
-        await messages.resubscribe_reporters(self._master)
+        await subscriptions.resubscribe_reporters(self._master)
         await self._leave()
 
     async def _leave(self) -> None:
         self._is_joined = False
         await defer.DeferredList([loop.stop() for loop in (*self._loops, self._reports.loop)])
-        self._pulse.stop()
+        self._heartbeat.stop()
         self._fence.undo()
         try:
             await self._transactions.settled()
@@ -279,12 +281,12 @@ class Shared:
         """Gives new schedulers their ledgers, before a change source can add a change."""
         db = self._master.db
         schedulers = [one for one in new_config.schedulers.values() if is_scheduling(one)]
-        self._configured = Wanted(
+        self._configured = Configured(
             await self._ids_of(db.schedulers.findSchedulerId, schedulers),
             await self._ids_of(db.changesources.findChangeSourceId, new_config.change_sources),
         )
-        self._wants.add(self._configured)
-        await self._wants.exchange()
+        self._registry.add(self._configured)
+        await self._registry.exchange()
         await self._feed.open_ledgers(self._configured.schedulers)
 
     async def _ids_of(self, find: Call, services: Any) -> frozenset[int]:
@@ -297,7 +299,7 @@ class Shared:
         await self._expect(new_config)
         await apply(new_config)
         if self._is_joined:
-            self._wants.replace(self._configured | self._reports.wanted)
+            self._registry.replace(self._configured | self._reports.wanted)
 
     async def _set_master_state(self, set_state: Call, masterid: int, active: bool) -> Any:
         if masterid != self._master.masterid:

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from holdfast.buildbot.notes import note
-from holdfast.buildbot.ownership import Ownership
-from holdfast.buildbot.poll_requests import PollRequests
-from holdfast.buildbot.poll_times import PollTimes
-from holdfast.buildbot.shared.bus import Bus
-from holdfast.buildbot.shared.cluster import SharedCluster
-from holdfast.buildbot.shared.loops import spawn
-from holdfast.buildbot.shared.mq import HoldfastMQ
-from holdfast.buildbot.watchdog import Watchdog
+from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.ownership import Ownership
+from holdfast.buildbot.core.watchdog import Watchdog
+from holdfast.buildbot.polling.poll_requests import PollRequests
+from holdfast.buildbot.polling.poll_times import PollTimes
+from holdfast.buildbot.shared.messages.bus import Bus
+from holdfast.buildbot.shared.messages.calls import SharedCluster
+from holdfast.buildbot.shared.messages.mq import HoldfastMQ
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.cluster import ClusterSettings
+    from holdfast.buildbot.core.cluster import ClusterSettings
 
 
 class _Lease(Ownership):

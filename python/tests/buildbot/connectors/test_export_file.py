@@ -8,7 +8,7 @@ import zlib
 
 import pytest
 
-from holdfast.buildbot.export_file import LINE_BYTES_MAX, BadExportError, Head, Reader, Writer
+from holdfast.buildbot.export.file import LINE_BYTES_MAX, BadExportError, Head, Reader, Writer
 from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
 
 HEAD = Head("c", "default", 2**64 - 1)

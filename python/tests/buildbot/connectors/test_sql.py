@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from buildbot.db.model import Model
 
 from holdfast.buildbot import sql
-from holdfast.buildbot.export_file import Head, Writer
+from holdfast.buildbot.export.file import Head, Writer
 from holdfast.transfer import ChangeSourceRow, MasterRow, ObjectRow, Row, ValueRow
 from tests.buildbot.connectors.sql_database import VALUES, Database
 from tests.support.scale import HANG, report, scale

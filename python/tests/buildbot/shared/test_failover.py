@@ -155,7 +155,7 @@ def test_frozen_in_a_transaction_it_blocks_no_heir_and_keeps_its_builds(farm, re
         revision, _ = running_on(farm, owner, heir)
         owner.ask("""
         import os, signal, sqlalchemy as sa
-        from holdfast.buildbot.shared.scheduling import Scheduling
+        from holdfast.buildbot.shared.services.scheduling import Scheduling
         record = Scheduling.record
 
         def freeze(*args):
@@ -187,7 +187,7 @@ def test_frozen_beyond_the_grace_it_exits_and_its_result_replaces_nothing(farm):
         # When it wakes up, it first finishes the build.
         owner.ask(f"""
         import os, signal
-        from holdfast.buildbot.shared.members import Membership
+        from holdfast.buildbot.shared.database.members import Membership
         Membership.beat = lambda *_: []
         master.mq.impl.bus._deliver = lambda *_: None
 

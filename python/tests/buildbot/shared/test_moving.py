@@ -65,7 +65,7 @@ def test_changes_that_stock_has_built_meanwhile_are_not_built_again(farm):
     master, other = farm.hosts
     # A start that fails half-way is undone, and the next reconfiguration tries again.
     master.ask("""
-    from holdfast.buildbot.shared.feed import Feed
+    from holdfast.buildbot.shared.database.feed import Feed
     stock = Feed.open_ledgers
 
     async def fail(*_):

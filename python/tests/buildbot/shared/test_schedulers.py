@@ -8,7 +8,7 @@ import time
 import pytest
 import sqlalchemy as sa
 
-from holdfast.buildbot.shared.reports import IN_FLIGHT_MAX, PAGE
+from holdfast.buildbot.shared.reports.delivery import IN_FLIGHT_MAX, PAGE
 from tests.support.scale import HANG
 
 PERIODIC = """[schedulers.Periodic(
@@ -208,8 +208,8 @@ def test_backlog_of_reports_is_sent_in_order_and_a_few_at_a_time(farm, master):
     master.ask(f"""
     import json
     from twisted.internet import defer
-    from holdfast.buildbot.shared.rows import Rows
-    from holdfast.buildbot.shared.wants import REPORTS_CLASS
+    from holdfast.buildbot.shared.database.rows import Rows
+    from holdfast.buildbot.shared.services.registry import REPORTS_CLASS
     master.sent, master.gate = [], defer.DeferredLock()
     await master.gate.acquire()
 

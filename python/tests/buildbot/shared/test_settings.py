@@ -16,8 +16,9 @@ from buildbot.schedulers.basic import AnyBranchScheduler
 from buildbot.schedulers.triggerable import Triggerable
 
 import holdfast.buildbot
-from holdfast.buildbot import Holdfast, HoldfastOne, internals
-from holdfast.buildbot.shared.dialects import unfit
+from holdfast.buildbot import Holdfast, HoldfastOne
+from holdfast.buildbot.core import internals
+from holdfast.buildbot.shared.database.dialects import unfit
 from tests.support.checkout import ROOT
 
 from .parts import Bot
@@ -109,7 +110,7 @@ def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
 
 def test_all_private_attributes_of_others_are_listed():
     ours, used = set(), set()
-    for path in Path(internals.__file__).parent.rglob("*.py"):
+    for path in Path(internals.__file__).parents[1].rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Attribute):
                 is_own = isinstance(node.value, ast.Name) and node.value.id == "self"

@@ -8,12 +8,12 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from holdfast.buildbot.shared import batches
-from holdfast.buildbot.shared.batches import Inbox, Outbox, encode
-from holdfast.buildbot.shared.ledger import GAP_S, GAPS_MAX, Cursor, Ledger
-from holdfast.buildbot.shared.members import Member, Sighting
-from holdfast.buildbot.shared.peers import WITHOUT_CLUSTER_S, Peers
-from holdfast.buildbot.shared.rows import VALUE_BYTES_MAX
+from holdfast.buildbot.shared.database.ledger import GAP_S, GAPS_MAX, Cursor, Ledger
+from holdfast.buildbot.shared.database.members import Member, Sighting
+from holdfast.buildbot.shared.database.rows import VALUE_BYTES_MAX
+from holdfast.buildbot.shared.failover.peers import WITHOUT_CLUSTER_S, Peers
+from holdfast.buildbot.shared.messages import batches
+from holdfast.buildbot.shared.messages.batches import Inbox, Outbox, encode
 
 LOG = ("logs", "1", "append")
 STOP = ("control", "builds", "1", "stop")

@@ -1,0 +1,48 @@
+"""A claim on a change source in the cluster.
+
+A claim is valid while its lease is live and the cluster has not given the change source to another
+master. Every owner-only operation first checks :meth:`Claim.is_live`, which reads the clock and
+never waits.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from holdfast.errors import Refused
+
+if TYPE_CHECKING:
+    from holdfast.changesources import Fence
+    from holdfast.lease import LeaseHolder
+
+
+class ClaimLost(Refused):
+    """This master does not own the change source, so nothing was changed."""
+
+    def __init__(self, source: str) -> None:
+        message = f"this master no longer owns change source {source!r}"
+        super().__init__("CLAIM_LOST", message, {"source": source})
+
+
+class Claim:
+    """The ownership of one change source under one lease."""
+
+    def __init__(self, source: str, fence: Fence, lease: LeaseHolder) -> None:
+        self.source = source
+        self.fence = fence
+        """Sent with each write under the claim."""
+        self.lease = lease
+        self._is_revoked = False
+
+    def is_live(self) -> bool:
+        """Whether the claim is still valid."""
+        return not self._is_revoked and self.lease.is_live
+
+    def check(self) -> None:
+        """Raises :class:`ClaimLost` unless the claim is still valid."""
+        if not self.is_live():
+            raise ClaimLost(self.source)
+
+    def revoke(self) -> None:
+        """Ends the claim: it was released, or granted to another master."""
+        self._is_revoked = True

@@ -1,0 +1,290 @@
+"""The plug-in's own calls to the cluster, as Deferreds.
+
+They do not block the reactor. Calls that delay a start, a stop or a poll have a deadline of a few
+seconds. A thread of the client library renews the lease.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import socket
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from holdfast._engine import task
+from holdfast._engine.credential import namespace_of, path_of
+from holdfast.buildbot.core.notes import note
+from holdfast.changesources import ChangeSources, Fence
+from holdfast.client import Client
+from holdfast.errors import AccessDenied, HoldfastError, Refused
+from holdfast.instance import Instance, Origin
+from holdfast.lease import LeaseHolder, Loss
+from holdfast.masters import Masters
+from holdfast.state import State
+from holdfast.twisted import deferred_of
+from holdfast.watch import (
+    ChangeSourceChanged,
+    ChangeSourceFilter,
+    StateDeleted,
+    StateFilter,
+    StatePut,
+    Watch,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+
+    from buildbot.master import BuildMaster
+
+    from holdfast.state import Value, Written
+
+T = TypeVar("T")
+
+START_S = 4.0
+"""The longest time that a start waits for the cluster, in seconds."""
+DEADLINE_S = 5.0
+"""Time-out of most calls, in seconds: longer than an election."""
+BRIEF_S = 1.0
+"""Time-out of calls that are not essential, in seconds."""
+RETRY_S = 0.1
+"""Pause after a failed call, in seconds. The call itself has already waited."""
+INSTANCE_FILE = "holdfast-instance"
+"""File in the master's directory with the secret that identifies this installation."""
+MASTER_CLASS = "holdfast.buildbot.Master"
+"""Class of the objects in the cluster that describe a master to operators."""
+WHO_KEY = "who"
+STATUS_KEY = "status"
+"""The key for a master's layout and what is running on it."""
+IDLE_KEY = "idle"
+"""The key for the reason why a master claims no change source; otherwise absent."""
+
+
+@dataclass(frozen=True)
+class ClusterSettings:
+    """The arguments of the plug-in; see :class:`holdfast.buildbot.Holdfast`."""
+
+    endpoints: str | Sequence[str] | None = None
+    namespace: str | None = None
+    master_name: str | None = None
+    lease: float = 10.0
+    watchdog: float = 60.0
+    credential: str | os.PathLike[str] | None = None
+    poll_limit: float | None = None
+    database: str = "separate"
+    build_grace: float = 120.0
+
+
+@dataclass(frozen=True)
+class SourceChange:
+    """A new owner of a change source, as of a revision."""
+
+    revision: int
+    source: str
+    master_id: int | None
+    """None if the change source is free."""
+    fence: Fence
+    """Its token is 0 if the change source is free."""
+
+
+class Cluster:
+    """The cluster, as used by one master.
+
+    Args:
+        settings: the plug-in's settings.
+        master: the master; its reactor, name and directory are used.
+
+    Methods raise the exceptions of the client's operations.
+    """
+
+    def __init__(self, settings: ClusterSettings, master: BuildMaster) -> None:
+        self.reactor = master.reactor
+        self.master_name: str = settings.master_name or master.name
+        credential = path_of(settings.credential, master.basedir)
+        self.client = Client(
+            settings.endpoints,
+            credential=credential,
+            namespace=settings.namespace or namespace_of(credential),
+            deadline=DEADLINE_S,
+        )
+        self._settings = settings
+        self._me = f"{socket.gethostname()}:{master.basedir}, pid {os.getpid()}"
+        # Problems with the file are reported here, when the master starts.
+        self._instance = _instance_in(master.basedir)
+        self._context = self.client.context
+        self._sources = ChangeSources(self._context)
+        self._sources_briefly = ChangeSources(self._context.at_most(BRIEF_S))
+        self._state = State(self._context)
+
+    def close(self) -> None:
+        """Closes the client without waiting."""
+        self.client.engine.close()
+
+    def open_lease(self) -> Deferred[LeaseHolder]:
+        """Opens a lease under the master's name; a thread renews it.
+
+        Raises:
+            LeaseHeld: another installation holds a live lease under this name.
+        """
+        settings = self._settings
+        return self._deferred(
+            LeaseHolder.open(self._context, self.master_name, self._instance, settings.lease, 0.0)
+        )
+
+    def lost(self, lease: LeaseHolder) -> Deferred[Loss | None]:
+        """Fires with the reason when a lease is lost."""
+        return self._deferred(lease.lost(None))
+
+    def close_lease(self, lease: LeaseHolder) -> Deferred[int]:
+        """Ends a lease, and all claims under it.
+
+        Raises:
+            twisted.internet.defer.TimeoutError: no answer arrived; the lease will expire.
+        """
+        return self._deferred(lease.close()).addTimeout(BRIEF_S, self.reactor)
+
+    def abandon(self, lease: LeaseHolder) -> None:
+        """Ends a lease and all its claims. Blocks, so do not call it on the reactor thread."""
+        task.start(lease.close()).result()
+
+    async def introduce(self) -> None:
+        """Records which installation uses the master's name, for others that try to use it."""
+        found = await self.find_object_id(self.master_name, MASTER_CLASS)
+        await self._deferred(self._state.set(found, WHO_KEY, json.dumps(self._me).encode()))
+        await self._deferred(self._state.delete(found, IDLE_KEY))
+
+    async def describe(self, status: dict[str, Any]) -> None:
+        """Records the master's layout and what is running on the master, for operators."""
+        found = await self.find_object_id(self.master_name, MASTER_CLASS)
+        await self._deferred(self._state.set(found, STATUS_KEY, json.dumps(status).encode()))
+
+    async def tell(self, why: str) -> None:
+        """Records why the master claims no change source. :meth:`introduce` clears this."""
+        # Makes sure that the master is listed even if it never had a lease.
+        await self._deferred(Masters(self._context).find_id(self.master_name))
+        found = await self.find_object_id(self.master_name, MASTER_CLASS)
+        await self._deferred(self._state.set(found, IDLE_KEY, json.dumps(why).encode()))
+
+    async def who_is_it(self) -> str:
+        """Returns the installation that uses the master's name."""
+        found = await self.find_object_id(self.master_name, MASTER_CLASS)
+        told = await self._deferred(self._state.get(found, WHO_KEY))
+        return "unknown" if told is None else str(json.loads(told.value))
+
+    def find_source_id(self, name: str) -> Deferred[int]:
+        """Returns the cluster's id of a change source, which is created if necessary."""
+        return self._deferred(self._sources.find_id(name))
+
+    async def await_claim(self, lease: LeaseHolder, source_id: int) -> Fence | None:
+        """Claims a change source. If it is already owned, queues the lease and returns None."""
+        sources = ChangeSources(lease.context)
+        asked = await self._deferred(sources.await_claim(lease.lease.id, source_id))
+        return asked if isinstance(asked, Fence) else None
+
+    def stop_awaiting(self, lease: LeaseHolder, source_id: int) -> Deferred[bool]:
+        """Leaves the queue."""
+        sources = ChangeSources(lease.context.at_most(BRIEF_S))
+        return self._deferred(sources.stop_awaiting(lease.lease.id, source_id))
+
+    def release(self, fence: Fence) -> Deferred[bool]:
+        """Releases a change source if it is still held under this fence."""
+        return self._deferred(self._sources_briefly.release(fence))
+
+    async def source_changes(self, began: Callable[[], None]) -> AsyncIterator[SourceChange]:
+        """Yields changes of ownership from now on.
+
+        ``began`` is called when the watch is open, before the first change.
+
+        Raises:
+            HoldfastError: the watch has ended, so changes may be missed.
+        """
+        opening = Watch.open(self._context, [ChangeSourceFilter()], None)
+        watch = await self._deferred(opening)
+        try:
+            began()
+            while True:
+                change = await self._deferred(watch.next())
+                event = change.event
+                if isinstance(event, ChangeSourceChanged):
+                    fence = Fence(event.id, event.token or 0)
+                    yield SourceChange(change.revision, event.name, event.master_id, fence)
+        finally:
+            watch.close()
+
+    def find_object_id(self, name: str, class_name: str) -> Deferred[int]:
+        """Returns the cluster's id of an object, which is created if necessary."""
+        return self._deferred(self._state.get_object_id(name, class_name))
+
+    def get_value(self, object_id: int, key: str) -> Deferred[Value | None]:
+        """Reads a value."""
+        return self._deferred(self._state.get(object_id, key))
+
+    def replace_value(
+        self, object_id: int, key: str, value: bytes, revision: int | None
+    ) -> Deferred[Written]:
+        """Writes a value if the key has this revision. 0 means no value; None, any revision."""
+        return self._deferred(self._state.set(object_id, key, value, if_revision=revision))
+
+    async def follow_values(
+        self, object_id: int, seen: Callable[[str, bytes | None, int], None]
+    ) -> None:
+        """Calls ``seen`` with key, value and revision: for each value, then for each change.
+
+        The value of a deleted key is None.
+
+        Raises:
+            HoldfastError: the watch has ended. The method does not return otherwise.
+        """
+        watch = await self._deferred(Watch.open(self._context, [StateFilter(object_id)], None))
+        try:
+            items = await self._deferred(self._state.list_state(object_id))
+            listed = {item.name: item.mod_revision for item in items}
+            for item in items:
+                seen(item.name, item.value, item.mod_revision)
+            while True:
+                change = await self._deferred(watch.next())
+                event = change.event
+                if isinstance(event, StateDeleted):
+                    seen(event.name, None, change.revision)
+                elif isinstance(event, StatePut) and change.revision > listed.get(event.name, 0):
+                    seen(event.name, event.value, change.revision)
+        finally:
+            watch.close()
+
+    def set_value(self, object_id: int, key: str, value: bytes, fence: Fence) -> Deferred[Any]:
+        """Writes a value under a fence."""
+        return self._deferred(self._state.set(object_id, key, value, fence=fence))
+
+    def delete_value(self, object_id: int, key: str, fence: Fence) -> Deferred[Any]:
+        """Removes a value under a fence."""
+        return self._deferred(self._state.delete(object_id, key, fence=fence))
+
+    async def list_keys(self, object_id: int) -> list[str]:
+        """Lists the keys of an object."""
+        return [item.name for item in await self._deferred(self._state.list_state(object_id))]
+
+    def _deferred(self, operation: Coroutine[Any, Any, T]) -> Deferred[T]:
+        return deferred_of(task.start(operation))
+
+
+@functools.cache
+def _instance_in(directory: str) -> Instance:
+    """Returns the master's secret. The process keeps it, and its lock, across reconfigurations."""
+    instance = Instance.from_file(os.path.join(directory, INSTANCE_FILE))
+    if instance.origin not in (Origin.KEPT, Origin.CREATED):
+        # The master then has to wait until its previous lease has expired.
+        note(f"the secret in {INSTANCE_FILE} is new: {instance.origin.value}")
+    return instance
+
+
+def is_final(error: HoldfastError) -> bool:
+    """Whether the call itself was refused. A cluster that denies access counts as unreachable."""
+    return isinstance(error, Refused) and not isinstance(error, AccessDenied)
+
+
+def pause_after(error: HoldfastError) -> float:
+    """Returns the delay before a retry, in seconds. A denied call has not waited yet."""
+    return BRIEF_S if isinstance(error, AccessDenied) else RETRY_S

@@ -1,0 +1,81 @@
+"""Work that runs in the background, outside the context of the code that caused it."""
+
+from __future__ import annotations
+
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, Callable
+
+from twisted.internet import defer
+
+from holdfast.buildbot.core.notes import note_failure
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+SWEEP_S = 2.0
+"""How often the database is read to make up for lost messages, in seconds."""
+
+
+def spawn(work: Coroutine[Any, Any, Any], doing: str) -> defer.Deferred[Any]:
+    """Starts a coroutine in an empty context, and logs its error."""
+    running = Context().run(defer.Deferred.fromCoroutine, work)
+    note_failure(running, doing)
+    return running
+
+
+class Loop:
+    """Runs rounds of work one at a time: periodically, and soon after each :meth:`wake`.
+
+    Args:
+        reactor: the reactor.
+        doing: describes a round, for the log. A failed round does not end the loop.
+        run: runs one round.
+        period: the time between rounds, in seconds. None: run only when woken.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        doing: str,
+        run: Callable[[], Coroutine[Any, Any, None]],
+        period: float | None = SWEEP_S,
+    ) -> None:
+        self._reactor = reactor
+        self._doing = doing
+        self._run = run
+        self.period = period
+        self._timer: Any = None
+        self._is_on = False
+        self._is_woken = False
+        self._round = defer.DeferredLock()
+
+    def start(self) -> None:
+        """Starts the loop and runs a first round."""
+        self._is_on = True
+        self.wake()
+
+    def wake(self, *_message: Any) -> None:
+        """Requests a round that begins after this call. Usable as a message consumer."""
+        self._is_woken = True
+        if not self._round.locked:
+            self._schedule(0)
+
+    def stop(self) -> defer.Deferred[None]:
+        """Starts no more rounds. Fires when the current one has ended."""
+        self._is_on = False
+        self._schedule(None)
+        return self._round.run(lambda: None)
+
+    def _schedule(self, seconds: float | None) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        if self._is_on and seconds is not None:
+            self._timer = self._reactor.callLater(seconds, lambda: spawn(self._once(), self._doing))
+
+    async def _once(self) -> None:
+        try:
+            async with self._round:
+                self._is_woken = False
+                await self._run()
+        finally:
+            self._schedule(0 if self._is_woken else self.period)

@@ -1,0 +1,46 @@
+"""Stops builds with a chosen result.
+
+``Build.stopBuild`` takes a result, but the interrupted step ends as cancelled, which outranks it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Callable
+
+from buildbot.process.results import statusToString
+from twisted.internet import defer
+
+from holdfast.buildbot.core.notes import note_failure
+from holdfast.buildbot.core.patches import Patches
+
+
+def finish_as(build: Any, results: int, why: str) -> None:
+    """Sets the result and the state of a build that is about to be stopped.
+
+    A build that was already stopped keeps its result, so one that a user stopped stays cancelled.
+    """
+
+    def finish(stock: Callable[..., Any], _text: Any, _results: int) -> Any:
+        build.results = results
+        return stock([statusToString(results), why], results)
+
+    if not (build.stopped or build.finished):
+        Patches().wrap(build, "buildFinished", finish)
+
+
+def stop_at_once(build: Any, why: str, results: int) -> None:
+    """Stops a build, and interrupts its command without waiting for the database."""
+    finish_as(build, results, f"({why})")
+    step = build.currentStep
+    is_running = step is not None and step.results is None
+    if not build.stopped:
+        _start(build.stopBuild, why, results)
+    elif is_running:
+        _start(step.interrupt, why)  # A step with `alwaysRun`.
+    # The step would write a log first.
+    if is_running and step.cmd is not None:
+        _start(step.cmd.interrupt, why)
+
+
+def _start(stop: Callable[..., Any], *arguments: Any) -> None:
+    note_failure(defer.maybeDeferred(stop, *arguments), "stopping a build")

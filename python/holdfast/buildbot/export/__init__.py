@@ -1,0 +1,1 @@
+"""Converts between Buildbot's SQL database and export files, for :mod:`holdfast.buildbot.sql`."""

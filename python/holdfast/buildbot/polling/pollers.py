@@ -1,0 +1,333 @@
+"""Adapts pollers of Buildbot 4.3.0 whose progress another master could not continue.
+
+Most pollers keep their progress in Buildbot's state, in terms that are valid on every master, and
+read it when they are activated. These pollers differ:
+
+- *GitPoller* stores commits that another clone may lack; see :mod:`.ancestry`.
+- *HgPoller* stores revision numbers, which are valid in one clone only.
+- *P4Source* and *SVNPoller* keep the last revision in memory or in a local file.
+- *GerritChangeSource* reads its state when it is configured, possibly long before it is activated,
+  and stores a part of it only when it stops.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any, Callable
+
+from buildbot.changes.gerritchangesource import GerritChangeSource, build_gerrit_event_hash
+from buildbot.changes.gitpoller import GitError, GitPoller
+from buildbot.changes.hgpoller import HgPoller
+from buildbot.changes.p4poller import P4Source
+from buildbot.changes.svnpoller import SVNPoller
+from buildbot.util import runprocess
+from twisted.internet import task
+from twisted.internet.defer import Deferred, maybeDeferred
+
+from holdfast.buildbot.core.claim import ClaimLost
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_outage
+from holdfast.buildbot.polling import ancestry
+from holdfast.errors import HoldfastError
+
+if TYPE_CHECKING:
+    from buildbot.util.service import ClusteredBuildbotService
+
+HASH_DIGITS = 40
+"""Length of a changeset's hash in Mercurial."""
+
+
+class Poller:
+    """Adapts one change source. Most need no adaptation and use this base class.
+
+    The coroutines run in the context of a poll, so that they can store state.
+    """
+
+    def __init__(self, service: Any) -> None:
+        self.service = service
+
+    async def activating(self) -> None:
+        """Called before Buildbot activates the change source, which this master owns."""
+
+    async def polled(self) -> None:
+        """Called after a poll in which nothing was refused."""
+
+    def receivers(self) -> list[tuple[Any, str]]:
+        """Returns the callbacks that handle events and store progress, as object and attribute."""
+        return []
+
+    def remove(self) -> None:
+        """Restores the change source."""
+
+
+class _Gerrit(Poller):
+    """Stores the hashes of the last events together with their time.
+
+    Buildbot stores them only when the change source is deactivated, and deletes them if no event
+    has arrived since its activation. The last event would then be added again.
+
+    Buildbot also stores the time of an event before it adds the change, and would drop the change
+    if the cluster or the database does not answer. Each event is delivered only once.
+    """
+
+    def __init__(self, service: Any) -> None:
+        super().__init__(service)
+        store = self._then_store(service._update_last_event_ts)
+        service._update_last_event_ts = lambda: Deferred.fromCoroutine(self._if_possible(store))
+        service.deactivate = self._then_store(service.deactivate)
+        receive = service.eventReceived
+        service.eventReceived = lambda event: Deferred.fromCoroutine(self._insist(receive, event))
+
+    def receivers(self) -> list[tuple[Any, str]]:
+        stream, log = self.service._stream_connector, self.service._poll_connector
+        return [(stream, "on_line_received_cb"), *([(log, "_on_lines_received_cb")] if log else [])]
+
+    def remove(self) -> None:
+        del self.service._update_last_event_ts
+        del self.service.deactivate
+        del self.service.eventReceived
+
+    async def activating(self) -> None:
+        service, state = self.service, self.service.master.db.state
+        last = await state.getState(service._oid, "last_event_ts", None)
+        service._last_event_ts = service._last_event_ts_saved = last
+        hashes = await state.getState(service._oid, "last_event_hashes", None)
+        service._last_second_event_hashes = hashes
+        service._last_second_events.clear()
+        service._queued_stream_events.clear()
+        # After a deactivation, the watchdog keeps its cancelled timer and fails on every stream
+        # line.
+        service._stream_activity_watchdog._delayed_call = None
+
+    async def _insist(self, receive: Callable[[Any], Any], event: Any) -> Any:
+        """Handles an event, waiting for the database as long as the change source is active."""
+        service = self.service
+        is_first = True
+        while True:
+            try:
+                return await maybeDeferred(receive, event)
+            except Exception as error:
+                if not (is_outage(error) and service.active):
+                    raise
+                if is_first:
+                    note(f"{service.name!r}: an event waits for the database: {cause_of(error)}")
+                is_first = False
+            await task.deferLater(service.master.reactor, PAUSE_S)
+
+    async def _if_possible(self, store: Callable[[], Deferred[None]]) -> None:
+        try:
+            await store()
+        except ClaimLost:
+            raise
+        except HoldfastError as error:
+            note(f"{self.service.name!r}: its progress is stored with the next event: {error}")
+            self.service._last_event_ts_saved = None
+
+    def _then_store(self, function: Callable[[], Any]) -> Callable[[], Deferred[None]]:
+        async def store() -> None:
+            service = self.service
+            await function()
+            events = [build_gerrit_event_hash(event) for event in service._last_second_events]
+            hashes = [*(service._last_second_event_hashes or ()), *events]
+            await service.master.db.state.setState(service._oid, "last_event_hashes", hashes)
+
+        return lambda: Deferred.fromCoroutine(store())
+
+
+class _Git(Poller):
+    """Stores ancestors of the commits in ``lastRev``, to stand in for commits the clone lacks."""
+
+    def __init__(self, service: Any) -> None:
+        super().__init__(service)
+        self._ancestry = ancestry.Ancestry(service, {})
+        self._tips: dict[str, str] = {}
+        """The value of ``lastRev`` for which the ancestors are stored."""
+        self._moved: dict[str, None] = {}
+        """The branches that have moved since then."""
+        self._stand_ins: dict[str, list[str]] | None = None
+        """For the running poll, by branch. None until a branch has new commits."""
+        self._process = service._process_changes
+        service._process_changes = lambda *args, **kwargs: Deferred.fromCoroutine(
+            self._process_changes(*args, **kwargs)
+        )
+        self._reconfigure = service.reconfigService
+        service.reconfigService = lambda *args, **kwargs: Deferred.fromCoroutine(
+            self._keep_last(*args, **kwargs)
+        )
+
+    def remove(self) -> None:
+        del self.service._process_changes
+        del self.service.reconfigService
+
+    async def _keep_last(self, *args: Any, **kwargs: Any) -> None:
+        """Keeps ``lastRev``: a reconfiguration clears it, so a running poll would skip commits."""
+        service, last = self.service, self.service.lastRev
+
+        def restore() -> None:
+            if service.lastRev is None and service.doPoll._currently_executing:
+                service.lastRev = last
+
+        reconfiguring = maybeDeferred(self._reconfigure, *args, **kwargs)
+        # Restore before it finishes, too: if the interval changed, it waits for the poll.
+        restore()
+        await reconfiguring
+        restore()
+
+    async def activating(self) -> None:
+        # Not during a poll: GitPoller skips the commits of a branch whose processing fails.
+        stored = await self.service.getState(ancestry.KEY, {})
+        self._ancestry = ancestry.Ancestry(self.service, stored if isinstance(stored, dict) else {})
+        self._tips, self._stand_ins = {}, None
+
+    async def polled(self) -> None:
+        service = self.service
+        self._stand_ins = None
+        if not service.lastRev or service.lastRev == self._tips:
+            return
+        tips = dict(service.lastRev)
+        if not service.doPoll.running:
+            # The poll was stopped early, and lastRev lacks the branches that it has not reached.
+            known = self._ancestry.stored
+            tips = {**{branch: known[branch][: ancestry.DIGITS] for branch in known}, **tips}
+        try:
+            value = await self._ancestry.following(tips, self._moved)
+        except (GitError, OSError) as error:
+            note(f"{service.name!r}: the ancestors of its branches are not stored yet: {error}")
+            return
+        if value != self._ancestry.stored:
+            await service.setState(ancestry.KEY, value)
+        self._ancestry.stored, self._tips, self._moved = value, tips, {}
+
+    async def _process_changes(self, newRev: str, branch: str) -> None:  # noqa: N803
+        last = self.service.lastRev or {}
+        if last.get(branch) != newRev:
+            self._moved[branch] = None
+        if self._stand_ins is None and last and newRev not in last.values():
+            self._stand_ins = await self._find_stand_ins(last)
+        # Buildbot excludes all values of lastRev. No branch has a space in its name.
+        more = {f" {one}": one for found in (self._stand_ins or {}).values() for one in found}
+        last.update(more)
+        try:
+            await maybeDeferred(self._process, newRev, branch)
+        finally:
+            for key in more:
+                last.pop(key, None)
+            if self._stand_ins is not None:
+                # Buildbot has replaced the commit that they stand in for.
+                self._stand_ins.pop(branch, None)
+
+    async def _find_stand_ins(self, last: dict[str, str]) -> dict[str, list[str]]:
+        name = self.service.name
+        try:
+            found = await self._ancestry.stand_ins(last)
+        except (GitError, OSError) as error:
+            note(f"{name!r}: cannot check its clone, and may add old commits again: {error}")
+            return {}
+        for branch in found:
+            note(f"{name!r}: this clone lacks {last[branch]} of {branch!r}; using its ancestors")
+        return found
+
+
+class _Numbered(Poller):
+    """Keeps ``last_change``, a number that the server assigns, in Buildbot's state."""
+
+    def __init__(self, service: Any) -> None:
+        super().__init__(service)
+        # The poller may have run without the plug-in.
+        self._last: int | None = service.last_change
+        self._stored: int | None = None
+
+    async def activating(self) -> None:
+        state = self.service.master.db.state
+        self._stored = await state.getState(await self._object(), "last_change", None)
+        known = [last for last in (self._stored, self._last) if last is not None]
+        # Ignore the poller's own value: the changes up to it may have been refused.
+        self.service.last_change = self._last = max(known, default=None)
+
+    async def polled(self) -> None:
+        self._last = self.service.last_change
+        if self._last != self._stored:
+            state = self.service.master.db.state
+            await state.setState(await self._object(), "last_change", self._last)
+            self._stored = self._last
+
+    def _object(self) -> Deferred[int]:
+        name, kind = self.service.name, type(self.service).__name__
+        found: Deferred[int] = self.service.master.db.state.getObjectId(name, kind)
+        return found
+
+
+class _Mercurial(Poller):
+    """Makes an HgPoller use hashes instead of the revision numbers of its clone."""
+
+    def __init__(self, service: Any) -> None:
+        super().__init__(service)
+        self._get_head = service._getHead
+        self._list = service._getRevNodeList
+        service._getHead = lambda branch: Deferred.fromCoroutine(self._head(branch))
+        service._getRevNodeList = lambda revset: Deferred.fromCoroutine(self._revisions(revset))
+
+    def remove(self) -> None:
+        del self.service._getHead
+        del self.service._getRevNodeList
+
+    async def _head(self, branch: str) -> str | None:
+        head = await self._get_head(branch)
+        if head is None:
+            return None
+        last = self.service.lastRev.get(branch)
+        if last is not None and len(last) < HASH_DIGITS:
+            await self._translate(branch, last)
+        [[_, node]] = await self._list(head)
+        return str(node)
+
+    async def _translate(self, branch: str, number: str) -> None:
+        """Replaces a revision number that was stored without the plug-in and is valid here."""
+        found = await self._list(f"present({number})")
+        if found:
+            await self.service._setCurrentRev(found[0][1], branch)
+        else:
+            note(f"{self.service.name!r}: unknown revision {number}, starting at the newest one")
+            del self.service.lastRev[branch]
+
+    async def _revisions(self, revset: str) -> list[list[str]]:
+        last, is_range, head = revset.partition("::")
+        if not is_range:
+            found: list[list[str]] = await self._list(revset)
+            return found
+        found = await self._list(f"present({last})::{head}")
+        if not found and not await self._list(f"present({last})"):
+            # The last revision was removed from the repository, or could not be pulled.
+            await self._reach()
+        return found
+
+    async def _reach(self) -> None:
+        """Raises ``OSError`` if the repository cannot be reached."""
+        service = self.service
+        command = [service.hgbin, "identify", "--id", service.repourl]
+        code = await runprocess.run_process(
+            service.master.reactor,
+            command,
+            env=os.environ,
+            collect_stdout=False,
+            collect_stderr=False,
+        )
+        if code != 0:
+            raise OSError(f"{service.repourl} cannot be reached: {command} ended with {code}")
+
+
+_KINDS = (
+    (GitPoller, _Git),
+    (HgPoller, _Mercurial),
+    (P4Source, _Numbered),
+    (SVNPoller, _Numbered),
+    (GerritChangeSource, _Gerrit),
+)
+
+
+def poller_of(service: ClusteredBuildbotService) -> Poller:
+    """Returns the adapter for a change source."""
+    for kind, poller in _KINDS:
+        if isinstance(service, kind):
+            return poller(service)
+    return Poller(service)

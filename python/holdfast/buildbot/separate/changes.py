@@ -1,0 +1,123 @@
+"""Checks the claim and the marks before a poll adds a change.
+
+A poll is broken if it cannot add a change, or if the database fails under any of its queries.
+Pollers catch such errors, and would store that they have seen all changes.
+
+Changes from other sources, such as web hooks and ``buildbot sendchange``, are added unchanged.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Callable
+
+from twisted.internet import defer
+
+from holdfast.buildbot.core.claim import ClaimLost
+from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.core.outage import cause_of, is_outage
+from holdfast.buildbot.separate.poll import adding, current, run_in
+from holdfast.errors import HoldfastError
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+    from twisted.python.failure import Failure
+
+    from holdfast.buildbot.separate.poll import Poll
+
+
+class Changes:
+    """Replaces both methods called ``addChange``, and ``do`` of the database's pool."""
+
+    def __init__(self, master: BuildMaster) -> None:
+        self._master = master
+        self._add: Callable[..., Any] = master.data.updates.addChange
+        self._add_row: Callable[..., Any] = master.db.changes.addChange
+        self._do: Callable[..., Any] = master.db.pool.do
+
+    def install(self) -> None:
+        """Replaces the methods."""
+        self._master.data.updates.addChange = self.add_change
+        self._master.db.changes.addChange = self.add_row
+        self._master.db.pool.do = self.do
+
+    def remove(self) -> None:
+        """Restores the methods."""
+        self._master.data.updates.addChange = self._add
+        # The database's method is defined on the class.
+        del self._master.db.changes.addChange
+        self._master.db.pool.do = self._do
+
+    def add_change(self, *args: Any, **change: Any) -> defer.Deferred[int | None]:
+        """``addChange`` of the data API. Fires with None if the change is repeated or skipped.
+
+        Raises:
+            ClaimLost: the poll has lost its claim. The change was not added, or it was added but
+                not marked; the poll must stop.
+        """
+        return defer.Deferred.fromCoroutine(self._add_marked(*args, **change))
+
+    def add_row(self, *args: Any, **change: Any) -> Any:
+        """``addChange`` of the database: checks the claim just before the row is written."""
+        poll = current.get() or adding.get()
+        if poll is not None:
+            poll.check()
+        return self._add_row(*args, **change)
+
+    def do(self, *args: Any, **kwargs: Any) -> Any:
+        """``do`` of the database's pool: an outage breaks the poll that makes the query."""
+        poll = current.get()
+        done = self._do(*args, **kwargs)
+        return done if poll is None else done.addErrback(_fail_on_outage, poll)
+
+    async def _add_marked(self, *args: Any, **change: Any) -> int | None:
+        poll = current.get()
+        added: int | None
+        if poll is None:
+            added = await self._add(*args, **change)
+            return added
+        poll.check()
+        if poll.is_over and not poll.marks.has_state:
+            # A stateless listener: its next owner will not find the change again.
+            added = await run_in(adding, poll, self._add, *args, **change)
+            return added
+        try:
+            await poll.marks.load(poll.claim)
+        except HoldfastError:
+            poll.is_broken = True
+            raise
+        poll.check()
+        poll.found += 1
+        key = poll.marks.next_key(change)
+        if poll.marks.is_inherited(key):
+            note(f"change {change.get('revision')} was already added")
+            return None
+        added = await self._add_or_skip(poll, key, *args, **change)
+        try:
+            await poll.marks.put(poll, key, change)
+        except BaseException:
+            poll.is_broken = True
+            raise
+        return added
+
+    async def _add_or_skip(self, poll: Poll, key: str, /, *args: Any, **change: Any) -> int | None:
+        try:
+            added: int = await run_in(adding, poll, self._add, *args, **change)
+        except Exception as error:
+            if poll.is_over or isinstance(error, ClaimLost):
+                raise
+            what = f"change {change.get('revision')}"
+            if is_outage(error) or poll.is_broken or not poll.marks.is_hopeless(key):
+                poll.fail(f"{what} is not added: {cause_of(error)}")
+                raise
+            # Otherwise no later change would ever be added.
+            note(f"{poll.claim.source!r}: {what} is skipped, because adding it keeps failing")
+            note_failure(defer.fail(error), f"adding {what}")
+            return None
+        return added
+
+
+def _fail_on_outage(failure: Failure, poll: Poll) -> Failure:
+    error = failure.value
+    if error is not None and is_outage(error) and not poll.is_over:
+        poll.fail(f"the database has failed: {cause_of(error)}")
+    return failure

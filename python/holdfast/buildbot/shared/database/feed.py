@@ -1,0 +1,154 @@
+"""Reads the new changes and buildsets from the database, once for all schedulers of a master."""
+
+from __future__ import annotations
+
+import json
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import sqlalchemy as sa
+from twisted.internet import defer
+
+from holdfast.buildbot.shared.database.ledger import Cursor, Ledger
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.database.rows import Rows
+
+MESSAGES_KEPT = 100
+"""Schedulers handle a change at about the same time, and share its message."""
+REBUILD = "rebuild"
+"""The reason of a buildset that copies the properties of a scheduler's buildset."""
+
+
+@dataclass(frozen=True)
+class Listing:
+    """The ids of a table above ``floor``, in ascending order, as of a time."""
+
+    floor: int
+    ids: list[int]
+    at: int
+
+
+class Feed:
+    """The tables that schedulers follow, and their ledgers.
+
+    Args:
+        master: the master.
+        ledgers: one row for each scheduler, by its id.
+    """
+
+    def __init__(self, master: BuildMaster, ledgers: Rows) -> None:
+        self._master = master
+        self.ledgers = ledgers
+        model = master.db.model
+        self._columns = {"changes": model.changes.c.changeid, "buildsets": model.buildsets.c.id}
+        self._messages: dict[tuple[str, int], Any] = {}
+        self._loading = defer.DeferredLock()
+
+    async def list(self, ledgers: Collection[Ledger]) -> Mapping[str, Listing]:
+        """Lists, by table, all ids that any of these ledgers may not have handled."""
+
+        def read(conn: sa.Connection) -> dict[str, Listing]:
+            listings = {}
+            for table, column in self._columns.items():
+                floor, now = min(one.cursors[table].floor for one in ledgers), int(time.time())
+                ids = conn.scalars(sa.select(column).where(column > floor).order_by(column)).all()
+                listings[table] = Listing(floor, ids, now)
+            return listings
+
+        listings: dict[str, Listing] = await self._master.db.pool.do(read)
+        return listings
+
+    async def message(self, table: str, id_: int) -> Any:
+        """Returns the message that announced a row, or None if the row was deleted."""
+        async with self._loading:
+            if (table, id_) not in self._messages:
+                if len(self._messages) >= MESSAGES_KEPT:
+                    del self._messages[next(iter(self._messages))]
+                self._messages[table, id_] = await self._load(table, id_)
+            return self._messages[table, id_]
+
+    async def open_ledgers(self, schedulerids: Collection[int]) -> None:
+        """Creates the missing scheduler ledgers, starting at the newest change."""
+
+        def create(conn: sa.Connection) -> None:
+            missing = set(map(str, schedulerids)) - set(self.ledgers.all(conn))
+            if missing:
+                self.ledgers.add(conn, dict.fromkeys(sorted(missing), self._fresh(conn).text))
+
+        def create_or_retry(conn: sa.Connection) -> None:
+            while True:
+                try:
+                    with conn.begin():
+                        return create(conn)
+                except sa.exc.IntegrityError:
+                    # Another master has created one of them meanwhile.
+                    continue
+
+        await self._master.db.pool.do(create_or_retry)
+
+    def read_ledger(self, conn: sa.Connection, schedulerid: int, name: str) -> Ledger:
+        """Reads a scheduler's ledger. Blocks.
+
+        If the scheduler has run without the plug-in meanwhile, the ledger continues after the last
+        buildset of that time.
+        """
+        text = self.ledgers.get(conn, str(schedulerid))
+        if text is None:
+            return self._fresh(conn)
+        ledger, model = Ledger.parse(text), self._master.db.model
+        buildsets, properties = model.buildsets.c, model.buildset_properties.c
+        known = max(ledger.newest_own, ledger.cursors["buildsets"].top)
+        unrecorded = sa.select(buildsets.id).where(
+            buildsets.id > known,
+            buildsets.reason != REBUILD,
+            properties.buildsetid == buildsets.id,
+            properties.buildsetid > known,
+            properties.property_name == "scheduler",
+            properties.property_value == json.dumps([name, "Scheduler"]),
+        )
+        bsid = conn.scalar(unrecorded.order_by(buildsets.id.desc()).limit(1))
+        if bsid is None:
+            return ledger
+        changes, sources = model.changes.c, model.buildset_sourcestamps.c
+        built = sa.select(sa.func.max(changes.changeid)).where(
+            changes.sourcestampid == sources.sourcestampid, sources.buildsetid.in_(unrecorded)
+        )
+        return ledger.skipped("buildsets", bsid).skipped("changes", conn.scalar(built) or 0)
+
+    def _fresh(self, conn: sa.Connection) -> Ledger:
+        return Ledger(
+            {
+                table: Cursor(conn.scalar(sa.select(sa.func.max(column))) or 0)
+                for table, column in self._columns.items()
+            }
+        )
+
+    async def _load(self, table: str, id_: int) -> Any:
+        message = await self._master.data.get((table, str(id_)))
+        if table == "changes" or message is None:
+            return message
+        properties = await self._master.db.buildsets.getBuildsetProperties(id_)
+        is_rebuild = message["reason"] == REBUILD
+        scheduler = REBUILD if is_rebuild else properties.get("scheduler", (None,))[0]
+        new = {"complete": False, "complete_at": None, "results": None, "scheduler": scheduler}
+        return {**message, **new}
+
+
+async def completed(master: BuildMaster, bsids: Collection[int]) -> Mapping[int, int]:
+    """Returns the results of the completed buildsets among these, by id."""
+    buildsets = master.db.model.buildsets.c
+
+    def read(conn: sa.Connection, wanted: Collection[int]) -> dict[int, int]:
+        query = sa.select(buildsets.id, buildsets.results).where(buildsets.complete == 1)
+        found: dict[int, int] = {}
+        for batch in master.db.buildsets.doBatch(wanted, 1000):
+            found.update(conn.execute(query.where(buildsets.id.in_(batch))).all())
+        return found
+
+    return await master.db.pool.do(read, sorted(bsids)) if bsids else {}

@@ -1,0 +1,212 @@
+"""The masters that run the plug-in on a database, as rows in that database.
+
+A master joins when it starts, under a new *epoch*. It has:
+
+- a *member row*, which it rewrites with each beat. An heir writes its own name there when it ends
+  the epoch, and deletes the row when it has cleaned up.
+- *fence rows*, one for each database thread; see :mod:`.transactions`.
+- a copy of the ``last_active`` that it has written into Buildbot's table ``masters``. If that table
+  has another value, the master has been started again without the plug-in.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import secrets
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import sqlalchemy as sa
+from buildbot.db import enginestrategy
+
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.shared.database import dialects
+from holdfast.buildbot.shared.database.rows import Rows
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.core.cluster import ClusterSettings
+
+EXIT_TAKEN_OVER = 75
+"""Exit code of a master whose builds were taken over: ``EX_TEMPFAIL`` of sysexits.h."""
+_ACTIVE = "/last_active"
+
+
+@dataclass(frozen=True)
+class Member:
+    """A member row."""
+
+    epoch: str | None
+    """None when an heir has ended it. It is the first field: a beat matches it by prefix."""
+    masterid: int
+    name: str
+    """Its name in the cluster."""
+    lease_s: float
+    build_grace_s: float
+    lease_id: int | None = None
+    """Its lease in the cluster at the last beat."""
+    beat: int = 0
+    heir: str | None = None
+    """The epoch of the master that cleans up."""
+
+    @property
+    def text(self) -> str:
+        """The row's text."""
+        return json.dumps(asdict(self))
+
+
+@dataclass(frozen=True)
+class Sighting:
+    """A member, as read from the database."""
+
+    member: Member
+    text: str
+    """The row's text, which may have fields of a later release."""
+    is_stock: bool
+    """Whether the master has run without the plug-in since it wrote the row."""
+
+
+class Membership:
+    """This master's rows, and its view of the others. Methods that take ``conn`` block."""
+
+    def __init__(self, master: BuildMaster, masterid: int, members: Rows, fences: Rows) -> None:
+        self._master = master
+        self.masterid = masterid
+        self.epoch = secrets.token_hex(8)
+        self._members = members
+        self._fences = fences
+        threads = master.db.pool.engine.optimal_thread_pool_size
+        self.fences = [f"{masterid}/{self.epoch}/{nth}" for nth in range(threads)]
+        self._me = Member(self.epoch, masterid, master.name, 0.0, 0.0)
+        self._has_left = False
+        config = master.db.configured_db_config
+        # Beats must not wait for a connection behind Buildbot's calls.
+        self._engine = enginestrategy.create_engine(
+            config.db_url,
+            basedir=master.basedir,
+            **{**config.engine_kwargs, "isolation_level": "AUTOCOMMIT"},
+        )
+
+    @property
+    def idle_s(self) -> float:
+        """How long a transaction may be idle. After that, an heir may need its rows."""
+        return max(1.0, self._me.lease_s)
+
+    def configure(self, settings: ClusterSettings) -> None:
+        """Stores the settings that the next beat publishes to other masters."""
+        self._me = replace(
+            self._me,
+            name=settings.master_name or self._master.name,
+            lease_s=settings.lease,
+            build_grace_s=settings.build_grace,
+        )
+
+    def join(self, conn: sa.Connection) -> None:
+        """Writes this master's rows, which ends its previous epoch and any heir's work."""
+        self._members.put(conn, str(self.masterid), self._me.text)
+        self._fences.clear(conn, f"{self.masterid}/")
+        self._fences.add(conn, dict.fromkeys(self.fences, "0"))
+        self.copy_last_active(conn)
+
+    def leave(self, conn: sa.Connection) -> None:
+        """Deletes this master's rows, unless they belong to a later epoch."""
+        self._has_left = True
+        text = self._members.get(conn, str(self.masterid), lock=True)
+        if text is not None and json.loads(text)["epoch"] == self.epoch:
+            self.remove(conn, self.masterid, text)
+
+    def close(self) -> None:
+        """Closes the idle beat connections. The next beat opens a new one."""
+        self._engine.dispose()
+
+    def copy_last_active(self, conn: sa.Connection, _result: Any = None) -> None:
+        """Records that this master wrote its current ``last_active`` itself."""
+        masters = self._master.db.model.masters
+        at = conn.scalar(sa.select(masters.c.last_active).where(masters.c.id == self.masterid))
+        self._members.put(conn, f"{self.masterid}{_ACTIVE}", str(at))
+
+    def beat(self, lease_id: int | None) -> list[Sighting]:
+        """Rewrites this master's row, and returns the other members. Blocks."""
+        me = replace(self._me, lease_id=lease_id, beat=secrets.randbits(31))
+        state, masters = self._master.db.model.object_state, self._master.db.model.masters
+        mine = state.update().where(
+            state.c.objectid == self._members.objectid,
+            state.c.name == str(self.masterid),
+            state.c.value_json.startswith(json.dumps({"epoch": self.epoch})[:-1]),
+        )
+        with self._engine.connect() as conn:
+            if not conn.execute(mine.values(value_json=me.text)).rowcount and not self._has_left:
+                self.exit()
+            texts = self._members.all(conn)
+            ids = [int(name) for name in texts if name.isdigit() and int(name) != self.masterid]
+            query = sa.select(masters.c.id, masters.c.last_active).where(masters.c.id.in_(ids))
+            active = dict(conn.execute(query).all()) if ids else {}
+        return [
+            Sighting(
+                _member(texts[str(id_)]),
+                texts[str(id_)],
+                is_stock=str(active.get(id_)) != texts.get(f"{id_}{_ACTIVE}"),
+            )
+            for id_ in ids
+        ]
+
+    def ids(self, conn: sa.Connection) -> set[int]:
+        """Returns the ids of all members."""
+        return {int(name) for name in self._members.all(conn) if name.isdigit()}
+
+    def is_unchanged(self, conn: sa.Connection, masterid: int, text: str) -> bool:
+        """Whether a member row has this text. If so, it is locked until the transaction ends."""
+        return self._members.get(conn, str(masterid), lock=True) == text
+
+    def inherit(self, conn: sa.Connection, seen: Sighting) -> str | None:
+        """Ends a member's epoch, with this master as its heir; returns the new text of its row.
+
+        Returns None if the row has changed since it was seen.
+        """
+        masterid = seen.member.masterid
+        text = replace(seen.member, epoch=None, heir=self.epoch).text
+        if not self._members.swap(conn, str(masterid), seen.text, text):
+            return None
+        self._fences.clear(conn, f"{masterid}/")
+        return text
+
+    def remove(self, conn: sa.Connection, masterid: int, text: str) -> None:
+        """Deletes all rows of a member, if its member row has this text."""
+        if self._members.swap(conn, str(masterid), text, None):
+            self._members.delete(conn, f"{masterid}{_ACTIVE}")
+            self._fences.clear(conn, f"{masterid}/")
+
+    def stamp(self, conn: sa.Connection, fence: str, token: str, idle_s: float) -> None:
+        """Writes a token to a fence row. Exits if the epoch has ended."""
+        if not dialects.write_limited(conn, self._fences.objectid, fence, token, idle_s):
+            self.exit()
+
+    def last_token(self, fence: str) -> str:
+        """Returns the token of a fence row, once no transaction holds it. Blocks."""
+        with self._engine.connect() as conn:
+            token = self._fences.get(conn, fence, lock=True)
+        if token is None:
+            self.exit()
+        return token
+
+    def exit(self) -> NoReturn:
+        """Exits at once, from any thread. An orderly stop would write to the database."""
+        note(
+            "another master has taken over this master's builds, or has started under its name: "
+            f"exiting with code {EXIT_TAKEN_OVER}. Start it again"
+        )
+        # twistd refuses to start if the pid in this file is in use, as it may be in a container.
+        pid_file = Path(self._master.basedir, "twistd.pid")
+        with contextlib.suppress(OSError):
+            if pid_file.read_bytes().strip() == b"%d" % os.getpid():
+                pid_file.unlink()
+        os._exit(EXIT_TAKEN_OVER)
+
+
+def _member(text: str) -> Member:
+    fields = json.loads(text)
+    return Member(**{name: fields[name] for name in Member.__dataclass_fields__})

@@ -1,0 +1,1 @@
+"""Finds the masters that are silent, and takes over their services and builds."""

@@ -1,0 +1,73 @@
+"""Cleans up after a master that has stopped or died.
+
+Buildbot's own ``masterStopped`` is not enough. It frees only the caller's build requests, leaves
+the workers connected, and marks the master inactive first, so that a second call does not finish an
+interrupted one. Here every step can be repeated.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import TYPE_CHECKING, Any, Callable
+
+import sqlalchemy as sa
+from buildbot.process.results import CANCELLED, RETRY
+
+from holdfast.buildbot.core.patches import Patches
+from holdfast.buildbot.core.stopping import finish_as
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+
+async def clean_up(master: BuildMaster, masterid: int, name: str) -> list[int]:
+    """Ends the builds of a master whose claims were freed; returns the requests to rebuild."""
+    db, updates = master.db, master.data.updates
+    workers = db.model.connected_workers
+    connected = sa.select(workers.c.workerid).where(workers.c.masterid == masterid)
+    for workerid in await db.pool.do(lambda conn: list(conn.scalars(connected))):
+        await updates.workerDisconnected(workerid=workerid, masterid=masterid)
+
+    unbuilt = []
+    for request in await db.buildrequests.getBuildRequests(complete=False, claimed=masterid):
+        builds = await db.builds.getBuilds(buildrequestid=request.buildrequestid)
+        last = max(builds, key=lambda build: build.id, default=None)
+        if last is not None and last.results not in (None, RETRY):
+            # The master died between the end of the build and the end of its request.
+            await updates.completeBuildRequests([request.buildrequestid], last.results)
+        else:
+            unbuilt.append(request.buildrequestid)
+
+    masters = master.data.rtypes.master
+    await masters._masterDeactivatedHousekeeping(masterid, name)
+    await db.buildrequests._unclaim_buildrequests_for_master(unbuilt, masterid)
+    await master.data.rtypes.buildrequest.generateEvent(unbuilt, "unclaimed")
+    if await db.masters.setMasterState(masterid=masterid, active=False):
+        masters.produceEvent({"masterid": masterid, "name": name, "active": False}, "stopped")
+    return unbuilt
+
+
+async def retry_running_builds(master: BuildMaster) -> None:
+    """Makes the builds that a stopping master is about to interrupt retry on another master.
+
+    Buildbot intends to do this, but the interrupted step ends as cancelled, which outranks a retry.
+    Buildbot also cancels any build that another build waits for, even one on another master.
+    """
+    builds = [build for builder in master.botmaster.builders.values() for build in builder.building]
+    mine = {build.buildid for build in builds}
+    for build in builds:
+        for request in [request for request in build.requests if request.waitedFor]:
+            buildset = await master.db.buildsets.getBuildset(request.bsid)
+            request.waitedFor = buildset.parent_buildid in mine
+        Patches().wrap(build, "stopBuild", functools.partial(_stop_build, build))
+
+
+def _stop_build(
+    build: Any,
+    stop: Callable[..., Any],
+    reason: Any = "<no reason given>",
+    results: int = CANCELLED,
+) -> Any:
+    if results == RETRY:
+        finish_as(build, RETRY, "master shutdown")
+    return stop(reason, results)

@@ -1,0 +1,1 @@
+"""Carries messages between masters, and makes up for those that are lost."""

@@ -1,0 +1,48 @@
+"""The calls to the cluster that only this layout makes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Callable
+
+from holdfast.buildbot.core.cluster import BRIEF_S, Cluster
+from holdfast.errors import Unavailable
+from holdfast.masters import Masters
+from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+
+class SharedCluster(Cluster):
+    """The cluster, as used by a master on a shared database."""
+
+    async def live_leases(self) -> set[int]:
+        """Returns the ids of the leases of all masters."""
+        masters = await self._deferred(Masters(self._context.at_most(BRIEF_S)).list_masters())
+        return {master.lease_id for master in masters if master.lease_id is not None}
+
+    def remove_value(self, object_id: int, key: str) -> Deferred[bool]:
+        """Deletes a value."""
+        return self._deferred(self._state.delete(object_id, key))
+
+    async def follow_writes(
+        self, object_id: int, seen: Callable[[str, bytes | None], None]
+    ) -> None:
+        """Calls ``seen`` with key and value of each write from now on; None for a deletion.
+
+        The watch continues across failures of nodes, without a gap.
+
+        Raises:
+            HoldfastError: the cluster no longer has the missed writes, or refuses the watch.
+        """
+        watch = await self._deferred(Watch.open(self._context, [StateFilter(object_id)], None))
+        try:
+            while True:
+                try:
+                    event = (await self._deferred(watch.next())).event
+                except Unavailable:
+                    continue
+                if isinstance(event, (StatePut, StateDeleted)):
+                    seen(event.name, event.value if isinstance(event, StatePut) else None)
+        finally:
+            watch.close()

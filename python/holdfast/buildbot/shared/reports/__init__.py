@@ -1,0 +1,1 @@
+"""Queues events for reporters in the database, and delivers each on one master."""

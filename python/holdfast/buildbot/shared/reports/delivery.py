@@ -1,0 +1,233 @@
+"""Delivers each queued event (:mod:`.events`) to a reporter on one master.
+
+Reporters with the same name on several masters count as one. A row names the master that will
+report it. If that master is silent, or the row names no master, another master with that reporter
+takes the row. The row is deleted when the reporter has finished, so a report is repeated only if it
+was in flight when its master died.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple
+
+import sqlalchemy as sa
+from buildbot.reporters.base import ReporterBase
+from buildbot.util import epoch2datetime, tuplematch
+from twisted.internet import defer, task
+
+from holdfast.buildbot.core.loops import Loop, spawn
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.shared.database.rows import Rows
+from holdfast.buildbot.shared.messages import batches
+from holdfast.buildbot.shared.services.registry import REPORTS_CLASS, Configured, Filter
+from holdfast.buildbot.shared.services.scheduler import Subscription
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.database.members import Membership
+    from holdfast.buildbot.shared.failover.peers import Peers
+    from holdfast.buildbot.shared.services.registry import Registry
+
+IN_FLIGHT_MAX = 50
+"""The maximum number of reports in flight per reporter. A hung report does not block others."""
+PAGE = 500
+"""Rows of one reporter that are read in one sweep."""
+SECOND_S = 4.0
+"""How long a master leaves a free row to the master with the lowest id, in seconds. That keeps the
+start and the end of a build in order."""
+
+
+class _Row(NamedTuple):
+    name: str
+    objectid: int
+    text: str
+
+
+def reporter_of(callback: Callable[..., Any]) -> ReporterBase | None:
+    """Returns the reporter that a consumer belongs to, if any."""
+    owner = getattr(callback, "__self__", None)
+    return owner if isinstance(owner, ReporterBase) and callback == owner._got_event else None
+
+
+class Reports:
+    """Feeds this master's reporters."""
+
+    def __init__(
+        self, master: BuildMaster, membership: Membership, peers: Peers, registry: Registry
+    ) -> None:
+        self._master = master
+        self._membership = membership
+        self._peers = peers
+        self._registry = registry
+        self._subscriptions: dict[int, list[Subscription]] = {}
+        """Keyed by the reporter's object. A removed reporter is kept, so that its rows are
+        freed."""
+        self._in_flight: dict[int, set[str]] = {}
+        self._free_since: dict[_Row, float] = {}
+        self._is_idle = False
+        self._is_behind = False
+        self.loop = Loop(master.reactor, "delivering reports", self._sweep)
+
+    @property
+    def wanted(self) -> Configured:
+        """The current subscriptions."""
+        return Configured(
+            reporters=frozenset(
+                (objectid, one.filter)
+                for objectid, subscriptions in self._subscriptions.items()
+                for one in subscriptions
+                if one.callback is not None
+            )
+        )
+
+    def start(self) -> None:
+        """Starts delivering, including the rows from this master's last run."""
+        last = self._registry.by_master.get(self._master.masterid, Configured())
+        for objectid, _ in last.reporters:
+            self._subscriptions.setdefault(objectid, [])
+        self.loop.start()
+
+    async def subscribe(self, reporter: ReporterBase, filter_: Filter) -> Subscription:
+        """Replaces a reporter's subscription to the message queue."""
+        objectid = await self._master.db.state.getObjectId(reporter.name, REPORTS_CLASS)
+        live = [one for one in self._subscriptions.get(objectid, ()) if one.callback is not None]
+        subscription = Subscription(reporter._got_event, filter_)
+        self._subscriptions[objectid] = [*live, subscription]
+        self._registry.add(self.wanted)
+        self.loop.wake()
+        return subscription
+
+    def can_report(self, objectid: int, key: batches.Key, message: Any) -> bool:
+        """Whether this master has a reporter for an event, and everything that reporter needs."""
+        if self._callback(objectid, key) is None:
+            return False
+        builderid, botmaster = _needed_builder(key, message), self._master.botmaster
+        return builderid is None or bool(botmaster.builders and botmaster.getBuilderById(builderid))
+
+    async def drain(self, seconds: float) -> None:
+        """Delivers queued events for a limited time, and leaves the rest to other masters."""
+        reactor = self._master.reactor
+        await self.loop.stop()
+        until = reactor.seconds() + seconds
+        await self._sweep()
+        while not self._is_idle and reactor.seconds() < until:
+            await task.deferLater(reactor, 0.05)
+            await self._sweep()
+
+    def _callback(self, objectid: int, key: batches.Key) -> Callable[..., Any] | None:
+        for one in self._subscriptions.get(objectid, ()):
+            if one.callback is not None and tuplematch.matchTuple(key, one.filter):
+                return one.callback
+        return None
+
+    async def _sweep(self) -> None:
+        if not self._subscriptions:
+            self._is_idle = True
+            return
+        rows, members = await self._master.db.pool.do(self._read, list(self._subscriptions))
+        self._free_since = {row: self._free_since[row] for row in rows if row in self._free_since}
+        self._is_behind = len(rows) >= PAGE
+        for row in sorted(rows):
+            in_flight = self._in_flight.setdefault(row.objectid, set())
+            if len(in_flight) >= IN_FLIGHT_MAX:
+                self._is_behind = True
+            elif row.name not in in_flight:
+                await self._consider(row, members)
+        self._is_idle = not any(self._in_flight.values())
+
+    def _read(self, conn: sa.Connection, objectids: list[int]) -> tuple[list[_Row], set[int]]:
+        state = self._master.db.model.object_state.c
+        some = sa.select(state.objectid).where(state.objectid.in_(objectids)).distinct()
+        query = sa.select(state.name, state.objectid, state.value_json).order_by(state.name)
+        rows = [
+            _Row(*row)
+            for objectid in conn.scalars(some).all()
+            for row in conn.execute(query.where(state.objectid == objectid).limit(PAGE))
+        ]
+        return rows, self._membership.ids(conn) if rows else set()
+
+    async def _consider(self, row: _Row, members: set[int]) -> None:
+        report, me = batches.decode(row.text), self._master.masterid
+        key, holder = tuple(report["key"]), report["master"]
+        if self._callback(row.objectid, key) is None:
+            if self._master.initLock.locked:
+                return
+            if not any(
+                objectid == row.objectid and tuplematch.matchTuple(key, filter_)
+                for objectid, filter_ in self._registry.reporters
+            ):
+                await self._swap(row, None)
+            elif holder == me:
+                await self._swap(row, batches.encode({**report, "master": None}))
+            return
+        is_free = holder not in members or self._peers.is_silent(holder)
+        if holder != me and not (is_free and await self._has_waited(row, report, members)):
+            return
+        message = await self._message(key, report["message"], is_late=holder not in (me, None))
+        # Also checks that this master still owns the row, in case it was suspended.
+        mine = row._replace(text=batches.encode({**report, "master": me}))
+        if await self._swap(row, mine.text):
+            self._in_flight[row.objectid].add(row.name)
+            spawn(self._report(mine, key, message), f"reporting {key}")
+
+    async def _has_waited(self, row: _Row, report: Any, members: set[int]) -> bool:
+        """Whether this master is preferred for a free row, or has waited for the preferred one."""
+        me, now = self._master.masterid, time.monotonic()
+        if now >= self._free_since.setdefault(row, now) + SECOND_S:
+            return True
+        candidates = {me} | {
+            masterid
+            for masterid, wanted in self._registry.by_master.items()
+            if masterid in members and not self._peers.is_silent(masterid)
+            if any(objectid == row.objectid for objectid, _ in wanted.reporters)
+        }
+        builderid = _needed_builder(report["key"], report["message"])
+        if builderid is not None and len(candidates) > 1:
+            builder = await self._master.db.builders.getBuilder(builderid)
+            candidates = candidates.intersection(builder.masterids) or candidates
+        return bool(me == min(candidates))
+
+    async def _message(self, key: batches.Key, stored: Any, *, is_late: bool) -> Any:
+        """Returns the message of an event, or None if it is no longer worth reporting."""
+        get = self._master.data.get
+        if stored is None:
+            message = await get(key[:-1])
+            if message is not None and key[0] == "buildsets" and message["complete_at"]:
+                message["complete_at"] = epoch2datetime(message["complete_at"])
+            return message
+        if is_late and (key[0], key[-1]) == ("buildrequests", "new"):
+            # "Pending" must not replace the result that another master has reported.
+            request = await get(key[:-1])
+            return stored if request is not None and not request["complete"] else None
+        return stored
+
+    async def _report(self, row: _Row, key: batches.Key, message: Any) -> None:
+        try:
+            callback = self._callback(row.objectid, key)
+            if callback is None:
+                return
+            try:
+                if message is not None:
+                    await defer.maybeDeferred(callback, key, message)
+            except Exception as error:
+                note(f"the report of {key} has failed, and is not repeated: {error!r}")
+            rows = Rows(self._master.db, row.objectid)
+            await self._master.db.pool.do_with_transaction(rows.delete, row.name)
+        finally:
+            self._in_flight[row.objectid].discard(row.name)
+            if self._is_behind:
+                self.loop.wake()
+
+    async def _swap(self, row: _Row, text: str | None) -> bool:
+        rows = Rows(self._master.db, row.objectid)
+        pool = self._master.db.pool
+        return bool(await pool.do_with_transaction(rows.swap, row.name, row.text, text))
+
+
+def _needed_builder(key: batches.Key, message: Any) -> int | None:
+    """Buildbot can report a build request only on a master that has its builder."""
+    if key[0] != "buildrequests" or message is None:
+        return None
+    return int(message["builderid"] if isinstance(message, dict) else message.builderid)

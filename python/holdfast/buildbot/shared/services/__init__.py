@@ -1,0 +1,1 @@
+"""Runs each scheduler, change source and ``HoldfastOne`` on one master at a time."""

@@ -1,0 +1,121 @@
+"""Reconciles this master's services with the claim tables. Each runs on one master at a time.
+
+A service steps down when its row is deleted, not when the master's lease ends. A free service is
+claimed at once, not at Buildbot's next attempt five minutes later.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Callable, TypeVar
+
+from buildbot.util.service import ClusteredBuildbotService
+from twisted.internet import defer
+
+from holdfast.buildbot.core.activity import claim_now, running
+from holdfast.buildbot.core.loops import Loop, spawn
+from holdfast.buildbot.shared.database.claim_tables import ClaimTable
+from holdfast.buildbot.shared.services.holder import RELEASED, Holder
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.shared.database.rows import Rows
+
+H = TypeVar("H", bound=Holder)
+
+
+class Claims:
+    """All holders of this master.
+
+    Args:
+        master: the master.
+        rows: the claims of ``HoldfastOne`` services. Other claims are in Buildbot's own tables.
+    """
+
+    def __init__(self, master: BuildMaster, rows: Rows) -> None:
+        self._master = master
+        model = master.db.model
+        schedulers, sources = model.scheduler_masters.c, model.changesource_masters.c
+        state = model.object_state.c
+        self.schedulers = ClaimTable(schedulers.schedulerid, schedulers.masterid)
+        self.sources = ClaimTable(sources.changesourceid, sources.masterid)
+        self.ones = ClaimTable(state.name, state.value_json, str, objectid=rows.objectid)
+        self._tables = (self.schedulers, self.sources, self.ones)
+        self._holders: list[Holder] = []
+        self._is_leaving = False
+        self.loop = Loop(master.reactor, "checking the claims", self._sweep)
+
+    def holders(self, kind: type[H]) -> list[H]:
+        """Returns the holders of the given class."""
+        return [one for one in self._holders if isinstance(one, kind) and not one.is_gone]
+
+    def active(self, table: ClaimTable) -> list[str]:
+        """Returns the names of the services in a table that this master runs."""
+        return sorted(
+            one.service.name for one in self._holders if one.table is table and one.service.active
+        )
+
+    async def adopt(
+        self, patches: Patches, manager: Any, holder_of: Callable[[Any], Holder | None]
+    ) -> None:
+        """Adopts a manager's current and future services. ``holder_of`` may return None."""
+
+        def keep(service: Any) -> Holder | None:
+            holder = holder_of(service) if isinstance(service, ClusteredBuildbotService) else None
+            if holder is not None:
+                holder.is_resting = self._is_leaving
+                self._holders.append(holder)
+            return holder
+
+        def add_service(add: Callable[[Any], Any], service: Any) -> Any:
+            holder = keep(service)
+            if holder is not None:
+                holder.adopt()
+            return add(service)
+
+        patches.wrap(manager, "addService", add_service)
+        found = [holder for holder in map(keep, running(manager)) if holder is not None]
+        await _all(found, lambda holder: holder.adopt_running(), "adopting")
+
+    async def hand_over(self) -> None:
+        """Releases each service as soon as it is idle, and stops claiming."""
+        self._is_leaving = True
+        await _all(self.holders(Holder), lambda holder: holder.hand_over(), "handing over")
+
+    async def hand_back(self) -> None:
+        """Returns control of all services to Buildbot."""
+        await _all(self.holders(Holder), lambda holder: holder.hand_back(), "handing back")
+
+    async def free(self, masterid: int) -> int:
+        """Deletes all claims of a master; returns how many were deleted."""
+
+        def free(conn: sa.Connection) -> int:
+            return sum(table.free(conn, masterid) for table in self._tables)
+
+        freed: int = await self._master.db.pool.do_with_transaction(free)
+        self.loop.wake()
+        if freed:
+            self._master.mq.produce(RELEASED, {})
+        return freed
+
+    async def _sweep(self) -> None:
+        self._holders = self.holders(Holder)
+        # Collected before the read, which may miss a concurrent claim.
+        tenures = [(holder, holder.tenure) for holder in self._holders]
+        tables = {holder.table for holder in self._holders}
+        owners = await self._master.db.pool.do(
+            lambda conn: {table: table.owners(conn) for table in tables}
+        )
+        me = self._master.masterid
+        for holder, tenure in tenures:
+            owner = owners[holder.table].get(holder.service.serviceid)
+            if tenure is not None and owner != me:
+                holder.lost(tenure)
+            elif tenure is None and owner in (None, me):
+                claim_now(holder.service)
+
+
+async def _all(holders: list[Holder], work: Callable[[Holder], Any], doing: str) -> None:
+    await defer.DeferredList([spawn(work(one), f"{doing} {one.service.name!r}") for one in holders])

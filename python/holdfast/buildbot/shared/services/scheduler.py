@@ -1,0 +1,352 @@
+"""Holds a scheduler, and feeds it each change exactly once.
+
+The scheduler subscribes to new changes as usual. The subscription is fed from the table, oldest
+first, and the scheduler's :mod:`.ledger` records where to continue. The same applies to the
+buildsets that a ``Dependent`` follows. All of the scheduler's work runs as units
+(:mod:`.scheduling`), one at a time.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+from buildbot.interfaces import ITriggerableScheduler
+from buildbot.schedulers.basic import BaseBasicScheduler
+from buildbot.schedulers.dependent import Dependent
+from buildbot.schedulers.forcesched import ForceScheduler
+from buildbot.schedulers.timed import NightlyTriggerable, Timed
+from twisted.internet import defer
+
+from holdfast.buildbot.core.loops import Loop
+from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.shared.database.feed import completed
+from holdfast.buildbot.shared.database.ledger import Ledger
+from holdfast.buildbot.shared.database.transactions import Withheld
+from holdfast.buildbot.shared.services import work
+from holdfast.buildbot.shared.services.holder import Holder
+from holdfast.buildbot.shared.services.scheduling import Scheduling
+from holdfast.buildbot.shared.services.timers import Timers
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.database.claim_tables import ClaimTable
+    from holdfast.buildbot.shared.database.feed import Feed, Listing
+    from holdfast.buildbot.shared.services.holder import Tenure
+    from holdfast.buildbot.shared.services.work import Call
+
+ATTEMPTS = 3
+"""How often a scheduler may fail on one change before that change is skipped."""
+LAZY_S = 300.0
+"""How often a ledger is written if the scheduler has only ignored changes, in seconds."""
+UPSTREAM = "upstream"
+"""The key of the units in which a ``Dependent`` builds. Its activation is one of them."""
+_COMPLETE = ("buildsets", None, "complete")
+
+
+def is_scheduling(service: Any) -> bool:
+    """Whether a scheduler runs under a claim. Other schedulers can be called on any master."""
+    is_triggered = ITriggerableScheduler.providedBy(service) and not isinstance(service, Timed)
+    return not (is_triggered or isinstance(service, ForceScheduler))
+
+
+class Subscription:
+    """Replaces a subscription to Buildbot's message queue."""
+
+    def __init__(self, callback: Call, filter_: tuple[str | None, ...]) -> None:
+        self.callback: Call | None = callback
+        self.filter = filter_
+
+    def stopConsuming(self) -> None:  # noqa: N802
+        """Ends the subscription."""
+        self.callback = None
+
+
+class Scheduler(Holder):
+    """Holds one scheduler.
+
+    Args:
+        master: the master.
+        service: the scheduler.
+        table: stores its claim.
+        feed: provides its ledger and its changes.
+        look: requests a call to :meth:`offer`.
+    """
+
+    def __init__(
+        self,
+        master: BuildMaster,
+        service: Any,
+        table: ClaimTable,
+        feed: Feed,
+        look: Callable[[], None],
+    ) -> None:
+        super().__init__(master, service, table)
+        self.feed = feed
+        self._look = look
+        self.ledger = Ledger({})
+        self._ledger_of: Tenure | None = None
+        self._is_activated = False
+        """False after a failed activation. The changes then wait for the next one."""
+        self._written = self.ledger
+        self._written_at = 0.0
+        self._subscriptions: list[Subscription] = []
+        self._listings: Mapping[str, Listing] = {}
+        self._failures: dict[str, int] = {}
+        self._unit: Scheduling | None = None
+        self.turn = defer.DeferredLock()
+        """Held while a unit runs."""
+        self.is_enabled = True
+        """The last value read from the database. A user can disable a scheduler on any master."""
+        self._loop = Loop(master.reactor, f"feeding {service.name!r}", self._round, None)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the scheduler is active, and its ledger is loaded."""
+        tenure = self.tenure
+        is_held = tenure is not None and not tenure.is_over and self._ledger_of is tenure
+        return is_held and self.service.active
+
+    def adopt(self) -> None:
+        """See :meth:`Holder.adopt`."""
+        super().adopt()
+        service, wrap = self.service, self.patches.wrap
+        wrap(service, "activate", self._activate)
+        wrap(service, "deactivate", self._deactivate_between_units)
+        wrap(service, "startConsumingChanges", self._start_consuming)
+        wrap(service, "gotChange", self._got_change)
+        wrap(service, "addBuildsetForChanges", self._add_for_changes)
+        wrap(service, "addBuildsetForSourceStamps", self._in_a_unit)
+        if not isinstance(service, NightlyTriggerable):
+            wrap(service, "setState", self._in_a_unit)
+        self.patches.set(service, "startConsumingEnableEvents", lambda: defer.succeed(None))
+        if isinstance(service, BaseBasicScheduler):
+            wrap(service, "stableTimerFired", Timers(self).stable)
+        if isinstance(service, Timed):
+            wrap(service, "_actuate", Timers(self).timed)
+
+    async def hand_back(self) -> None:
+        """Handles the newest changes first, because Buildbot will not look for them."""
+        async with self.turn:
+            await self.catch_up()
+        await super().hand_back()
+
+    def deactivated(self) -> None:
+        """Clears the scheduler's cached state, which the next owner may change."""
+        service = self.service
+        self._loop.stop()
+        self._subscriptions = []
+        if service._enable_consumer:
+            # It would activate the scheduler again without a claim.
+            service._enable_consumer.stopConsuming()
+            service._enable_consumer = None
+        service.enabled = True
+        self._forget_cached_state()
+
+    def subscribe(self, callback: Call, filter_: tuple[str | None, ...]) -> Subscription | None:
+        """Returns a subscription if such messages can be read from the database."""
+        is_new = filter_ in (("changes", None, "new"), ("buildsets", None, "new"))
+        if not is_new and not (filter_ == _COMPLETE and isinstance(self.service, Dependent)):
+            return None
+        self._subscriptions = [one for one in self._subscriptions if one.callback is not None]
+        self._subscriptions.append(Subscription(callback, filter_))
+        self._look()
+        return self._subscriptions[-1]
+
+    def offer(self, listings: Mapping[str, Listing], is_enabled: bool) -> None:
+        """Receives the current listings from the database."""
+        self._listings, self.is_enabled = listings, is_enabled
+        self._loop.wake()
+
+    async def catch_up(self) -> None:
+        """Handles all changes now in the database. The caller holds the :attr:`turn`."""
+        if self.is_ready:
+            await self._handle(await self.feed.list([self.ledger]))
+
+    async def work(
+        self, key: str | None, function: Call, done: Callable[[Ledger], Ledger] | None = None
+    ) -> Any:
+        """Runs a function as a unit, and stores its state. The caller holds the :attr:`turn`.
+
+        ``done`` marks the unit's subject as handled.
+        """
+        assert self.tenure is not None, "units run between a claim and its release"
+        unit = self._unit = Scheduling(self, self.tenure, key)
+        try:
+            result = await unit.run(function)
+            for got_change in unit.got_changes:
+                await got_change
+            ledger = (self.ledger if done is None else done(self.ledger)).finished(key)
+            # An ignored change needs no write: the next owner would ignore it, too.
+            is_ignored = not (unit.got_changes or unit.held or key in self.ledger.made)
+            if done is None or not is_ignored:
+                await unit.finish(lambda conn: unit.record(conn, ledger))
+                self._written, self._written_at = ledger, time.monotonic()
+            self.ledger = ledger
+        except Exception:
+            self._forget_cached_state()
+            raise
+        finally:
+            unit.is_over = True
+            self._unit = None
+        return result
+
+    async def _round(self) -> None:
+        if self.is_ready and self.is_enabled != self.service.enabled:
+            key = ("schedulers", str(self.service.serviceid), "updated")
+            await self.service._enabledCallback(key, {"enabled": self.is_enabled})
+        async with self.turn:
+            try:
+                await self._handle(self._listings)
+                if self.is_ready and time.monotonic() > self._written_at + LAZY_S:
+                    await self._write_ledger()
+            except Withheld as error:
+                note(f"{self.service.name!r} stops scheduling: {error}")
+
+    async def _handle(self, listings: Mapping[str, Listing]) -> None:
+        for table, listing in listings.items():
+            if self.is_ready and listing.floor <= self.ledger.cursors[table].floor:
+                await self._handle_table(table, listing)
+        if self.is_ready and self._callbacks(_COMPLETE):
+            await self._handle_upstream()
+
+    async def _handle_upstream(self) -> None:
+        service = self.service
+        await service._updateCachedUpstreamBuilds()
+        complete = await completed(self.master, service._cached_upstream_bsids)
+        # One message is enough: a Dependent then handles all of them, in its own order.
+        first = next((bsid for bsid in service._cached_upstream_bsids if bsid in complete), None)
+        if first is not None:
+            await self._deliver(UPSTREAM, _COMPLETE, first, None)
+
+    async def _handle_table(self, table: str, listing: Listing) -> None:
+        filter_ = (table, None, "new")
+        if not self._callbacks(filter_):
+            # The scheduler is disabled or needs no changes. It may resubscribe during a
+            # reconfiguration.
+            if listing.ids and self._is_activated and not self.master.initLock.locked:
+                self.ledger = self.ledger.skipped(table, listing.ids[-1])
+            return
+        for id_ in self.ledger.cursors[table].open(listing.ids):
+
+            def done(ledger: Ledger, id_: int = id_) -> Ledger:
+                return ledger.moved(table, ledger.cursors[table].after(id_, int(time.time())))
+
+            if not await self._deliver(f"{table}/{id_}", filter_, id_, done):
+                return
+        self.ledger = self.ledger.moved(table, self.ledger.cursors[table].aged(listing.at))
+
+    async def _deliver(
+        self,
+        key: str,
+        filter_: tuple[str | None, ...],
+        id_: int,
+        done: Callable[[Ledger], Ledger] | None,
+    ) -> bool:
+        """Runs the subscribers as one unit; returns False if it must be retried."""
+
+        async def call() -> None:
+            for callback in callbacks:
+                await defer.maybeDeferred(callback, (filter_[0], str(id_), filter_[2]), message)
+
+        try:
+            if key == UPSTREAM:
+                message = await self.master.data.get(("buildsets", str(id_)))
+            else:
+                message = await self.feed.message(str(filter_[0]), id_)
+            if not (self.is_ready and self._callbacks(filter_)):
+                return False
+            callbacks = self._callbacks(filter_) if message is not None else []
+            await self.work(key, call, done)
+        except Withheld:
+            raise
+        except Exception as error:
+            attempts = self._failures[key] = self._failures.get(key, 0) + 1
+            doing = f"{self.service.name!r} handled {filter_[0]}/{id_}"
+            note_failure(defer.fail(error), f"{doing} (attempt {attempts} of {ATTEMPTS})")
+            if attempts < ATTEMPTS:
+                return False
+            note(f"{self.service.name!r} skips {filter_[0]}/{id_}")
+            skip = self.service._removeUpstreamBuildsets if key == UPSTREAM else lambda _ids: None
+            await self.work(key, lambda: skip([id_]), done)
+        self._failures.pop(key, None)
+        return True
+
+    def _callbacks(self, filter_: tuple[str | None, ...]) -> list[Call]:
+        found = (one.callback for one in self._subscriptions if one.filter == filter_)
+        return [callback for callback in found if callback is not None]
+
+    async def _write_ledger(self) -> None:
+        if self.ledger != self._written:
+            await self.work(None, lambda: None)
+
+    def _forget_cached_state(self) -> None:
+        for name in ("_lastCodebases", "_cached_upstream_bsids"):
+            if getattr(self.service, name, None) is not None:
+                setattr(self.service, name, None)
+
+    async def _activate(self, activate: Call) -> None:
+        async with self.turn:
+            tenure = self.tenure
+            if tenure is None:
+                return
+            if self._ledger_of is not tenure:
+                read = self.feed.read_ledger
+                self.ledger = await self.master.db.pool.do(
+                    read, tenure.serviceid, self.service.name
+                )
+                self._ledger_of, self._listings = tenure, {}
+            try:
+                self._is_activated = False
+                await self.work(UPSTREAM, activate)
+                self._is_activated = True
+            except Withheld as error:
+                note(f"{self.service.name!r} is not activated: {error}")
+            finally:
+                self.is_enabled = self.service.enabled
+                self._loop.start()
+                self._look()
+
+    async def _deactivate_between_units(self, deactivate: Call) -> None:
+        async with self.turn:
+            tenure = self.tenure
+            if tenure is None or self._ledger_of is not tenure:
+                await defer.maybeDeferred(deactivate)
+            else:
+                await self.work(None, deactivate)
+
+    def _start_consuming(self, start: Call, *args: Any, **kwargs: Any) -> Any:
+        if self.tenure is None:
+            return start(*args, **kwargs)
+        # A reconfiguration also calls this. A finished unit only identifies the scheduler.
+        unit = Scheduling(self, self.tenure, None)
+        unit.is_over = True
+        return unit.run(start, *args, **kwargs)
+
+    def _got_change(self, got_change: Call, *args: Any, **kwargs: Any) -> Any:
+        unit = self._unit
+        if unit is None or unit.key in (None, UPSTREAM):
+            return got_change(*args, **kwargs)
+        unit.got_changes.append(unit.run(got_change, *args, **kwargs))
+        return defer.succeed(None)
+
+    def _add_for_changes(self, add: Call, *args: Any, **kwargs: Any) -> Any:
+        if self._unit is not None and work.current.get() is self._unit:
+            self._unit.building = tuple(kwargs.get("changeids") or ())
+        return add(*args, **kwargs)
+
+    async def _in_a_unit(self, method: Call, *args: Any, **kwargs: Any) -> Any:
+        """Fences a call from a subclass's own timer, or from a callback that lost the context."""
+
+        def call() -> Any:
+            return method(*args, **kwargs)
+
+        if self._unit is not None:
+            return await self._unit.run(call)
+        async with self.turn:
+            if self.tenure is not None and self._ledger_of is self.tenure:
+                return await self.work(None, call)
+        return await defer.maybeDeferred(call)

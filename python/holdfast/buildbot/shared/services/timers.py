@@ -1,0 +1,68 @@
+"""Runs the timers of Buildbot's schedulers as units of work, after the newest changes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from buildbot.process.properties import Properties
+from buildbot.schedulers.timed import NightlyTriggerable
+
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.shared.database.transactions import Withheld
+from holdfast.buildbot.shared.services.scheduling import LAST_TRIGGER
+
+if TYPE_CHECKING:
+    from holdfast.buildbot.shared.services.scheduler import Scheduler
+    from holdfast.buildbot.shared.services.work import Call
+
+
+class _Fired:
+    """A timer that has fired and is waiting for its turn. Buildbot may still cancel it."""
+
+    is_cancelled = False
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+
+
+class Timers:
+    """The timers of one scheduler."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._service = scheduler.service
+
+    async def stable(self, fire: Call, timer_name: Any) -> None:
+        """``stableTimerFired``: the end of a ``treeStableTimer``."""
+        if self._service._stable_timers.get(timer_name):
+            fired = self._service._stable_timers[timer_name] = _Fired()
+            await self._run(fired, lambda: fire(timer_name))
+
+    async def timed(self, actuate: Call) -> None:
+        """``_actuate``: a ``Nightly`` or ``Periodic`` is due."""
+
+        async def build() -> None:
+            if isinstance(self._service, NightlyTriggerable):
+                await self._read_trigger()
+            await actuate()
+
+        fired = self._service.actuateAtTimer = _Fired()
+        await self._run(fired, build)
+
+    async def _run(self, fired: _Fired, function: Call) -> None:
+        scheduler = self._scheduler
+        async with scheduler.turn:
+            try:
+                await scheduler.catch_up()
+                if scheduler.is_ready and not fired.is_cancelled:
+                    await scheduler.work(None, function)
+            except Withheld as error:
+                note(f"the timer of {self._service.name!r} is left to the next owner: {error}")
+
+    async def _read_trigger(self) -> None:
+        """Buildbot reads the trigger only on activation, but any master's build may have set it."""
+        stored = await self._service.getState(LAST_TRIGGER, None)
+        if not stored:
+            self._service._lastTrigger = None
+        elif isinstance(stored[0], list):
+            self._service._lastTrigger = (stored[0], Properties.fromDict(stored[1]), *stored[2:])

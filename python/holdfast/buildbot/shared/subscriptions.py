@@ -1,0 +1,58 @@
+"""Connects the layout to Buildbot's message queue, which may be Holdfast's or WAMP."""
+
+from __future__ import annotations
+
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, Callable
+
+from buildbot.reporters.base import ReporterBase
+from twisted.internet import defer
+
+from holdfast.buildbot.shared.reports.delivery import reporter_of
+from holdfast.buildbot.shared.services import work
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.shared.messages.waits import Waits
+    from holdfast.buildbot.shared.reports.delivery import Reports
+    from holdfast.buildbot.shared.reports.events import Events
+
+
+def install(
+    master: BuildMaster, patches: Patches, events: Events, reports: Reports, waits: Waits
+) -> None:
+    """Feeds reporters and schedulers from the database, in place of their subscriptions."""
+
+    def produce(stock: Callable[..., None], key: tuple[str, ...], message: Any) -> None:
+        events.produced(key, message)
+        # Consumers are called at once, and do not belong to the producer's unit.
+        Context().run(stock, key, message)
+
+    def start_consuming(
+        stock: Callable[..., Any],
+        callback: Any,
+        filter: Any,  # noqa: A002 - Buildbot's name
+        *args: Any,
+        **kwargs: Any,
+    ) -> Any:
+        reporter, unit = reporter_of(callback), work.current.get()
+        if reporter is not None:
+            return defer.Deferred.fromCoroutine(reports.subscribe(reporter, tuple(filter)))
+        fed = None if unit is None else unit.consume(callback, tuple(filter))
+        return stock(callback, filter, *args, **kwargs) if fed is None else defer.succeed(fed)
+
+    patches.wrap(master.mq, "produce", produce)
+    patches.wrap(master.mq, "startConsuming", start_consuming)
+    patches.set(master.mq, "waitUntilEvent", waits.until_event)
+
+
+async def resubscribe_reporters(master: BuildMaster) -> None:
+    """Resubscribes the running reporters after the plug-in was added or removed."""
+    for reporter in master.service_manager:
+        if isinstance(reporter, ReporterBase):
+            for filter_, consumer in list(reporter._event_consumers.items()):
+                await defer.maybeDeferred(consumer.stopConsuming)
+                subscription = await master.mq.startConsuming(reporter._got_event, filter_)
+                reporter._event_consumers[filter_] = subscription

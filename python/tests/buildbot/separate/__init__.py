@@ -1,0 +1,1 @@
+"""Tests of masters that have one database each."""
