@@ -3,7 +3,7 @@
 ``cluster`` is one healthy cluster that all tests of a process share, each with its own
 ``namespace``. It has one node, or three in a timed run; ``three_nodes`` always has three. Neither
 holds an election, however loaded the machine is. A test that stops a leader or restarts all nodes
-uses ``faulty_cluster``, which has production election timeouts, so an election can happen at any
+uses ``faulty_cluster``, which has short election timeouts, so an election can happen at any
 time. Other tests start a cluster with :func:`run_cluster`.
 """
 
@@ -51,8 +51,9 @@ NO_ELECTIONS = elections_after(20)
 """Load alone causes no election."""
 LATE_ELECTIONS = elections_after(2 * STALL)
 """For a test that stops the leader and must know which node that is."""
-QUICK_ELECTIONS: dict[str, str] = {}
-"""As in production."""
+QUICK_ELECTIONS = {} if is_timed() else elections_after(1.5)
+"""As in production for a timed run. With those timeouts, starved debug builds can replace their
+leader faster than they commit a write, so other runs use longer ones."""
 
 
 class Cluster:
