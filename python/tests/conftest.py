@@ -29,7 +29,7 @@ from tests.support.place import place  # noqa: F401 - fixtures
 from tests.support.scale import HANG, is_timed, scale
 from tests.support.secured import _shared_secured_cluster, secured  # noqa: F401 - fixtures
 
-pytest_plugins = ["tests.support.outcomes"]
+pytest_plugins = ["tests.support.outcomes", "tests.support.selection"]
 
 TEST_SECONDS_MAX = scale(60, 10) * HANG
 """The time limit of one test with its fixtures. It ends waits that have no other limit.

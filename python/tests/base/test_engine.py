@@ -30,7 +30,6 @@ from tests.support.scale import (
     NEVER,
     bound,
     expiring,
-    is_timed,
     lasting,
     report,
     scale,
@@ -341,7 +340,7 @@ def test_counter_is_exact_while_connections_break(hidden_cluster, namespace):
 
 # G3
 @pytest.mark.usefixtures("no_probes")
-def test_hanging_leader_costs_little_more_than_the_election(electing_cluster, namespace):
+def test_writes_go_around_a_hanging_leader(electing_cluster, namespace):
     leader, endpoints = electing_cluster.leader(), electing_cluster.endpoints
     others = endpoints[:leader] + endpoints[leader + 1 :]
 
@@ -391,9 +390,10 @@ def test_early_copy_has_the_same_number_and_is_marked(behind, hidden_cluster, mo
 
 
 # G3
+@pytest.mark.timed
 def test_far_nodes_get_few_copies(behind, hidden_cluster):
     client, object_id = behind
-    contexts, writes = _note_contexts(client), 40 if is_timed() else 1
+    contexts, writes = _note_contexts(client), 40
     for proxy in hidden_cluster.proxies:
         proxy.delay = 0.15
     for n in range(writes):
@@ -401,7 +401,7 @@ def test_far_nodes_get_few_copies(behind, hidden_cluster):
     copied = len({one.seq for one in contexts if one.resent})
     report("python: writes copied at round trips of 300 ms", f"{copied} of {writes}")
     assert client.engine.runtime.pool.latencies.peak(Kind.WRITE) >= 0.3 or copied
-    assert copied / writes < bound(0.05)
+    assert copied / writes < 0.05
 
 
 @pytest.mark.usefixtures("no_probes")
@@ -555,6 +555,7 @@ def test_program_ends_whatever_is_under_way(cluster):
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "True\n", "")
 
 
+@pytest.mark.timed
 def test_sync_calls_are_quick(client, object_id):
     client.state.set(object_id, "key", b"1")
     for what, call in {
@@ -568,4 +569,4 @@ def test_sync_calls_are_quick(client, object_id):
             call(n)
             times.append(time.perf_counter() - began)
         report(f"python: sync {what}", summary(times))
-        assert sorted(times)[len(times) // 2] < bound(0.02)
+        assert sorted(times)[len(times) // 2] < 0.02

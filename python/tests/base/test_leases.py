@@ -185,7 +185,7 @@ def test_stopped_process_does_not_believe_in_its_lease(cluster, client, namespac
 
 
 # M7
-def test_waiting_master_owns_soon_after_a_kill(cluster, client, namespace, source):
+def test_waiting_master_owns_after_a_kill(cluster, client, namespace, source):
     took = []
     for _ in range(scale(10, 1)):
         with (

@@ -41,10 +41,10 @@ class _Lists:
 
     def pytest_runtest_logreport(self, report: Report) -> None:
         if report.skipped:
-            _append("HOLDFAST_SKIPS", f"python/{report.nodeid}\t{_reason(report)}")
+            append("HOLDFAST_SKIPS", f"python/{report.nodeid}\t{_reason(report)}")
         elif report.failed:
             lines = [f"python/{report.nodeid}", *_assertion(report)]
-            _append("HOLDFAST_FAILURES", "\n    ".join(lines))
+            append("HOLDFAST_FAILURES", "\n    ".join(lines))
 
     def pytest_collectreport(self, report: Report) -> None:
         self.pytest_runtest_logreport(report)
@@ -74,7 +74,8 @@ def _assertion(report: Report) -> list[str]:
     return [line[:_COLUMNS_MAX] for line in lines]
 
 
-def _append(variable: str, entry: str) -> None:
+def append(variable: str, entry: str) -> None:
+    """Adds an entry to the file that an environment variable names, if it is set."""
     path = os.environ.get(variable)
     if path:
         # Use one write, so that concurrent runs do not interleave their entries.
