@@ -10,9 +10,6 @@ from .masters import Repository, Site
 from .servers import MariaDB, PostgreSQL, running
 from .shared.farm import Farm
 
-# These take minutes. They run at any scale if named on the command line.
-collect_ignore = scale([], ["locks/test_lock_cases.py", "locks/test_lock_faults.py"])
-
 
 @pytest.fixture(scope="session")
 def site(tmp_path_factory):

@@ -1,9 +1,10 @@
-"""L4, L6: rarer cases of ``util.HoldfastLock``. Collected at full scale, or by name."""
+"""L4, L6: rarer cases of ``util.HoldfastLock``."""
 
 from __future__ import annotations
 
 import time
 
+import pytest
 from buildbot.process.results import CANCELLED, EXCEPTION, RETRY, SUCCESS
 
 from holdfast.buildbot.locks.ticket import GROWTH
@@ -11,6 +12,8 @@ from tests.buildbot.masters import LEASE
 
 from .lock_bench import counting, exclusive, running
 from .locking import PATIENCE_S
+
+pytestmark = pytest.mark.full
 
 
 def test_rendered_lock_without_the_plugin_ends_its_build_with_the_reason(site, cluster):

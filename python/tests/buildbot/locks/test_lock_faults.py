@@ -19,6 +19,8 @@ from tests.buildbot.shared.farm import GRACE, LEASE, RETRY, SUCCESS
 from tests.support.cluster import QUICK_ELECTIONS, run_cluster
 from tests.support.scale import HANG, bound, report
 
+pytestmark = pytest.mark.full
+
 BUILDS = 50
 
 
