@@ -1,9 +1,4 @@
-"""Takes over the work of masters that no longer use this master's database.
-
-When Buildbot 4.3.0 cleans up after a master, it ends that master's builds with RETRY but leaves
-their requests claimed: ``unclaimBuildRequests`` frees only the caller's own claims. They are built
-again only if a master of the same name starts.
-"""
+"""Takes over the work of masters that no longer use this master's database."""
 
 from __future__ import annotations
 
@@ -11,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 
+from holdfast.buildbot.core import requests
 from holdfast.buildbot.core.activity import claim_now, running
 from holdfast.buildbot.core.notes import note
 
@@ -39,26 +35,21 @@ async def replace(master: BuildMaster, crashed: Mapping[int, str]) -> None:
         await master.data.updates.masterStopped(name=name, masterid=masterid)
     for scheduler in running(master.scheduler_manager):
         claim_now(scheduler)
-    freed = await master.db.pool.do(_thd_free_requests, master.db.model, master.masterid)
-    if freed:
-        note(f"build requests of inactive masters are free again: {len(freed):,}")
-        # Notifies the builders.
-        await master.data.rtypes.buildrequest.generateEvent(freed, "unclaimed")
+    for masterid in await master.db.pool.do(_thd_claimants, master.db.model, master.masterid):
+        unbuilt = await requests.settle(master, masterid)
+        await requests.free(master, masterid, unbuilt)
+        note(f"build requests of inactive masters are free again: {len(unbuilt):,}")
 
 
-def _thd_free_requests(conn: sa.Connection, model: Any, me: int) -> list[int]:
-    """Frees the incomplete requests that inactive masters have claimed; returns their ids."""
-    claims, requests = model.buildrequest_claims.c, model.buildrequests.c
+def _thd_claimants(conn: sa.Connection, model: Any, me: int) -> list[int]:
+    """Returns the ids of the inactive masters that have claimed an incomplete request."""
+    claims, requested = model.buildrequest_claims.c, model.buildrequests.c
     masters, builds = model.masters.c, model.builds.c
     # A starting master is not marked active yet, but may already be building.
     building = sa.select(builds.masterid).where(builds.complete_at.is_(None))
     gone = sa.select(masters.id).where(
         masters.active == 0, masters.id != me, masters.id.not_in(building)
     )
-    incomplete = sa.select(requests.id).where(requests.complete == 0)
+    incomplete = sa.select(requested.id).where(requested.complete == 0)
     is_orphan = sa.and_(claims.masterid.in_(gone), claims.brid.in_(incomplete))
-    freed = [row.brid for row in conn.execute(sa.select(claims.brid).where(is_orphan))]
-    if freed:
-        conn.execute(model.buildrequest_claims.delete().where(is_orphan))
-        conn.commit()
-    return freed
+    return list(conn.scalars(sa.select(claims.masterid).where(is_orphan).distinct()))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Callable
 import sqlalchemy as sa
 from buildbot.process.results import CANCELLED, RETRY
 
+from holdfast.buildbot.core import requests
 from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.core.stopping import finish_as
 
@@ -28,20 +29,11 @@ async def clean_up(master: BuildMaster, masterid: int, name: str) -> list[int]:
     for workerid in await db.pool.do(lambda conn: list(conn.scalars(connected))):
         await updates.workerDisconnected(workerid=workerid, masterid=masterid)
 
-    unbuilt = []
-    for request in await db.buildrequests.getBuildRequests(complete=False, claimed=masterid):
-        builds = await db.builds.getBuilds(buildrequestid=request.buildrequestid)
-        last = max(builds, key=lambda build: build.id, default=None)
-        if last is not None and last.results not in (None, RETRY):
-            # The master died between the end of the build and the end of its request.
-            await updates.completeBuildRequests([request.buildrequestid], last.results)
-        else:
-            unbuilt.append(request.buildrequestid)
-
+    # First, because the housekeeping frees all requests of the master that runs it.
+    unbuilt = await requests.settle(master, masterid)
     masters = master.data.rtypes.master
     await masters._masterDeactivatedHousekeeping(masterid, name)
-    await db.buildrequests._unclaim_buildrequests_for_master(unbuilt, masterid)
-    await master.data.rtypes.buildrequest.generateEvent(unbuilt, "unclaimed")
+    await requests.free(master, masterid, unbuilt)
     if await db.masters.setMasterState(masterid=masterid, active=False):
         masters.produceEvent({"masterid": masterid, "name": name, "active": False}, "stopped")
     return unbuilt
