@@ -137,9 +137,8 @@ def _acquire_locks(acquire: Call, build: Any, *result: Any) -> Any:
 
 
 def _get_next_step(get: Call, build: Any) -> Any:
-    if needs_of(build._locks_to_acquire) and not LockService.of(build.master).owners.is_inside(
-        build
-    ):
+    needs = needs_of(build._locks_to_acquire)
+    if needs and not LockService.of(build.master).owners.is_inside(build):
         # Buildbot would run the steps with `alwaysRun`, although another build may have the lock.
         build.steps[:] = [one for one in build.steps if isinstance(one, RemoveWorkerFileSecret)]
     return get(build)

@@ -26,6 +26,7 @@ from twisted.internet import task
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.cluster import is_final, pause_after
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.stored import MARKS_CLASS
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.errors import (
     HoldfastError,
@@ -41,9 +42,6 @@ if TYPE_CHECKING:
     from holdfast.buildbot.core.claim import Claim
     from holdfast.buildbot.core.cluster import Cluster
     from holdfast.buildbot.separate.poll import Poll
-
-CLASS_NAME = "holdfast.buildbot.Marks"
-"""Class of the objects in the cluster, which are named after the change sources."""
 
 IDLE_POLLS_MAX = 10
 """Inherited marks are removed after this many polls that found and stored nothing. Such a poll may
@@ -79,7 +77,7 @@ class Marks:
         """
         if self._claim is claim:
             return
-        self._object_id = await self._cluster.find_object_id(self._source, CLASS_NAME)
+        self._object_id = await self._cluster.find_object_id(self._source, MARKS_CLASS)
         self._keys = set(await self._cluster.list_keys(self._object_id))
         self._claim = claim
         self._inherited = set(self._keys)

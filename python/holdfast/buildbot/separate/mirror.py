@@ -10,11 +10,11 @@ date.
 
 from __future__ import annotations
 
-import hashlib
 from typing import TYPE_CHECKING, Any
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import cause_of, is_outage
+from holdfast.buildbot.core.stored import COPIES, copy_name
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
 ABSENT = object()
 """Represents a missing value, because None is a value."""
-COPIES = ("copies", "holdfast.buildbot.Copies")
-"""Name and class of the object in the master's database that records the writes."""
 
 
 class Mirror:
@@ -43,7 +41,7 @@ class Mirror:
 
         def get(conn: sa.Connection) -> tuple[Any, str | None]:
             value = self._stock.thdGetState(conn, objectid, key, default=ABSENT)
-            write = self._stock.thdGetState(conn, copies, _name(objectid, key), default=None)
+            write = self._stock.thdGetState(conn, copies, copy_name(objectid, key), default=None)
             return value, write
 
         found: tuple[Any, str | None] = await self._stock.db.pool.do(get)
@@ -73,12 +71,7 @@ class Mirror:
         def put(conn: sa.Connection) -> None:
             # The order matters: after a crash in between, the copy counts as out of date.
             self._stock.thdSetState(conn, objectid, key, value)
-            self._stock.thdSetState(conn, copies, _name(objectid, key), write)
+            self._stock.thdSetState(conn, copies, copy_name(objectid, key), write)
 
         await self._stock.db.pool.do(put)
         self._written[objectid, key] = write
-
-
-def _name(objectid: int, key: str) -> str:
-    """Returns a name that fits into Buildbot's table, for a key of any length."""
-    return f"{objectid}/{hashlib.blake2b(key.encode(), digest_size=16).hexdigest()}"
