@@ -2,15 +2,22 @@
 # Runs commands as named phases, and sums them up when the outermost script ends.
 # Sourced from the root of the checkout.
 
+# Debian keeps HAProxy and mkfs there.
+PATH=$PATH:/usr/sbin:/sbin
+
 if [[ -z ${HOLDFAST_RUN:-} ]]; then
   HOLDFAST_RUN=$(mktemp -d)
   export HOLDFAST_RUN HOLDFAST_SKIPS=$HOLDFAST_RUN/skips HOLDFAST_FAILURES=$HOLDFAST_RUN/failures
-  touch "$HOLDFAST_RUN/phases" "$HOLDFAST_SKIPS" "$HOLDFAST_FAILURES"
+  export HOLDFAST_PLAN=$HOLDFAST_RUN/plan HOLDFAST_RESULTS=$HOLDFAST_RUN/results
+  echo '{}' >"$HOLDFAST_PLAN"
+  touch "$HOLDFAST_RUN/phases" "$HOLDFAST_RESULTS" "$HOLDFAST_SKIPS" "$HOLDFAST_FAILURES"
   trap 'status=$?; scripts/lib/summary "$SECONDS" "$status"; rm -r "$HOLDFAST_RUN"' EXIT
   # Otherwise an interrupted run would be summed up as passed.
   trap 'exit 130' INT
   trap 'exit 143' TERM
 fi
+
+checks() { "${PYTHON:-python3}" scripts/lib/run_checks.py "$@"; }
 
 # phase NAME COMMAND...: runs the command, and notes its output, time and status.
 # It succeeds even if the command fails, so that one run shows all failures: see all_passed.

@@ -1,14 +1,14 @@
 # shellcheck shell=bash
-# Builds and runs the Rust tests. Sourced from the root of the checkout.
+# Builds and runs the Rust tests. Sourced from the root of the checkout, after phases.bash.
 # Every command names the whole workspace: cargo then gives each dependency the same features, and compiles it once.
 
 # Time bounds are promises of the optimised program, alone on its machine.
 if [[ -n ${HOLDFAST_SCALE:-} ]]; then
-  profile=dist threads=1
+  profile=dist
   HOLDFAST_BINARY=$(realpath -m "${CARGO_TARGET_DIR:-target}/dist/holdfast")
   export HOLDFAST_BINARY NEXTEST_PROFILE=prove
 else
-  profile=dev threads=4
+  profile=dev
 fi
 
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
@@ -24,18 +24,23 @@ build() {
   build_programs --test it --test cluster && build_tests "${library_tests[@]}" && build_tests "${other_tests[@]}"
 }
 
-# run_tests ARGUMENTS...
+# run_tests ARGUMENTS...: runs the tests that the arguments select, whatever the plan of the run says.
 run_tests() {
-  if has_nextest; then
-    cargo nextest run --cargo-quiet --cargo-profile "$profile" --workspace "$@"
-  else
-    RUST_TEST_THREADS=$threads cargo test --quiet --no-fail-fast --profile "$profile" --workspace "$@"
-  fi
+  local runner=unit
+  [[ " $* " != *" --test cluster "* ]] || runner=cluster
+  checks run "$runner" "$profile" "$@"
 }
+
+run_cluster_tests() { checks run-planned cluster "$profile" --test cluster; }
 
 # All tests that start no cluster.
 run_unit_tests() {
   local status=0
-  run_tests "${library_tests[@]}" || status=$?
-  run_tests "${other_tests[@]}" && return "$status"
+  checks run-planned unit "$profile" "${library_tests[@]}" || status=$?
+  checks run-planned unit "$profile" "${other_tests[@]}" && return "$status"
+}
+
+# Always with debug assertions. Each test has two threads of its own.
+run_simulation() {
+  NEXTEST_TEST_THREADS=1 RUST_TEST_THREADS=1 checks run-planned sim dev --features holdfast-sim/sim --test sim
 }

@@ -1,0 +1,1 @@
+"""Tests of the scripts that select, cache and sum up the tests."""

@@ -1,0 +1,65 @@
+"""A small checkout in which the scripts' own commands run."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.checkout import ROOT
+from tests.support.scale import HANG
+
+
+class Checkout:
+    def __init__(self, root, cache):
+        self.root = root
+        self.environment = {
+            **{name: value for name, value in os.environ.items() if "HOLDFAST" not in name},
+            "CARGO_TARGET_DIR": "target",
+            "HOLDFAST_CACHE": str(cache),
+            "HOLDFAST_RUN": str(root / "run"),
+        }
+        self.write({"run/skips": "", "run/results": "", "run/figures": ""})
+
+    def write(self, files):
+        for name, text in files.items():
+            (self.root / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.root / name).write_text(text)
+
+    def read(self, name):
+        return (self.root / name).read_text()
+
+    def results(self, *results):
+        """Sets the results of the run, each as (test, outcome[, seconds[, reason]])."""
+        rows = [dict(zip(("test", "outcome", "seconds", "reason"), one)) for one in results]
+        self.write({"run/results": "".join(json.dumps(row) + "\n" for row in rows)})
+
+    def run(self, *command, code=0, **variables):
+        done = subprocess.run(
+            command,
+            cwd=self.root,
+            env={**self.environment, **variables},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=HANG,
+        )
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def checks(self, *arguments, **more):
+        return self.run(sys.executable, ROOT / "scripts/lib/run_checks.py", *arguments, **more)
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    return Checkout(tmp_path / "first", tmp_path / "cache")
+
+
+@pytest.fixture
+def clone(tmp_path):
+    """Another checkout with the same cache."""
+    return Checkout(tmp_path / "second", tmp_path / "cache")

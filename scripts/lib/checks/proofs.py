@@ -1,0 +1,193 @@
+"""The parts of scripts/prove, their recorded figures, and the page that is made of both."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import re
+import shlex
+import subprocess
+import sys
+import time
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from checks import areas, runs
+
+FILE = Path(".config/proofs.toml")
+FIGURES = Path("docs/figures.json")
+PAGE = Path("docs/proofs.md")
+MINUTES_MAX = 40
+"""The longest that a part should take on two cores, without the build."""
+_RUST_STEPS = {"cluster": "run_cluster_tests", "unit": "run_unit_tests", "sim": "run_simulation"}
+
+
+@dataclass(frozen=True)
+class Part:
+    """One table of ``parts`` in the file, which explains the fields."""
+
+    name: str
+    about: str
+    sources: list[str]
+    tests: list[str] = field(default_factory=list)
+    pytest: str = ""
+    commands: list[str] = field(default_factory=list)
+
+
+class Proofs:
+    """The parts and promises of the file, with the figures of each part's last run."""
+
+    def __init__(self) -> None:
+        self._file = tomllib.loads(FILE.read_text())
+        self._figures = json.loads(FIGURES.read_text())
+        self._parts = {name: Part(name, **table) for name, table in self._file["parts"].items()}
+
+    def listing(self) -> Iterator[str]:
+        """A line for each part."""
+        return (f"{part.name:<24}{part.about}" for part in self._parts.values())
+
+    def stale(self) -> Iterator[str]:
+        """A line for each part that has not passed on today's code."""
+        for name, part in self._parts.items():
+            last = self._figures["parts"].get(name)
+            if last is None:
+                yield f"{name:<24}never run"
+            elif not last["passed"]:
+                yield f"{name:<24}failed on {last['commit']}"
+            elif last["fingerprint"] != areas.fingerprint(self._sources(part)):
+                yield f"{name:<24}changed since {last['commit']}"
+
+    def begin(self, name: str) -> list[str]:
+        """Plans a part, notes the code that it runs on, and returns its steps as shell commands."""
+        if name not in self._parts:
+            print(f"prove: there is no part {name!r}; the parts are:", file=sys.stderr)
+            print(*self.listing(), sep="\n", file=sys.stderr)
+            sys.exit(2)
+        part = self._parts[name]
+        others = ["", *(test for other in self._parts.values() for test in other.tests)]
+        plan = dict.fromkeys(others, "it is in another part") | dict.fromkeys(part.tests, "")
+        runs.write_plan(plan | self._file["left-out"] if part.tests else {})
+        sources = self._sources(part)
+        modified = "-modified" if _git("status", "--porcelain", "--", *sources) else ""
+        commit = _git("rev-parse", "--short=8", "HEAD") + modified
+        code = {"commit": commit, "fingerprint": areas.fingerprint(sources)}
+        runs.file_of("part").write_text(json.dumps(code))
+
+        tests = [test.split(" ", 1) for test in part.tests]
+        steps = [step for runner, step in _RUST_STEPS.items() if runner in dict(tests)]
+        if paths := [path for runner, path in tests if runner == "python"]:
+            steps.append(f"scripts/test-python {shlex.join(paths)} {part.pytest}".strip())
+        return steps + part.commands
+
+    def finish(self, name: str, seconds: int, *, has_passed: bool) -> bool:
+        """Records the run of a part and writes the page. Returns whether the part is proved."""
+        figures: dict[str, list[str]] = {}
+        for line in runs.file_of("figures").read_text().splitlines():
+            what, _, figure = line.partition("\t")
+            figures.setdefault(what, []).append(figure)
+        promises = [one for one in self._file["promises"] if one["part"] == name]
+        for promise in promises:
+            if has_passed and not _matching(promise, figures):
+                print(f"prove: no figure matches {promise['figures']!r} of {FILE}", file=sys.stderr)
+                has_passed = False
+        if has_passed:
+            for promise in promises:
+                self._figures["earlier"].pop(promise["promise"], None)
+        if seconds > MINUTES_MAX * 60:
+            print(f"prove: {name} took over {MINUTES_MAX} minutes; split it in {FILE}")
+        self._figures["parts"][name] = {
+            **json.loads(runs.file_of("part").read_text()),
+            "date": time.strftime("%Y-%m-%d", time.gmtime()),
+            "machine": f"{len(os.sched_getaffinity(0))} cores, {platform.machine()}",
+            "seconds": seconds,
+            "passed": has_passed,
+            "figures": figures,
+        }
+        text = json.dumps(self._figures, indent=1, sort_keys=True, ensure_ascii=False)
+        _write(FIGURES, text + "\n")
+        self.write_page()
+        print(f"prove: wrote {FIGURES} and {PAGE}")
+        return has_passed
+
+    def write_page(self) -> None:
+        """Generates the page."""
+        _write(PAGE, self._page())
+
+    def check(self) -> None:
+        """Exits if the file names something that does not exist, or if the page is out of date."""
+        for part in self._parts.values():
+            areas.check_names(FILE, part.tests, self._sources(part))
+        if PAGE.read_text() != self._page():
+            sys.exit(f"{PAGE} is out of date; scripts/prove --page generates it")
+
+    def _sources(self, part: Part) -> list[str]:
+        """The part's sources, and the folders of its tests."""
+        found = [path for one in part.sources for path in self._file["sources"].get(one, [one])]
+        for runner, name in (test.split(" ", 1) for test in part.tests):
+            if runner == "cluster":
+                found.append(f"cluster-tests/tests/{name.partition('::')[0]}")
+            elif runner == "python":
+                found.append(f"python/{name.rpartition('/')[0]}")
+        return found
+
+    def _page(self) -> str:
+        lines, section = [self._file["introduction"].strip()], None
+        for promise in self._file["promises"]:
+            if promise["section"] != section:
+                section = promise["section"]
+                lines += _heading(
+                    section, "promise", "how it is tested", "figure", "measured on", "part"
+                )
+            part = self._parts[promise["part"]]
+            lines.append(
+                _row(promise["promise"], promise["how"], *self._found(promise), f"`{part.name}`")
+            )
+        lines += _heading("Parts", "part", "what it runs", "last run")
+        for part in self._parts.values():
+            last, text = self._figures["parts"].get(part.name), "not yet run"
+            if last:
+                verdict = "passed" if last["passed"] else "**failed**"
+                text = f"{verdict} in {last['seconds'] / 60:.0f} min on {last['date']}: "
+                text += f"{last['commit']}, {last['machine']}"
+            lines.append(_row(f"`{part.name}`", part.about, text))
+        return "\n".join(lines) + "\n"
+
+    def _found(self, promise: dict[str, str]) -> tuple[str, str]:
+        """The figure of a promise, and the commit or version that it is from."""
+        last = self._figures["parts"].get(promise["part"])
+        if last and not last["passed"]:
+            return "**the part failed**", last["commit"]
+        if last and (found := _matching(promise, last["figures"])):
+            return "<br>".join(re.sub(r"[\\|<*\[`]", r"\\\g<0>", one) for one in found), last[
+                "commit"
+            ]
+        earlier = self._figures["earlier"].get(promise["promise"], {})
+        return earlier.get("figure", "not measured at full count"), earlier.get("version", "")
+
+
+def _matching(promise: dict[str, Any], figures: dict[str, list[str]]) -> list[str]:
+    names = [name for name in sorted(figures) if re.match(promise["figures"], name)]
+    return [f"{name}: {figure}" for name in names for figure in dict.fromkeys(figures[name])]
+
+
+def _heading(title: str, *columns: str) -> list[str]:
+    return [f"\n## {title}\n", _row(*columns), "|---" * len(columns) + "|"]
+
+
+def _row(*cells: str) -> str:
+    return f"| {' | '.join(cells)} |"
+
+
+def _git(*arguments: str) -> str:
+    return subprocess.check_output(["git", *arguments], text=True).strip()
+
+
+def _write(file: Path, text: str) -> None:
+    """Replaces a file in one step, so that a full disk cannot cost the figures of other parts."""
+    new = file.with_suffix(".new")
+    new.write_text(text)
+    new.replace(file)

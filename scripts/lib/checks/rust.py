@@ -1,0 +1,82 @@
+"""Runs Rust tests as the plan says, with nextest or cargo test, and records their results."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import tempfile
+from pathlib import Path
+from xml.etree import ElementTree
+
+from checks import runs
+from checks.runs import Result
+
+
+def run_planned(runner: str, profile: str, targets: list[str]) -> int:
+    """Runs the planned tests of these cargo targets, and returns the exit code."""
+    plan = runs.read_plan()
+    names = _listed(profile, targets)
+    reasons = {name: runs.by_prefix(plan, f"{runner} {name}") or "" for name in names}
+    if not os.environ.get("HOLDFAST_SCALE"):
+        reasons |= dict.fromkeys(_listed(profile, targets, "--ignored"), runs.PROOF_ONLY)
+    runs.record(
+        Result(f"{runner} {name}", "left out" if reasons[name] else "planned", reason=reasons[name])
+        for name in names
+    )
+    skips = [word for name in names if reasons[name] for word in ("--skip", name)]
+    return run(runner, profile, [*targets, "--", "--exact", *skips])
+
+
+def run(runner: str, profile: str, arguments: list[str]) -> int:
+    """Runs the tests that the arguments select, and returns the exit code."""
+    if os.environ.get("HOLDFAST_SCALE") and runner != "doc":
+        arguments = [*arguments, *([] if "--" in arguments else ["--"]), "--include-ignored"]
+    nextest = subprocess.run(["cargo", "nextest", "--version"], capture_output=True, check=False)
+    # nextest does not run doctests.
+    if nextest.returncode == 0 and runner != "doc":
+        return _nextest(runner, profile, arguments)
+    return _cargo_test(runner, profile, arguments)
+
+
+def _listed(profile: str, targets: list[str], *options: str) -> list[str]:
+    command = ["cargo", "test", "--quiet", "--locked", "--workspace", "--profile", profile]
+    listed = subprocess.check_output([*command, *targets, "--", "--list", *options], text=True)
+    return re.findall(r"^(.+): test$", listed, re.MULTILINE)
+
+
+def _nextest(runner: str, profile: str, arguments: list[str]) -> int:
+    with tempfile.TemporaryDirectory() as scratch:
+        config, report = Path(scratch, "nextest.toml"), Path(scratch, "junit.xml")
+        chosen = os.environ.get("NEXTEST_PROFILE", "default")
+        config.write_text(f"profile.{chosen}.junit.path = {json.dumps(str(report))}\n")
+        command = ["cargo", "nextest", "run", "--cargo-quiet", "--workspace"]
+        command += ["--cargo-profile", profile, "--tool-config-file", f"holdfast:{config}"]
+        code = subprocess.call([*command, *arguments])
+        cases = ElementTree.parse(report).findall(".//testcase") if report.exists() else []
+    runs.record(
+        Result(
+            f"{runner} {case.attrib['name']}",
+            "failed" if {"failure", "error"} & {child.tag for child in case} else "passed",
+            float(case.get("time", 0)),
+        )
+        for case in cases
+        if case.find("skipped") is None
+    )
+    return code
+
+
+def _cargo_test(runner: str, profile: str, arguments: list[str]) -> int:
+    """Records no times, because cargo test reports none."""
+    command = ["cargo", "test", "--no-fail-fast", "--workspace", "--profile", profile, *arguments]
+    threads = {"RUST_TEST_THREADS": "1" if os.environ.get("HOLDFAST_SCALE") else "4"}
+    with subprocess.Popen(
+        command, env={**threads, **os.environ}, stdout=subprocess.PIPE, text=True, errors="replace"
+    ) as tests:
+        for line in tests.stdout or ():
+            print(line, end="", flush=True)
+            if ended := re.match(r"test (.+?)(?: - should panic)? \.\.\. (ok|FAILED)$", line):
+                test = f"{runner} {ended[1]}"
+                runs.record([Result(test, "passed" if ended[2] == "ok" else "failed")])
+    return tests.returncode

@@ -1,0 +1,64 @@
+#!/usr/bin/env python3
+"""Gives the shell scripts the functions of the package ``checks``. It needs Python 3.11."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from checks import areas, cache, runs, rust, summary
+from checks.proofs import Proofs
+
+
+def main(arguments: list[str]) -> int:
+    """Runs one command from the root of the checkout, and returns its exit code."""
+    lines: list[str] = []
+    match arguments:
+        case ["restore-crates"]:
+            cache.restore_crates()
+        case ["save-crates"]:
+            cache.save_crates()
+        case ["restore-environment", environment, made_of]:
+            cache.restore_environment(Path(environment), made_of)
+        case ["save-environment", environment, made_of]:
+            cache.save_environment(Path(environment), made_of)
+        case ["plan", extent]:
+            areas.plan(extent)
+        case ["record-green"]:
+            areas.record_green()
+        case ["run-planned", runner, profile, *targets]:
+            return rust.run_planned(runner, profile, targets)
+        case ["run", runner, profile, *selection]:
+            return rust.run(runner, profile, selection)
+        case ["tables"]:
+            lines += summary.tables(areas.load(), runs.read_results())
+        case ["counts"]:
+            lines.append(summary.counts(runs.read_results()))
+        case ["list"]:
+            lines += Proofs().listing()
+        case ["stale"]:
+            lines += Proofs().stale()
+        case ["page"]:
+            Proofs().write_page()
+        case ["begin", part]:
+            lines += Proofs().begin(part)
+        case ["finish", part, seconds, verdict]:
+            return int(not Proofs().finish(part, int(seconds), has_passed=verdict == "passed"))
+        case ["verify"]:
+            for area in areas.load():
+                areas.check_names(areas.FILE, area.gate + area.extended, area.sources)
+            Proofs().check()
+        case _:
+            sys.exit(f"run_checks.py: unknown command: {' '.join(arguments)}")
+    sys.stdout.writelines(f"{line}\n" for line in lines)
+    return 0
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"{error.cmd[0]} failed with exit code {error.returncode}")
+    except KeyboardInterrupt:
+        sys.exit(130)
