@@ -7,7 +7,7 @@ secret, even if a directory was copied or a second program was started in it.
 The secret file records where it was created: machine id, device and inode. A program holds an
 exclusive lock (``flock(2)``) on it while it runs. If the file is already locked, or is not where it
 was created, the program gets a new secret. A forked child has its parent's secret in memory, but
-gives up the lock at once.
+gives up the lock: at once, or with its first call if it was forked in C.
 
 The file is human-readable text in the Rust client's format: magic and version, four fields, and a
 checksum of all that. It is never changed in place: a temporary file is written, locked, synced and
@@ -28,6 +28,8 @@ import weakref
 import zlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+from holdfast._engine import fork
 
 if sys.platform != "win32":
     import fcntl
@@ -155,6 +157,7 @@ class _Lock:
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
+        self.pid = os.getpid()
         _locks.add(self)
 
     def __del__(self) -> None:
@@ -180,11 +183,11 @@ _locks: weakref.WeakSet[_Lock] = weakref.WeakSet()
 
 def _leave_locks_to_parent() -> None:
     for lock in list(_locks):
-        lock.release()
+        if lock.pid != os.getpid():
+            lock.release()
 
 
-if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_leave_locks_to_parent)
+fork.in_child(_leave_locks_to_parent)
 
 
 @dataclass(frozen=True)

@@ -9,12 +9,11 @@ The operations of :class:`State` are coroutines. ``holdfast.client``, ``holdfast
 
 from __future__ import annotations
 
-import random
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from holdfast import exclusive, transfer
-from holdfast._engine import arguments, task
+from holdfast._engine import arguments, jitter, task
 from holdfast._wire import calls, common_pb2, state_pb2
 from holdfast.errors import BadRequest, NotApplied, NotFound
 
@@ -338,7 +337,7 @@ class State:
                 return written
             value, mod_revision = written.value, written.mod_revision
             if nth >= ROUNDS_AT_ONCE:
-                await task.sleep(random.uniform(0.0, _UPDATE_PAUSE_FIRST * 2 ** min(nth, 6)))
+                await task.sleep(jitter.uniform(0.0, _UPDATE_PAUSE_FIRST * 2 ** min(nth, 6)))
             nth += 1
 
     async def add(

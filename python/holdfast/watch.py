@@ -14,14 +14,12 @@ Invariants:
 from __future__ import annotations
 
 import os
-import random
-import time
 from collections import deque
 from concurrent.futures import CancelledError
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from holdfast._engine import answer, arguments, rpc, task
+from holdfast._engine import answer, arguments, clock, jitter, rpc, task
 from holdfast._engine.answer import Answer, Fate
 from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.pool import ForeignClusterError
@@ -246,7 +244,7 @@ class Watch:
             # Report a node's refusal only after all other nodes have been tried.
             if refused is not None and not others_may_answer:
                 raise refused.error()
-            pausing = pause * random.uniform(0.5, 1.0)
+            pausing = pause * jitter.uniform(0.5, 1.0)
             if deadline.remaining() <= pausing:
                 raise _unavailable(attempts)
             await task.sleep(pausing)
@@ -258,7 +256,7 @@ class Watch:
         Recently failed endpoints sort late, and the one that just failed sorts last.
         """
         endpoints = self._context.engine.runtime.pool.in_order()
-        random.shuffle(endpoints)
+        jitter.shuffle(endpoints)
         return sorted(endpoints, key=lambda one: (one.address == self._last, one.is_avoided))
 
     async def _try(self, endpoint: Endpoint, deadline: Deadline) -> Answer | None:
@@ -296,7 +294,7 @@ class Watch:
             filters=self._filters,
             progress_ms=round(self._progress * 1000),
         )
-        runtime, began = self._context.engine.runtime, time.monotonic()
+        runtime, began = self._context.engine.runtime, clock.monotonic()
         cluster = self._context.cluster
         stream = Stream(calls.WATCH, link, request.SerializeToString(), runtime, cluster)
         await stream.begin()
@@ -307,7 +305,7 @@ class Watch:
             stream.cancel()
             raise ForeignClusterError(f"belongs to cluster {header.cluster_id}")
         try:
-            await runtime.pool.endpoint_check.check(time.monotonic() - began)
+            await runtime.pool.endpoint_check.check(clock.monotonic() - began)
         except Refused:
             stream.cancel()
             raise

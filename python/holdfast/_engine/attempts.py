@@ -24,13 +24,11 @@ from __future__ import annotations
 
 import enum
 import logging
-import random
-import time
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
-from holdfast._engine import answer, rpc, task
+from holdfast._engine import answer, clock, jitter, rpc, task
 from holdfast._engine.answer import Answer, Fate, Reach
 from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.endpoint import ConnectError, Endpoint, Link
@@ -307,7 +305,7 @@ class _Progress(Generic[R]):
         self._pool = pool
         self._kind = plan.kind
         self._plan = plan
-        self._started = time.monotonic()
+        self._started = clock.monotonic()
         self.sent = 1 if is_further else 0
         """Number of attempts handed to a connection."""
         self._definite = 0  # sent attempts that certainly changed nothing
@@ -465,7 +463,7 @@ class _Progress(Generic[R]):
         return [self._attempts[address] for address in sorted(self._attempts)]
 
     def _summary(self, what: str) -> str:
-        seconds = time.monotonic() - self._started
+        seconds = clock.monotonic() - self._started
         summary = f"{self._plan.name} {what} within {seconds:.1f} s"
         return summary if self._attempts else f"{summary}; there are no endpoints to try"
 
@@ -474,13 +472,13 @@ class _Pause:
     """The time between two rounds."""
 
     def __init__(self, seconds: float) -> None:
-        self._until = time.monotonic() + seconds
+        self._until = clock.monotonic() + seconds
 
     def remaining(self) -> float:
-        return max(0.0, self._until - time.monotonic())
+        return max(0.0, self._until - clock.monotonic())
 
     def is_over(self) -> bool:
-        return time.monotonic() >= self._until
+        return clock.monotonic() >= self._until
 
 
 class _Round:
@@ -513,7 +511,7 @@ class _Round:
         The pause has jitter, so that clients that failed together do not retry together.
         """
         longest = min(_PAUSE_FIRST * 2 ** min(self._number, 8), _PAUSE_MAX)
-        return _Pause(longest * random.uniform(0.5, 1.0))
+        return _Pause(longest * jitter.uniform(0.5, 1.0))
 
     def begin_again(self) -> None:
         self._tried.clear()

@@ -14,17 +14,18 @@ with this clock. The package calls it CLOCK_BOOTTIME on every system:
 from __future__ import annotations
 
 import sys
-import time
+
+from holdfast._engine.clock import system
 
 if sys.platform == "win32":
 
     def now() -> float:
         """The time since a fixed moment, suspend included, in seconds."""
-        return time.perf_counter()
+        return system.perf_counter()
 
 else:
-    _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    _CLOCK: int = getattr(system, "CLOCK_BOOTTIME", system.CLOCK_MONOTONIC)
 
     def now() -> float:
         """The time since a fixed moment, suspend included, in seconds."""
-        return time.clock_gettime(_CLOCK)
+        return system.clock_gettime(_CLOCK)

@@ -11,13 +11,12 @@ for an election, so in that case its node is asked again to measure the normal l
 from __future__ import annotations
 
 import threading
-import time
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
-from holdfast._engine import rpc, task
+from holdfast._engine import clock, rpc, task
 from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.task import wait
 from holdfast._wire import calls
@@ -75,7 +74,7 @@ class EndpointCheck:
             task.pass_on(done, checking)
 
     async def _check(self, seconds: float) -> None:
-        if self._divided is not None and time.monotonic() - self._divided[0] < _AGAIN_AFTER:
+        if self._divided is not None and clock.monotonic() - self._divided[0] < _AGAIN_AFTER:
             raise _two_clusters(*self._divided[1])
         first = self._pool.answered()
         if first is None:
@@ -83,13 +82,13 @@ class EndpointCheck:
         others = [endpoint for endpoint in self._pool.configured() if endpoint is not first]
         unconnected = [other for other in others if other.link is None]
         asked = [(other, task.start(_cluster_of(other, seconds))) for other in others]
-        began = time.monotonic()
+        began = clock.monotonic()
         if others and seconds > _WAIT_MIN:
             await _cluster_of(first, seconds)
             # The others must also connect, which doubles the time.
-            seconds = min(seconds, _wait_after(2 * (time.monotonic() - began)))
+            seconds = min(seconds, _wait_after(2 * (clock.monotonic() - began)))
         for other, asking in asked:
-            await task.first_or_cancel(max(0.0, began + seconds - time.monotonic()), asking)
+            await task.first_or_cancel(max(0.0, began + seconds - clock.monotonic()), asking)
             cluster = None if asking.cancelled() else asking.result()
             link = other.link
             if link is not None and other in unconnected and other is not self._pool.best():
@@ -97,7 +96,7 @@ class EndpointCheck:
                 link.connection.retire()
             if cluster and cluster != first.cluster:
                 found = first, first.cluster, other, cluster
-                self._divided = time.monotonic(), found
+                self._divided = clock.monotonic(), found
                 # The next answer chooses the cluster again.
                 self._pool.forget_cluster()
                 raise _two_clusters(*found)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import time
-
-from holdfast._engine import boottime
+from holdfast._engine import boottime, clock
 
 CALL_SECONDS_MAX = 86_400.0
 """Upper limit of any call's time-out, in seconds."""
@@ -22,7 +20,7 @@ class Deadline:
 
     def __init__(self, seconds: float) -> None:
         seconds = min(seconds, CALL_SECONDS_MAX)
-        self._timer = time.monotonic() + seconds
+        self._timer = clock.monotonic() + seconds
         self._boot = boottime.now() + seconds
 
     def at_most(self, seconds: float) -> Deadline:
@@ -31,7 +29,7 @@ class Deadline:
 
     def remaining(self) -> float:
         """Seconds left; zero once the deadline has passed on either clock."""
-        return max(0.0, min(self._timer - time.monotonic(), self._boot - boottime.now()))
+        return max(0.0, min(self._timer - clock.monotonic(), self._boot - boottime.now()))
 
     def has_passed(self) -> bool:
         """Whether the deadline has passed."""

@@ -13,11 +13,10 @@ import selectors
 import socket
 import sys
 import threading
-import time
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable
 
-from holdfast._engine import rpc, task
+from holdfast._engine import clock, rpc, task
 from holdfast._engine.credential import Credential
 from holdfast._engine.http2 import Connection
 from holdfast._engine.loop import start_thread
@@ -104,7 +103,7 @@ class Endpoint:
         self.connect_took = 0.0
         """Seconds that the last connection took to make; 0.0 before the first."""
         self.connected_at = 0.0
-        """When it was made, by ``time.monotonic``."""
+        """When it was made, by ``clock.monotonic``."""
         self._target: tuple[str, int] = ("", 0)
         try:
             self._target = split(address)
@@ -159,7 +158,7 @@ class Endpoint:
         Waits add up across calls, because each call may be answered elsewhere before the limit.
         Call this on the loop's thread.
         """
-        now = time.monotonic()
+        now = clock.monotonic()
         self._silence += now - max(since, self._silence_until)
         self._silence_until = now
         if self._silence >= seconds_max:
@@ -173,7 +172,7 @@ class Endpoint:
         that began earlier.
         """
         with self._lock:
-            now = time.monotonic()
+            now = clock.monotonic()
             if now < self._avoid_until:
                 return
             avoid = min(_AVOID_FIRST * 2 ** min(self._failures, 8), _AVOID_MAX)
@@ -183,7 +182,7 @@ class Endpoint:
     @property
     def is_avoided(self) -> bool:
         """Whether other endpoints should be tried first."""
-        return time.monotonic() < self._avoid_until
+        return clock.monotonic() < self._avoid_until
 
     def close(self) -> None:
         """Closes the connection, even one still being made, and ends its calls."""
@@ -227,7 +226,7 @@ class Endpoint:
             # Leave time for another address if this one does not answer.
             seconds = CONNECT_SECONDS / min(len(addresses), 2)
             tls = None if credential is None else Tls(credential)
-            began = time.monotonic()
+            began = clock.monotonic()
             try:
                 connection = await task.within(seconds, _dial(self._loop, family, address, tls))
             except TimeoutError:
@@ -236,7 +235,7 @@ class Endpoint:
             except OSError as failure:
                 error = ConnectError(failure.strerror or str(failure))
                 continue
-            self.connected_at = time.monotonic()
+            self.connected_at = clock.monotonic()
             self.connect_took = self.connected_at - began
             return Link(self._loop, connection, self.address)
         raise error

@@ -13,8 +13,9 @@ Invariants:
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
+
+from holdfast._engine import clock
 
 if TYPE_CHECKING:
     from holdfast._engine.deadline import Deadline
@@ -86,7 +87,7 @@ class Hedge:
         self._is_small = size is not None and size <= _SMALL_BYTES_MAX
         self._is_allowed = is_allowed
         self._wait = min(ATTEMPT_SECONDS, deadline.remaining() / 4)
-        self._since = time.monotonic()
+        self._since = clock.monotonic()
         # The endpoint and start time of each attempt, oldest first.
         self._in_flight: dict[Endpoint, float] = {}
 
@@ -97,13 +98,13 @@ class Hedge:
 
     def note_sent(self, endpoint: Endpoint) -> None:
         """Records the start of an attempt, which may still have to connect."""
-        self._in_flight[endpoint] = self._since = time.monotonic()
+        self._in_flight[endpoint] = self._since = clock.monotonic()
 
     def note_landed(self, endpoint: Endpoint, term: int | None) -> None:
         """Records the end of an attempt. ``term`` comes from its answer or refusal, if any."""
         # An attempt that overtakes an older one may have waited for an election.
         if self._is_small and term is not None and next(iter(self._in_flight)) is endpoint:
-            self._latencies.note(self._kind, time.monotonic() - self._left(endpoint), term)
+            self._latencies.note(self._kind, clock.monotonic() - self._left(endpoint), term)
         del self._in_flight[endpoint]
 
     def remaining(self) -> float:
@@ -114,7 +115,7 @@ class Hedge:
             peak = self._latencies.peak(self._kind)
             latency = endpoint.connect_took if peak is None else peak
             due = min(due, self._left(endpoint) + max(_MARGIN * latency, _EARLY_MIN))
-        return max(0.0, due - time.monotonic())
+        return max(0.0, due - clock.monotonic())
 
     def is_due(self) -> bool:
         """Whether it is time for :meth:`add_attempt`."""
@@ -126,7 +127,7 @@ class Hedge:
         silent.note_silence(since, ATTEMPT_SECONDS)
         self.attempts += 1
         self._wait *= 1.5
-        self._since = time.monotonic()
+        self._since = clock.monotonic()
 
     def _left(self, endpoint: Endpoint) -> float:
         """When this endpoint's attempt was started or its connection made, whichever is later."""

@@ -22,7 +22,6 @@ import selectors
 import socket
 import ssl
 import threading
-import time
 from collections import deque
 from dataclasses import dataclass
 from functools import partial
@@ -41,6 +40,7 @@ from h2.events import (
 )
 from h2.exceptions import H2Error
 
+from holdfast._engine import clock
 from holdfast._engine.h2_client import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, H2Client
 
 if TYPE_CHECKING:
@@ -158,7 +158,7 @@ class Connection:
         self._fault: Fault | None = None
         self._is_draining = False
         # Used only by the loop's thread.
-        self._heard = time.monotonic()
+        self._heard = clock.monotonic()
         self._probed: float | None = None
         self._begin()
 
@@ -428,7 +428,7 @@ class Connection:
         if not data:
             self._fail(_CLOSED)
             return
-        self._heard = time.monotonic()
+        self._heard = clock.monotonic()
         self._probed = None
         self._take_in_bytes(data)
 
@@ -457,7 +457,7 @@ class Connection:
     def _probe(self) -> None:
         if self._fault is not None:
             return
-        now = time.monotonic()
+        now = clock.monotonic()
         if self._probed is not None and now - self._probed >= PROBE_TIMEOUT_SECONDS:
             self._fail(f"no answer to a probe within {PROBE_TIMEOUT_SECONDS:.0f} s")
             return

@@ -2,8 +2,8 @@
 
 Invariants:
 - A process has at most one loop, started by the first call. A forked child closes the inherited
-  loop's file descriptors at once, so that peers notice when the parent dies. It starts a new loop
-  when it needs one.
+  loop's file descriptors (see ``fork``), so that peers notice when the parent dies. It starts a new
+  loop when it needs one.
 - Callbacks run on this thread, one at a time. Their exceptions are logged and affect nothing else.
 - Other threads hand work over without a lock, so a signal handler or the garbage collector may
   interrupt them anywhere. Signal handlers never run on this thread.
@@ -28,6 +28,8 @@ import time
 import weakref
 from collections import deque
 from typing import Callable, TypeVar
+
+from holdfast._engine import clock, fork, green
 
 log = logging.getLogger("holdfast")
 
@@ -103,14 +105,14 @@ class Loop:
         # True between rounds. Set before the last check of `_soon`, so that no callback is missed.
         self._is_asleep = True
         self._is_started = False
-        self._is_abandoned = False
+        self._pid = os.getpid()
         # The loop's thread. One entry at most: if two threads start, one exits at once.
         self._thread: dict[None, int] = {}
         self._native_id: int | None = None
 
     def call_soon(self, callback: Callback) -> None:
         """Runs the callback on the loop's thread, after those queued earlier."""
-        if self._is_abandoned:
+        if self._pid != os.getpid():
             return
         if not self._is_started and not sys.is_finalizing():
             # This fails if the process is at its thread limit. A later call tries again.
@@ -131,7 +133,7 @@ class Loop:
         seconds = float(max(min(seconds, _TIMER_MAX), 0.0))
         if math.isnan(seconds):
             raise ValueError("the time to wait is nan; it must be a number of seconds")
-        entry = (time.monotonic() + seconds, next(self._numbers), Timer(self, callback))
+        entry = (clock.monotonic() + seconds, next(self._numbers), Timer(self, callback))
         if self._thread.get(None) == threading.get_ident():
             heapq.heappush(self._timers, entry)
         else:
@@ -175,10 +177,11 @@ class Loop:
 
         Does not touch the selector's registrations, which the parent shares.
         """
-        self._is_abandoned = True
         for sock in self._sockets:
             sock.close()
-        self._selector.close()
+        # A child inherits no kqueue, so elsewhere its number may belong to another file by now.
+        if sys.platform == "linux":
+            self._selector.close()
 
     def _drain(self, _: int) -> None:
         with contextlib.suppress(BlockingIOError):
@@ -188,7 +191,7 @@ class Loop:
         own = threading.get_ident()
         if self._thread.setdefault(None, own) != own:
             return
-        _running.add(own)
+        _running.add((self._pid, own))
         self._native_id = threading.get_native_id()
         while True:
             try:
@@ -201,27 +204,27 @@ class Loop:
 
     def _stand_in(self, items: queue.SimpleQueue[T], seconds: float) -> None:
         """Runs the stopped thread's loop until an item arrives or ``seconds`` pass."""
-        until = time.monotonic() + seconds
+        until = clock.monotonic() + seconds
         own = self._thread[None] = threading.get_ident()
-        _running.add(own)
+        _running.add((self._pid, own))
         try:
-            while items.empty() and time.monotonic() < until:
-                self._round(until - time.monotonic())
+            while items.empty() and clock.monotonic() < until:
+                self._round(until - clock.monotonic())
             self._is_asleep = True
         finally:
-            _running.discard(own)
+            _running.discard((self._pid, own))
 
     def _round(self, seconds_max: float) -> None:
         self._is_asleep = True
         if self._timers:
-            seconds_max = min(seconds_max, self._timers[0][0] - time.monotonic())
+            seconds_max = min(seconds_max, self._timers[0][0] - clock.monotonic())
         ready = self._selector.select(0.0 if self._soon else max(seconds_max, 0.0))
         self._is_asleep = False
         for key, events in ready:
             _call(key.data, events)
         for _ in range(len(self._soon)):
             _call(self._soon.popleft())
-        now = time.monotonic()
+        now = clock.monotonic()
         while self._timers and self._timers[0][0] <= now:
             _call(heapq.heappop(self._timers)[2]._fire)
         if self._cancelled >= max(_SWEEP_MIN, len(self._timers) // 2):
@@ -237,8 +240,8 @@ def _call(callback: Callable[..., None], *arguments: int) -> None:
         log.exception("a callback failed")
 
 
-# The threads that run a loop.
-_running: set[int] = set()
+# The process and thread ids of running loops: a forked child reuses the thread ids of its parent.
+_running: set[tuple[int, int]] = set()
 # Keyed by process id, so that a fork needs no lock: locks held at the fork stay with the parent's
 # loop.
 _loops: dict[int, Loop] = {}
@@ -249,13 +252,14 @@ def here() -> Loop:
     pid = os.getpid()
     loop = _loops.get(pid)
     if loop is None:
-        loop = _loops.setdefault(pid, Loop())
+        fork.close_inherited()
+        loop = _loops.setdefault(pid, green.outside_pool(Loop))
     return loop
 
 
 def is_current() -> bool:
     """Whether this is the loop's thread."""
-    return threading.get_ident() in _running
+    return (os.getpid(), threading.get_ident()) in _running
 
 
 def can_wait() -> bool:
@@ -306,8 +310,8 @@ def take(items: queue.SimpleQueue[T], seconds: float | None = None) -> T:
 def let_rest() -> None:
     """Waits briefly until the loop is between rounds, where another thread can take over."""
     loop = _loops.get(os.getpid())
-    until = time.monotonic() + _REST_SECONDS
-    while loop is not None and (loop._soon or not loop._is_asleep) and time.monotonic() < until:
+    until = clock.monotonic() + _REST_SECONDS
+    while loop is not None and (loop._soon or not loop._is_asleep) and clock.monotonic() < until:
         time.sleep(0.001)
 
 
@@ -328,7 +332,7 @@ def start_thread(target: Callable[[], object], name: str) -> None:
         target()
     else:
         # `Thread.start` takes locks and waits, so a signal handler must not interrupt it.
-        _thread.start_new_thread(launch, ())
+        green.outside_pool(lambda: _thread.start_new_thread(launch, ()))
 
 
 # In a forked child, the parent's loops. They are kept alive, because freeing them would take locks
@@ -336,13 +340,14 @@ def start_thread(target: Callable[[], object], name: str) -> None:
 _inherited: list[Loop] = []
 
 
-def _after_fork_in_child() -> None:
-    for loop in _loops.values():
-        loop.abandon()
-        _inherited.append(loop)
-    _loops.clear()
-    _running.clear()
+def _abandon_inherited() -> None:
+    own = os.getpid()
+    for pid in list(_loops):
+        # Several threads may make their first call at once.
+        if pid != own and (loop := _loops.pop(pid, None)) is not None:
+            _inherited.append(loop)
+            loop.abandon()
+    _running.difference_update([one for one in _running.copy() if one[0] != own])
 
 
-if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_after_fork_in_child)
+fork.in_child(_abandon_inherited)

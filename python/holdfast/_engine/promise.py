@@ -17,7 +17,7 @@ from collections import deque
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from typing import Any, Callable, NamedTuple, TypeVar
 
-from holdfast._engine import loop
+from holdfast._engine import green, loop
 
 log = logging.getLogger("holdfast")
 
@@ -68,7 +68,7 @@ class Promise(Future[T]):
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         if not self._outcome:
-            told: queue.SimpleQueue[object] = queue.SimpleQueue()
+            told: queue.SimpleQueue[object] = green.simple_queue()
             self.add_done_callback(told.put)
             try:
                 loop.take(told, timeout)

@@ -6,10 +6,9 @@ A forked child creates its own at the first call, and never touches its parent's
 from __future__ import annotations
 
 import os
-import time
 from typing import TYPE_CHECKING, Callable, TypeVar
 
-from holdfast._engine import attempts, loop, rpc, task
+from holdfast._engine import attempts, clock, loop, rpc, task
 from holdfast._engine.answer import raise_if_all_denied
 from holdfast._engine.attempts import Kind, Plan, Run
 from holdfast._engine.ending import Ends
@@ -214,13 +213,13 @@ class Runtime:
 
     async def _run(self, plan: Plan[R], deadline: Deadline, reach_by: Deadline | None = None) -> R:
         """Makes a call that may be the client's first. Writes first open a session through here."""
-        endpoint_check, began = self.pool.endpoint_check, time.monotonic()
+        endpoint_check, began = self.pool.endpoint_check, clock.monotonic()
         try:
             response = await attempts.run(self.pool, plan, deadline, reach_by=reach_by)
         except Refused:
-            await endpoint_check.check(time.monotonic() - began)
+            await endpoint_check.check(clock.monotonic() - began)
             raise
-        await endpoint_check.check(time.monotonic() - began)
+        await endpoint_check.check(clock.monotonic() - began)
         return response
 
     def _check(self, cluster: str | None) -> None:

@@ -32,14 +32,24 @@ _SERVER_NAME = "holdfast.internal"
 _RECORD_BYTES = 16 << 10
 """Largest payload of one record, in bytes (RFC 8446, 5.1)."""
 
-# OpenSSL takes process-wide locks while it sets up a connection, and other threads keep running. A
-# child forked at that moment would block on those locks, so a fork waits for this lock.
-_setting_up = threading.RLock()
+# By process id: a child may inherit its parent's lock while it is held.
+_locks: dict[int, threading.RLock] = {}
+
+
+def _setting_up() -> threading.RLock:
+    """The lock that a fork waits for.
+
+    OpenSSL takes process-wide locks while it sets up a connection, and other threads keep running.
+    A child forked at that moment would block on those locks.
+    """
+    return _locks.setdefault(os.getpid(), threading.RLock())
+
+
 if sys.platform != "win32":
     os.register_at_fork(
-        before=_setting_up.acquire,
-        after_in_parent=_setting_up.release,
-        after_in_child=_setting_up.release,
+        before=lambda: _setting_up().acquire(),
+        after_in_parent=lambda: _setting_up().release(),
+        after_in_child=_locks.clear,
     )
 
 
@@ -54,7 +64,7 @@ class Tls:
         self.credential = credential
         self.has_ended = False
         """The node has closed its sending side."""
-        with _setting_up:
+        with _setting_up():
             try:
                 context = _context(credential.ca)
             except (ssl.SSLError, ValueError):
@@ -75,7 +85,7 @@ class Tls:
                 raise ConnectionError("the connection was closed during the TLS handshake")
             self._in.write(received)
         try:
-            with _setting_up:
+            with _setting_up():
                 self._ssl.do_handshake()
         except ssl.SSLWantReadError:
             # A hello fits into the buffer of a new socket.

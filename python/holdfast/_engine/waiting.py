@@ -10,7 +10,7 @@ import queue
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast._engine import loop, task
+from holdfast._engine import green, loop, task
 from holdfast._engine.promise import Promise
 from holdfast._engine.task import wait
 
@@ -59,7 +59,7 @@ def finish(future: Future[Any]) -> None:
 
 def with_callbacks(operation: Callable[[_Call], Coroutine[Any, Any, T]]) -> T:
     """Waits for an operation, and runs the user's functions that it calls on this thread."""
-    asked: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+    asked: queue.SimpleQueue[Callable[[], None] | None] = green.simple_queue()
 
     async def call(function: Callable[..., bytes], *given: object) -> bytes:
         made: Future[bytes] = Future()

@@ -22,6 +22,8 @@ import queue
 import weakref
 from collections.abc import Mapping
 
+from holdfast._engine import green
+
 WAIT_SECONDS_MAX = 1.0
 """Longest wait for a turn, in seconds: enough for some transactions ahead.
 
@@ -43,7 +45,7 @@ class Turn:
         self._footprint = dict(footprint)
         self.has_waited = False
         """Whether the transaction had to wait."""
-        self.may_go: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self.may_go: queue.SimpleQueue[None] = green.simple_queue()
         """Gets an item when its wait is over."""
 
     def covers(self, footprint: Mapping[bytes, Touch]) -> bool:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
+from holdfast._engine import clock
 from holdfast._engine.waiting import result_of
 from holdfast._wire import calls, common_pb2, stm_pb2
 
@@ -112,9 +112,9 @@ class Reader:
 
 def until(seconds: float) -> float:
     """The time on the monotonic clock ``seconds`` from now."""
-    return time.monotonic() + seconds
+    return clock.monotonic() + seconds
 
 
 def remaining(deadline: float) -> float:
     """The seconds until a time on the monotonic clock; 0 if it has passed."""
-    return max(0.0, deadline - time.monotonic())
+    return max(0.0, deadline - clock.monotonic())

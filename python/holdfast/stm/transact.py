@@ -13,11 +13,10 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
-import random
 import time
 from typing import TYPE_CHECKING, Callable, TypeVar, cast
 
-from holdfast._engine import task, waiting
+from holdfast._engine import jitter, task, waiting
 from holdfast.errors import Compacted, HoldfastError, Unavailable
 from holdfast.state import ROUNDS_AT_ONCE
 from holdfast.watch import VariableChanged, VariableFilter, Watch
@@ -164,7 +163,7 @@ class Runner:
 
     def _pause(self, error: HoldfastError, shortest: float) -> None:
         """Waits before the next run, longer each time; raises the error if the time is up."""
-        pause = random.uniform(0, shortest * 2 ** min(self._vain, DOUBLINGS_MAX))
+        pause = jitter.uniform(0, shortest * 2 ** min(self._vain, DOUBLINGS_MAX))
         if shortest == CONFLICT_PAUSE and self._vain < ROUNDS_AT_ONCE:
             pause = 0.0
         self._vain += 1

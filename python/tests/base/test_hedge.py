@@ -49,7 +49,7 @@ class Caller:
 def caller(monkeypatch):
     caller = Caller()
     for module in (hedge, endpoint):
-        monkeypatch.setattr(module, "time", caller)
+        monkeypatch.setattr(module, "clock", caller)
     return caller
 
 

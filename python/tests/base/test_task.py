@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from holdfast._engine import loop, task, waiting
+from holdfast._engine import clock, loop, task, waiting
 from holdfast._engine.task import Mailbox, Signal, wait
 from tests.support.cluster import wait_until
 from tests.support.scale import HANG, NEVER, bound
@@ -217,14 +217,14 @@ def test_mailbox_hands_out_in_order_and_waits_for_a_time():
 
 
 def test_timers_go_off_in_order_unless_they_are_cancelled(monkeypatch):
-    now = time.monotonic()
+    now = clock.monotonic()
     # The clock stands still while the timers are set.
-    monkeypatch.setattr(loop, "time", SimpleNamespace(monotonic=lambda: now, sleep=time.sleep))
+    monkeypatch.setattr(loop, "clock", SimpleNamespace(monotonic=lambda: now))
     own, fired = loop.Loop(), []
     timers = [own.call_later(n / 1000, lambda n=n: fired.append(n)) for n in (30, 10, 20)]
     timers[2].cancel()
     wait_until(lambda: len(own._timers) == 3, "they are set")
-    monkeypatch.setattr(loop, "time", time)
+    monkeypatch.setattr(loop, "clock", clock)
     wait_until(lambda: len(fired) == 2, "two have gone off")
     assert fired == [10, 30]
 

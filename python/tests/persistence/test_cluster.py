@@ -235,7 +235,8 @@ def test_slow_upload_is_not_given_up(open_cluster, monkeypatch):
 
     send = uploading._Upload._send
     monkeypatch.setattr(uploading._Upload, "_send", send_one)
-    monkeypatch.setattr(uploading, "time", Clock)
+    for module in ("clock", "time"):
+        monkeypatch.setattr(uploading, module, Clock)
     body = os.urandom(5 << 20)
     id_ = open_cluster().save(Object("Big", body))
     assert Clock.now > 5 * WAIT

@@ -18,6 +18,7 @@ import socket
 import sys
 import tempfile
 import time
+from unittest import mock
 
 MODULES = ["holdfast", "holdfast.aio", "holdfast.instance", "holdfast.persistence", "holdfast.stm"]
 NOT_ON_WINDOWS = {
@@ -61,6 +62,9 @@ def connect_as_winsock(sock: socket.socket, address: object) -> int:
 
 
 def count_suspends() -> None:
+    # The package makes its own instance of `time`. Give it the disguised one.
+    with mock.patch("importlib.util.module_from_spec", return_value=time):
+        importlib.import_module("holdfast._engine.clock")
     if sys.platform == "win32":
         counter = time.perf_counter
         time.perf_counter = lambda: counter() + suspended

@@ -7,11 +7,11 @@ all calls fail.
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NoReturn
 
 from holdfast._call import Req, Res
+from holdfast._engine import clock
 from holdfast._engine.engine import Engine
 from holdfast._engine.runtime import header_of
 from holdfast._engine.waiting import result_of
@@ -104,7 +104,7 @@ class Link:
         """Raises the store's error for an error of the engine.
 
         Args:
-            began: The start of the call, by ``time.monotonic``.
+            began: The start of the call, by ``clock.monotonic``.
             error: The error of the engine.
         """
         name = self.location.name
@@ -121,7 +121,7 @@ class Link:
                 why = "the cluster is secured; write holdfast+tls:///NAMESPACE?credential=PATH"
                 raise StoreRefused(name, error.reason, why) from error
             raise StoreRefused(name, error.reason, error.message) from error
-        waited = time.monotonic() - began
+        waited = clock.monotonic() - began
         raise StoreUnavailable(name, waited, str(error), error.applied) from error
 
     def _write(self, call: Call[Req, Res], request: Req, deadline: float | None) -> Res:

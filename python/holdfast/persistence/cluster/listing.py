@@ -8,9 +8,9 @@ has not changed, and otherwise fails.
 from __future__ import annotations
 
 import contextlib
-import time
 from typing import TYPE_CHECKING
 
+from holdfast._engine import clock
 from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import HoldfastError
@@ -30,12 +30,12 @@ def list_all(link: Link, wanted: Filter) -> list[Head]:
     """
     if _is_nothing(wanted):
         return []
-    began = time.monotonic()
+    began = clock.monotonic()
     while True:
         try:
             return [_head(found) for part in _parts(link, wanted, 0) for found in part.objects]
         except HoldfastError as error:
-            has_passed = time.monotonic() - began >= link.location.wait
+            has_passed = clock.monotonic() - began >= link.location.wait
             if has_passed or not is_worth_another(error):
                 link.explain(began, error)
 
@@ -76,7 +76,7 @@ class _Listing:
         If the stream breaks, a new one continues after the last returned item, if need be on
         another node.
         """
-        began = time.monotonic()
+        began = clock.monotonic()
         broke: HoldfastError | None = None
         while True:
             if self._parts is None:
@@ -84,7 +84,7 @@ class _Listing:
             try:
                 part = next(self._parts, None)
             except HoldfastError as error:
-                has_passed = time.monotonic() - began >= self._link.location.wait
+                has_passed = clock.monotonic() - began >= self._link.location.wait
                 if has_passed or not is_worth_another(error):
                     self._link.explain(began, error)
                 self._parts, broke = None, error

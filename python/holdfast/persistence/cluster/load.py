@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Callable
 
+from holdfast._engine import clock
 from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import HoldfastError
@@ -76,7 +76,7 @@ def _try(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Sto
 
 def _fetch(link: Link, asked: Sequence[int]) -> _Level:
     """Fetches objects at one revision. If the stream breaks, tries again on any node."""
-    began = time.monotonic()
+    began = clock.monotonic()
     while True:
         try:
             return _receive(link, asked)
@@ -84,7 +84,7 @@ def _fetch(link: Link, asked: Sequence[int]) -> _Level:
             raise
         except HoldfastError as error:
             # Retry a broken stream. An unreachable cluster has already used up the timeout.
-            has_passed = time.monotonic() - began >= link.location.wait
+            has_passed = clock.monotonic() - began >= link.location.wait
             if has_passed or not is_worth_another(error):
                 link.explain(began, error)
 

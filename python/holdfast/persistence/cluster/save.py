@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-
+from holdfast._engine import clock
 from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import HoldfastError, Refused
@@ -59,7 +58,7 @@ def save(link: Link, records: list[tuple[int, Record]]) -> None:
         StoreRefused: For example, the cluster is full.
     """
     size = sum(record.request_bytes for _, record in records)
-    began = time.monotonic()
+    began = clock.monotonic()
     try:
         if len(records) <= OBJECTS_MAX and size <= BYTES_MAX:
             _save_small(link, records)
@@ -71,7 +70,7 @@ def save(link: Link, records: list[tuple[int, Record]]) -> None:
 
 def _lease_block(link: Link, count: int) -> range:
     request = proto.LeaseIdsRequest(namespace=link.location.namespace, count=count)
-    began = time.monotonic()
+    began = clock.monotonic()
     try:
         leased = link.prepare(calls.LEASE_IDS, request)
     except HoldfastError as error:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import builtins
 import functools
-import time
 from collections.abc import Iterator
 from typing import Any, Callable
 
+from holdfast._engine import clock
 from holdfast._wire import calls
 from holdfast._wire import objects_pb2 as proto
 from holdfast.errors import HoldfastError
@@ -89,7 +89,7 @@ class _Cluster:
     def remove(self, id_: int) -> None:
         link = self._links.get()
         request = proto.RemoveObjectsRequest(namespace=link.location.namespace, ids=[id_])
-        began = time.monotonic()
+        began = clock.monotonic()
         try:
             link.write(calls.REMOVE_OBJECTS, request)
         except HoldfastError as error:

@@ -16,13 +16,13 @@ exists.
 
 from __future__ import annotations
 
-import random
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from blake3 import blake3
 
+from holdfast._engine import clock, jitter
 from holdfast._engine.engine import Exchange
 from holdfast._engine.waiting import result_of
 from holdfast._wire import calls
@@ -101,7 +101,7 @@ class _Upload:
         """Stages pieces until all are acknowledged; ``before`` is the number of earlier pieces."""
         wait = self._link.location.wait
         queue = Queue(pieces, before)
-        progress = time.monotonic()
+        progress = clock.monotonic()
         pause = _PAUSE_FIRST
         while not queue.is_done:
             answered = queue.answered
@@ -110,15 +110,15 @@ class _Upload:
             except Unavailable as error:
                 failed = error
             if queue.answered > answered:
-                progress, pause = time.monotonic(), _PAUSE_FIRST
+                progress, pause = clock.monotonic(), _PAUSE_FIRST
                 continue
-            if time.monotonic() - progress + pause > wait:
+            if clock.monotonic() - progress + pause > wait:
                 summary = (
                     f"Objects.Upload made no progress on any node within {wait:.1f} s: "
                     f"{failed.summary}"
                 )
                 raise NotApplied(summary, failed.attempts, failed.header) from failed
-            time.sleep(pause * random.uniform(0.5, 1.0))
+            time.sleep(pause * jitter.uniform(0.5, 1.0))
             pause = min(2 * pause, _PAUSE_MAX)
 
     def _send(self, queue: Queue) -> None:

@@ -10,9 +10,9 @@ copy was made are below that floor.
 from __future__ import annotations
 
 import re
-import time
 import zlib
 
+from holdfast._engine import clock
 from holdfast.persistence import ids
 from holdfast.persistence.errors import DamagedObject
 from holdfast.persistence.files.directory import Locked
@@ -30,7 +30,7 @@ def lease(directory: Locked, count: int, unix_seconds: int | None = None) -> ran
     Raises:
         DamagedObject: The file is damaged, or no ids are left.
     """
-    now = int(time.time()) if unix_seconds is None else unix_seconds
+    now = int(clock.unix()) if unix_seconds is None else unix_seconds
     first = max(upcoming(directory), ids.LOWEST + now * _IDS_PER_SECOND)
     end = first + count
     if end > ids.HIGHEST + 1:
