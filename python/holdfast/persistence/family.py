@@ -6,11 +6,7 @@ nothing has been sent yet.
 
 A child that has not changed since the store saved or loaded it is not saved again. The store
 compares its bytes, so that programs need not mark changed objects.
-
-The walk does not go up to a stored parent unless it is flagged as changed. Otherwise each save of a
-task would pickle its whole collection. References do not say which way is up, so their form
-decides. A parent holds the saved object, or another parent, in a list, tuple, set or dict, and is
-itself reached through a plain attribute. Objects in such containers are always walked.
+The walk passes over the siblings of the saved objects only (``siblings.py``).
 """
 
 from __future__ import annotations
@@ -22,6 +18,7 @@ from typing import Any, Protocol
 from holdfast.persistence.errors import UnstorableObject
 from holdfast.persistence.live import Look
 from holdfast.persistence.record import Encoded, Record
+from holdfast.persistence.siblings import Relations, Siblings
 
 
 @dataclass(frozen=True)
@@ -30,12 +27,11 @@ class View:
 
     payload: bytes
     children: list[Any]
-    items: list[Any]
-    """The children that it has in containers."""
+    attributes: list[object]
     look: Look
 
 
-class Kind(Protocol):
+class Kind(Relations, Protocol):
     """The methods of a store that a save needs."""
 
     def view(self, obj: Any) -> View:
@@ -43,12 +39,6 @@ class Kind(Protocol):
 
     def is_as_stored(self, obj: Any, view: View, *, is_flagged: bool) -> bool:
         """Whether an object has not changed since this store saved or loaded it."""
-
-    def parents(self, obj: Any) -> set[int]:
-        """The numbers of an object's stored parents, at all levels."""
-
-    def is_at_rest(self, obj: Any) -> bool:
-        """Whether this store has certainly saved or loaded an object, and it is not flagged."""
 
     def encode(self, obj: Any, view: View) -> Encoded:
         """Encodes an object and checks it."""
@@ -140,27 +130,25 @@ class Family:
     def _walk(self, roots: Sequence[Any]) -> None:
         queue = list(roots)
         seen = {id(obj) for obj in queue}
-        # The parent of one root may be a part of another.
-        parents = set.intersection(*map(self._kind.parents, roots))
-
-        def stops_at(obj: Any) -> bool:
-            is_parent = bool(parents) and self._kind.number_of(obj) in parents
-            return is_parent and self._kind.is_at_rest(obj)
-
+        siblings = Siblings(roots, self._kind)
         for place, obj in enumerate(queue):
+            is_root = place < len(roots)
+            # A GC3Pie collection at rest still reads as changed if one of its tasks does.
+            is_at_rest = not is_root and self._kind.is_at_rest(obj)
             # Objects without this attribute are always saved.
             is_flagged = getattr(obj, "changed", None)
             if is_flagged:
                 obj.changed = False
                 self._flagged.append(obj)
             view = self._kind.view(obj)
-            is_root = place < len(roots)
             if is_root or not self._kind.is_as_stored(
-                obj, view, is_flagged=is_flagged is not False
+                obj, view, is_flagged=is_flagged is not False and not is_at_rest
             ):
                 self.members.append(Member(obj, view, self._kind.encode(obj, view)))
-            items = set(map(id, view.items))
-            for child in view.children:
-                if id(child) not in seen and (id(child) in items or not stops_at(child)):
+            children = view.children
+            if is_at_rest:
+                children = siblings.without(obj, children, view.attributes)
+            for child in children:
+                if id(child) not in seen:
                     seen.add(id(child))
                     queue.append(child)

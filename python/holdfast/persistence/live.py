@@ -36,8 +36,8 @@ class Look:
     """The digest of all stored data. None if unknown; the object then counts as changed."""
     is_flagged: bool = False
     """Whether the store itself set ``changed`` to True, so that it does not indicate a change."""
-    items: frozenset[int] = frozenset()
-    """The numbers of the children that it has in containers, as a collection has its tasks."""
+    children: tuple[int, ...] = ()
+    """The numbers of the objects that it refers to."""
 
 
 class Written(NamedTuple):
@@ -55,8 +55,6 @@ class Live:
         self._objects: dict[int, _Reference] = {}
         self._others: dict[int, list[_Reference]] = {}
         """Objects still in use that were replaced by another object with the same id."""
-        self._holders: dict[int, set[int]] = {}
-        """The objects that have, or once had, an object among their items."""
         self._dead: deque[_Reference] = deque()
         """References to freed objects. A callback in Python could swallow a Ctrl-C."""
         self._generation = 0
@@ -88,17 +86,11 @@ class Live:
         known = [self._objects.get(number), *self._others.get(number, ())]
         return next((one.look for one in known if one is not None and one() is obj), None)
 
-    def parents(self, number: int) -> set[int]:
-        """The stored objects that have this one among their items, their parents, and so on."""
-        found: set[int] = set()
-        waiting = [number]
-        for item in waiting:
-            for holder in self._holders.get(item, set()).copy() - found:
-                reference = self._objects.get(holder)
-                if reference is not None and item in reference.look.items:
-                    found.add(holder)
-                    waiting.append(holder)
-        return found
+    def children(self, number: int, obj: object) -> list[Any]:
+        """The objects in use that this one referred to when it was last saved or loaded."""
+        look = self.look(number, obj)
+        references = map(self._objects.get, look.children if look else ())
+        return [child for one in references if one is not None and (child := one()) is not None]
 
     def forget_all(self) -> None:
         """Makes the next load of each object return a new one."""
@@ -144,14 +136,12 @@ class Live:
                 old = self._objects.get(number)
                 self._refer(number, obj, look, old.generation if old else _NOT_SHARED)
                 self._tell(number, Written(obj, look.ticket))
-            self._note_items(objects)
 
     def removed(self, number: int, ticket: int) -> None:
         """Records that an object was removed, or replaced by a copy of another one."""
         with self.lock:
             self._objects.pop(number, None)
             self._others.pop(number, None)
-            self._holders.pop(number, None)
             self._tell(number, Written(None, ticket))
 
     def doubted(self, numbers: set[int]) -> None:
@@ -186,14 +176,7 @@ class Live:
                 return False
             for number, (obj, look) in made.items():
                 self._refer(number, obj, look, self._generation)
-            self._note_items(made)
             return True
-
-    def _note_items(self, objects: Mapping[int, tuple[Any, Look]]) -> None:
-        for number, (_, look) in objects.items():
-            for item in look.items:
-                if item in self._objects:
-                    self._holders.setdefault(item, set()).add(number)
 
     def _drop_dead(self) -> None:
         # A signal handler may take the last one.
@@ -205,7 +188,6 @@ class Live:
         number = reference.number
         if self._objects.get(number) is reference:
             self._objects.pop(number, None)
-            self._holders.pop(number, None)
         else:
             left = [one for one in self._others.pop(number, ()) if one is not reference]
             if left:

@@ -8,7 +8,7 @@
 - While a program uses a loaded object, each load of its id returns this object, in all threads,
   until the cache is invalidated.
 - A save stores every change in the object and its parts, whether or not they are flagged as
-  changed.
+  changed. It passes over siblings only (``siblings.py``).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from holdfast.persistence.errors import (
 from holdfast.persistence.family import Family, View
 from holdfast.persistence.live import Live, Look, Written
 from holdfast.persistence.persistable import Object, Persistable
-from holdfast.persistence.pickling import Parts, Plain, Unpickling, dump, first_refused
+from holdfast.persistence.pickling import Parts, Plain, Unpickling, children_in, dump, first_refused
 from holdfast.persistence.record import (
     CODEC,
     SIGNATURE,
@@ -122,9 +122,9 @@ class ObjectStore(Store):
 
         Objects without an id get one, which they keep even if the save fails. Objects with an id
         are overwritten. A child that has not changed since this store saved or loaded it is not
-        saved again, unless its attribute ``changed`` is set to True. The save does not go back up
-        through a stored parent, such as the collection of a task, unless the parent's ``changed``
-        is True; saving the parent finds the changes there.
+        saved again, unless its attribute ``changed`` is set to True. The save passes over
+        siblings: if it comes to an attribute with more than 16 stored objects, this one among them,
+        it takes the others only if their ``changed``, or that of the attribute's owner, is True.
 
         Raises:
             UnstorableObject: For example, it cannot be pickled. Nothing was sent or written.
@@ -355,15 +355,13 @@ class ObjectStore(Store):
         """
         ticket = self._live.ticket()
         class_name = self.class_name(obj)
-        payload, children, items = self.take_apart(obj)
+        payload, children, attributes = self.take_apart(obj)
         numbers = [self.number_of(child) for child in children]
         if None in numbers:
-            return View(payload, children, items, Look(ticket, None))
+            return View(payload, children, attributes, Look(ticket, None))
         digest = blake3(repr((class_name, self.metadata(obj), numbers)).encode("utf-8", "replace"))
-        inside = set(map(id, items))
-        held = frozenset(n for child, n in zip(children, numbers) if n and id(child) in inside)
-        look = Look(ticket, digest.update(payload).digest(), items=held)
-        return View(payload, children, items, look)
+        look = Look(ticket, digest.update(payload).digest(), children=tuple(filter(None, numbers)))
+        return View(payload, children, attributes, look)
 
     def take_apart(self, obj: Any) -> Parts:
         """Returns the bytes of an object and its children.
@@ -377,12 +375,25 @@ class ObjectStore(Store):
                 why = str(arguments.wrong("its body", obj.body, "bytes"))
                 raise UnstorableObject(self.class_name(obj), why)
             children = list(obj.children)
-            return Parts(bytes(obj.body), children, children)
+            return Parts(bytes(obj.body), children, [children])
         try:
             return dump(obj, self.is_child, self._protocol)
         except Exception as error:
-            why = f"{type(error).__name__}: {error}"
-            raise UnstorableObject(self.class_name(obj), why) from error
+            raise self._unstorable(obj, error) from error
+
+    def children_in(self, obj: Any, attribute: object) -> builtins.list[Any]:
+        """The children that an object has in one attribute.
+
+        Raises:
+            UnstorableObject: It cannot be pickled.
+        """
+        try:
+            return children_in(obj, attribute, self.is_child, self._protocol)
+        except Exception as error:
+            raise self._unstorable(obj, error) from error
+
+    def _unstorable(self, obj: Any, error: Exception) -> UnstorableObject:
+        return UnstorableObject(self.class_name(obj), f"{type(error).__name__}: {error}")
 
     def is_as_stored(self, obj: Any, view: View, *, is_flagged: bool) -> bool:
         """Whether an object has not changed since this store saved or loaded it."""
@@ -392,10 +403,10 @@ class ObjectStore(Store):
             return False
         return look.digest == view.look.digest
 
-    def parents(self, obj: Any) -> set[int]:
-        """The numbers of an object's stored parents, at all levels."""
+    def stored_children(self, obj: Any) -> builtins.list[Any]:
+        """The children that an object had when this store last saved or loaded it."""
         number = self.number_of(obj)
-        return set() if number is None else self._live.parents(number)
+        return [] if number is None else self._live.children(number, obj)
 
     def is_at_rest(self, obj: Any) -> bool:
         """Whether this store has certainly saved or loaded an object, and it is not flagged."""

@@ -13,7 +13,6 @@ import copyreg
 import io
 import pickle
 import sys
-from collections import deque
 from collections.abc import Mapping
 from typing import Any, Callable, NamedTuple
 
@@ -27,7 +26,6 @@ _SELF = -1
 _VALUES = frozenset({type(None), bool, bytes, dict, float, int, list, set, str, tuple})
 """Types that are never stored separately. Most values are of these types, and inspecting each value
 would take longer than pickling it."""
-_CONTAINERS = (deque, dict, frozenset, list, set, tuple)
 
 
 class Parts(NamedTuple):
@@ -36,8 +34,8 @@ class Parts(NamedTuple):
     payload: bytes
     children: list[Any]
     """The separately stored objects that it refers to, in order."""
-    items: list[Any]
-    """The children that it has in lists, tuples, sets or dicts, and not only as attributes."""
+    attributes: list[object]
+    """The values that were pickled for it."""
 
 
 def dump(obj: object, is_child: Callable[[object], bool], protocol: int) -> Parts:
@@ -61,32 +59,24 @@ def dump(obj: object, is_child: Callable[[object], bool], protocol: int) -> Part
     pickler.dump((make, arguments))
     pickler.is_made = True
     pickler.dump((state, items, pairs, build))
-    children = pickler.children
-    attributes = [*_attributes(state), *arguments]
-    inside = _inside([items, pairs, *attributes], set(map(id, children))) if children else set()
-    return Parts(stream.getvalue(), children, [child for child in children if id(child) in inside])
+    attributes = [items, pairs, *_attributes(state), *arguments]
+    return Parts(stream.getvalue(), pickler.children, attributes)
+
+
+def children_in(
+    obj: object, attribute: object, is_child: Callable[[object], bool], protocol: int
+) -> list[Any]:
+    """The children that an object has in one of its :attr:`Parts.attributes`, at any depth."""
+    pickler = _Pickler(io.BytesIO(), protocol, obj, is_child)
+    pickler.is_made = True
+    pickler.dump(attribute)
+    return pickler.children
 
 
 def _attributes(state: object) -> list[object]:
     """The values of the attributes in a state; a class with slots has two dicts of them."""
     parts = state if type(state) is tuple else (state,)
     return [one for part in parts for one in (part.values() if isinstance(part, dict) else [part])]
-
-
-def _inside(values: list[object], children: set[int]) -> set[int]:
-    """The identities of all objects in the containers among these values, at any depth.
-
-    A child that is itself a container is not searched.
-    """
-    found: set[int] = set()
-    containers = [one for one in values if isinstance(one, _CONTAINERS) and id(one) not in children]
-    for container in containers:
-        for item in [*container, *container.values()] if isinstance(container, dict) else container:
-            if id(item) not in found:
-                found.add(id(item))
-                if isinstance(item, _CONTAINERS) and id(item) not in children:
-                    containers.append(item)
-    return found
 
 
 def first_refused(payload: bytes, allowed: Allowed) -> str | None:
