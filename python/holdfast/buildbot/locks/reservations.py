@@ -13,6 +13,7 @@ import contextlib
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Callable, Optional
 
+import sqlalchemy as sa
 from twisted.internet import defer
 
 from holdfast.buildbot.locks.calls import Need
@@ -39,6 +40,8 @@ Key = tuple[tuple[Need, ...], Optional[int]]
 class _Reservation:
     ticket: Ticket
     builders: set[str] = field(default_factory=set)
+    reasons: dict[str, tuple[int, object]] = field(default_factory=dict)
+    """For each builder: a request that its last pass left waiting, and the conditions then."""
     quick: defer.Deferred[None] | None = None
     """Fires with the grant while a pass waits for it."""
     granted_at: float | None = None
@@ -62,13 +65,16 @@ class Reservations:
         before = [one for one in self._all.values() if builder in one.builders]
         for one in before:
             one.builders.remove(builder)
+            one.reasons.pop(builder, None)
         self._is_in_pass = self._is_patient = True
         try:
             yield
         except Exception:
-            # The database is probably down. The next sweep repeats the pass.
+            # The database is probably down. The next review repeats the pass.
             for one in before:
                 one.builders.add(builder)
+            for one in self._all.values():
+                one.reasons.pop(builder, None)
             raise
         finally:
             self._is_in_pass, self._offer = False, None
@@ -90,6 +96,8 @@ class Reservations:
         for key in keys:
             one = self._all.get(key) or self._open(key, builder, request)
             one.builders.add(builder)
+            if builder not in one.reasons:
+                one.reasons[builder] = (request.id, self._conditions(builder))
         return False
 
     def take(self, build: Any) -> Ticket | None:
@@ -103,7 +111,7 @@ class Reservations:
         return one.ticket
 
     def sweep(self) -> None:
-        """Requests passes. Buildbot runs none when a request is cancelled or a worker leaves."""
+        """Closes the reservations that no builder can use."""
         botmaster, now = self._master.botmaster, self._master.reactor.seconds()
         for key, one in list(self._all.items()):
             one.builders &= botmaster.builders.keys()
@@ -112,12 +120,47 @@ class Reservations:
                 self._close(key)
         if not self._is_in_pass:
             self._close_unwanted()
-        self._wake({name for one in self._all.values() for name in one.builders})
+
+    async def review(self) -> None:
+        """Requests a pass for each builder that may no longer need its reservation.
+
+        Buildbot runs none when a request is cancelled or a worker leaves. A pass makes several
+        queries for each waiting request, so only one request is checked here.
+        """
+        stale, waiting = set(), set()
+        for one in self._all.values():
+            for name in one.builders:
+                request, conditions = one.reasons.get(name, (0, None))
+                if one.granted_at is None and conditions == self._conditions(name):
+                    waiting.add((name, request))
+                else:
+                    stale.add(name)
+        if waiting:
+            ids = [request for _, request in waiting]
+            unclaimed = await self._master.db.pool.do(self._unclaimed, ids)
+            stale.update(name for name, request in waiting if request not in unclaimed)
+        self._wake(stale)
 
     def close(self) -> None:
         """Closes all reservations. Builders that still need one make it again."""
         for key in list(self._all):
             self._close(key)
+
+    def _conditions(self, name: str) -> object:
+        """Returns a value that changes with a builder's free workers, or when a shutdown begins."""
+        botmaster = self._master.botmaster
+        builder = botmaster.builders.get(name)
+        workers = set(builder.getAvailableWorkers() if builder else ())
+        return workers, botmaster.brd.distribute_only_waited_childs
+
+    def _unclaimed(self, conn: sa.Connection, ids: list[int]) -> set[int]:
+        db = self._master.db
+        requests, claims = db.model.buildrequests.c, db.model.buildrequest_claims.c
+        query = sa.select(requests.id).where(
+            requests.complete == 0, ~sa.exists().where(claims.brid == requests.id)
+        )
+        batches = db.buildrequests.doBatch(ids, 500)
+        return {one for some in batches for one in conn.scalars(query.where(requests.id.in_(some)))}
 
     def _open(self, key: Key, builder: str, request: Any | None) -> _Reservation:
         needs, bsid = key

@@ -50,6 +50,10 @@ class LockService(ReconfigurableServiceMixin, SharedService):
         self.reservations = Reservations(master, self._cluster)
         self.owners = Owners(master, self._cluster, self.has_cluster)
         self._sweeping = Loop(master.reactor, "checking the locks", self._sweep, SWEEP_S)
+        # A second loop, because it may wait for the database.
+        self._reviewing = Loop(
+            master.reactor, "checking the reservations", self.reservations.review, SWEEP_S
+        )
 
     @classmethod
     def of(cls, master: BuildMaster) -> LockService:
@@ -59,6 +63,7 @@ class LockService(ReconfigurableServiceMixin, SharedService):
             service = cls(master)
             service.reconfigServiceWithBuildbotConfig(master.config)
             service._sweeping.start()
+            service._reviewing.start()
             service.setServiceParent(master.botmaster)
         return service
 
@@ -87,6 +92,7 @@ class LockService(ReconfigurableServiceMixin, SharedService):
         return defer.Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
+        self._reviewing.stop()
         await self._sweeping.stop()
         self._stop_watchdog()
         self.reservations.close()

@@ -21,17 +21,19 @@ from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.heartbeat import Heartbeat
 from holdfast.buildbot.shared.database.members import Membership
-from holdfast.buildbot.shared.database.rows import CLASS_NAME, Rows
+from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.database.transactions import Transactions, under
 from holdfast.buildbot.shared.failover.cleanup import clean_up, retry_running_builds
 from holdfast.buildbot.shared.failover.peers import Peers
 from holdfast.buildbot.shared.failover.takeover import TAKEN_OVER, Takeovers
 from holdfast.buildbot.shared.link import Link
+from holdfast.buildbot.shared.messages.backlog import Backlog
+from holdfast.buildbot.shared.messages.senders import Senders
 from holdfast.buildbot.shared.messages.waits import Waits
 from holdfast.buildbot.shared.one import HoldfastOne
 from holdfast.buildbot.shared.reports.delivery import Reports
 from holdfast.buildbot.shared.reports.events import QUEUED, Events
-from holdfast.buildbot.shared.services import work
+from holdfast.buildbot.shared.services import migration, work
 from holdfast.buildbot.shared.services.claims import Claims
 from holdfast.buildbot.shared.services.holder import RELEASED, Holder
 from holdfast.buildbot.shared.services.registry import CHANGED, Configured, Registry
@@ -80,9 +82,8 @@ class Shared:
         why = await master.db.pool.do(dialects.unfit, master.db.model.metadata.tables)
         if why is not None:
             raise config.ConfigErrors([f"Holdfast: {why}"])
-        master.masterid = await master.db.masters.findMasterId(name=master.name)
         await self._create_parts()
-        self._link = Link(master, self._settings, self._site)
+        self._link = self._new_link()
         try:
             await self._join()
         except Exception:
@@ -127,7 +128,7 @@ class Shared:
         await self._link.close()
         self._settings = settings
         self._membership.configure(settings)
-        self._link = Link(self._master, settings, self._site)
+        self._link = self._new_link()
         self._heartbeat.start(settings.lease)
         for service in sources:
             self._link.poll_requests.install(service)
@@ -143,6 +144,9 @@ class Shared:
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
         """See :class:`.heartbeat.Listener`."""
         self._peers.sighted(others, seconds)
+        if others is not None:
+            self._senders.sighted([one.member for one in others], seconds)
+            self._link.deliver_held()
 
     def database_changed(self, is_answering: bool) -> None:
         """See :class:`.heartbeat.Listener`."""
@@ -159,22 +163,25 @@ class Shared:
 
     async def _create_parts(self) -> None:
         master = self._master
+        site = await Rows.named(master, "site")
+        is_migrating = await migration.detect(master, site)
+        master.masterid = await master.db.masters.findMasterId(name=master.name)
         members, fences, claims, ledgers, self._marks, registry = [
             await Rows.named(master, name)
             for name in ("members", "fences", "claims", "ledgers", "marks", "wants")
         ]
-        site = await master.db.state.getObjectId("site", CLASS_NAME)
         self._site = await master.db.state.atomicCreateState(
-            site, "id", lambda: secrets.token_hex(8)
+            site.objectid, "id", lambda: secrets.token_hex(8)
         )
         self._membership = Membership(master, master.masterid, members, fences)
         self._membership.configure(self._settings)
         self._transactions = Transactions(master.db.pool, self._membership)
         self._heartbeat = Heartbeat(master.reactor, self._membership, self)
         self._peers = Peers()
+        self._senders = Senders()
         self._claims = Claims(master, claims)
         self._takeovers = Takeovers(
-            master, self._membership, self._peers, self._claims, lambda: self._link
+            master, self._membership, self._peers, self._senders, self._claims, lambda: self._link
         )
         self._feed = Feed(master, ledgers)
         self._feeding = Loop(master.reactor, "looking for changes", self._feed_schedulers)
@@ -182,14 +189,23 @@ class Shared:
         self._reports = Reports(master, self._membership, self._peers, self._registry)
         self._events = Events(master, self._registry, self._reports)
         self._waits = Waits(master)
+        self._backlog = Backlog(master, fences)
+        self._migration = migration.Migration(
+            master, site, self._marks, lambda: self._link, is_pending=is_migrating
+        )
         self._loops = [
             self._claims.loop,
             self._takeovers.loop,
             self._feeding,
             self._registry.loop,
             self._waits.loop,
+            self._backlog.loop,
+            self._migration.loop,
             Loop(master.reactor, "storing this master's status", self._describe, 0.5),
         ]
+
+    def _new_link(self) -> Link:
+        return Link(self._master, self._settings, self._site, self._membership.epoch, self._senders)
 
     def _install(self) -> None:
         master, patches = self._master, self._patches
@@ -197,6 +213,7 @@ class Shared:
         work.install(master, patches)
         subscriptions.install(master, patches, self._events, self._reports, self._waits)
         self._events.install(patches)
+        self._backlog.install(patches)
         patches.set(master.data.updates, "masterStopped", self._master_stopped)
         patches.set(master.data.updates, "expireMasters", self._takeovers.expire)
         self._fence.wrap(master.db.masters, "setMasterState", self._set_master_state)
@@ -214,7 +231,7 @@ class Shared:
             (self._claims.loop.wake, RELEASED),
             (self._registry.loop.wake, CHANGED),
             (self._reports.loop.wake, QUEUED),
-            (self._taken_over, TAKEN_OVER),
+            (self._takeovers.taken_over, TAKEN_OVER),
             (self._feeding.wake, ("changes", None, "new")),
             (self._feeding.wake, ("buildsets", None, "complete")),
             (self._feeding.wake, ("schedulers", None, "updated")),
@@ -247,7 +264,14 @@ class Shared:
         return Scheduler(self._master, service, table, self._feed, self._feeding.wake)
 
     def _hold_source(self, service: Any) -> Holder:
-        return Source(self._master, service, self._claims.sources, self._marks, lambda: self._link)
+        return Source(
+            self._master,
+            service,
+            self._claims.sources,
+            self._marks,
+            lambda: self._link,
+            self._migration,
+        )
 
     def _hold_one(self, service: Any) -> Holder | None:
         is_one = isinstance(service, HoldfastOne)
@@ -272,10 +296,6 @@ class Shared:
             "takeover": self._takeovers.last,
         }
         await self._link.describe(status)
-
-    def _taken_over(self, _key: Any, message: Any) -> None:
-        if message.get("epoch") == self._membership.epoch:
-            self._membership.exit()
 
     async def _expect(self, new_config: Any) -> None:
         """Gives new schedulers their ledgers, before a change source can add a change."""

@@ -13,6 +13,7 @@ from holdfast.buildbot.polling.poll_times import PollTimes
 from holdfast.buildbot.shared.messages.bus import Bus
 from holdfast.buildbot.shared.messages.calls import SharedCluster
 from holdfast.buildbot.shared.messages.mq import HoldfastMQ
+from holdfast.buildbot.shared.messages.senders import Senders, sender_name
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -43,9 +44,18 @@ class Link:
         master: the master.
         settings: the plug-in's settings.
         site: identifies the database.
+        epoch: this master's epoch.
+        senders: knows the other masters of the database.
     """
 
-    def __init__(self, master: BuildMaster, settings: ClusterSettings, site: str) -> None:
+    def __init__(
+        self,
+        master: BuildMaster,
+        settings: ClusterSettings,
+        site: str,
+        epoch: str,
+        senders: Senders,
+    ) -> None:
         self._cluster = SharedCluster(settings, master)
         self._lease = _Lease(self._cluster)
         self._watchdog = Watchdog(master.reactor, settings.watchdog, self._lease.abandon_lease)
@@ -55,7 +65,8 @@ class Link:
         self._queue = master.mq.impl
         self._bus: Bus | None = None
         if isinstance(self._queue, HoldfastMQ):
-            self._bus = Bus(self._cluster, site, master.masterid, self._queue.deliver)
+            me = sender_name(master.masterid, epoch)
+            self._bus = Bus(self._cluster, site, me, senders, self._queue.deliver)
             self._queue.bus = self._bus
         self._lease.start()
         self._lease.resume()
@@ -72,6 +83,11 @@ class Link:
             await self._bus.stop()
         await self._lease.stop()
         self._cluster.close()
+
+    @property
+    def cluster(self) -> SharedCluster:
+        """The cluster, for callers that handle its errors."""
+        return self._cluster
 
     @property
     def lease_id(self) -> int | None:
@@ -107,7 +123,12 @@ class Link:
             except HoldfastError as error:
                 note(f"this master's status is not stored yet: {error}")
 
+    def deliver_held(self) -> None:
+        """Delivers the messages that have waited for a beat of their senders."""
+        if self._bus is not None:
+            self._bus.deliver_held()
+
     async def forget(self, masterid: int) -> None:
         """Deletes the last messages of a departed master."""
         if self._bus is not None:
-            await self._bus.forget(masterid)
+            await self._bus.forget(str(masterid))

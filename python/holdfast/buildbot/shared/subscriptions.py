@@ -41,7 +41,9 @@ def install(
         if reporter is not None:
             return defer.Deferred.fromCoroutine(reports.subscribe(reporter, tuple(filter)))
         fed = None if unit is None else unit.consume(callback, tuple(filter))
-        return stock(callback, filter, *args, **kwargs) if fed is None else defer.succeed(fed)
+        if fed is not None:
+            return defer.succeed(fed)
+        return stock(waits.confirming(callback), filter, *args, **kwargs)
 
     patches.wrap(master.mq, "produce", produce)
     patches.wrap(master.mq, "startConsuming", start_consuming)

@@ -1,7 +1,4 @@
-"""L3, L4: masters share a lock for two builds, despite master and cluster faults.
-
-Collected at full scale, or by its name.
-"""
+"""L3, L4: masters share a lock for two builds, despite master and cluster faults."""
 
 from __future__ import annotations
 

@@ -152,6 +152,8 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
         )
     if options.get("has_lock"):
         _add_locked(c, site, workers)
+    if options.get("blocked_by"):
+        _add_blocked(c, site, workers, getattr(util, options["blocked_by"])("gate"))
     if options.get("can_be_cut"):
         cut.install(basedir, plugin["endpoints"])
     if options.get("repository"):
@@ -175,6 +177,16 @@ def _add_locked(c, site, workers):
     for name in ("locked-0", "locked-1", "locked-2"):
         builder = util.BuilderConfig(name, workernames=workers, factory=factory, locks=[access])
         c["builders"].append(builder)
+        wanted = util.ChangeFilter(project=name)
+        c["schedulers"].append(AnyBranchScheduler(name, change_filter=wanted, builderNames=[name]))
+
+
+def _add_blocked(c, site, workers, lock):
+    """Two builders with one lock. While ``gate`` is held, the requests of ``blocked`` wait."""
+    for name in ("gate", "blocked"):
+        step = steps.ShellCommand(command=["sh", "-c", HELD, f"{site}/hold-{name}"])
+        settings = {"factory": util.BuildFactory([step]), "locks": [lock.access("counting")]}
+        c["builders"].append(util.BuilderConfig(name, workernames=workers, **settings))
         wanted = util.ChangeFilter(project=name)
         c["schedulers"].append(AnyBranchScheduler(name, change_filter=wanted, builderNames=[name]))
 

@@ -52,6 +52,8 @@ class Member:
     beat: int = 0
     heir: str | None = None
     """The epoch of the master that cleans up."""
+    sends_epoch: bool = False
+    """Whether its messages name its epoch. Release 0.3.0 lacks this field."""
 
     @property
     def text(self) -> str:
@@ -81,7 +83,7 @@ class Membership:
         self._fences = fences
         threads = master.db.pool.engine.optimal_thread_pool_size
         self.fences = [f"{masterid}/{self.epoch}/{nth}" for nth in range(threads)]
-        self._me = Member(self.epoch, masterid, master.name, 0.0, 0.0)
+        self._me = Member(self.epoch, masterid, master.name, 0.0, 0.0, sends_epoch=True)
         self._has_left = False
         config = master.db.configured_db_config
         # Beats must not wait for a connection behind Buildbot's calls.
@@ -149,7 +151,8 @@ class Membership:
             Sighting(
                 _member(texts[str(id_)]),
                 texts[str(id_)],
-                is_stock=str(active.get(id_)) != texts.get(f"{id_}{_ACTIVE}"),
+                # ``buildbot upgrade-master`` writes 0 for all masters.
+                is_stock=str(active.get(id_)) not in (texts.get(f"{id_}{_ACTIVE}"), "0"),
             )
             for id_ in ids
         ]
@@ -209,4 +212,4 @@ class Membership:
 
 def _member(text: str) -> Member:
     fields = json.loads(text)
-    return Member(**{name: fields[name] for name in Member.__dataclass_fields__})
+    return Member(**{name: fields[name] for name in Member.__dataclass_fields__ if name in fields})

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.members import Membership, Sighting
     from holdfast.buildbot.shared.failover.peers import Peer, Peers
     from holdfast.buildbot.shared.link import Link
+    from holdfast.buildbot.shared.messages.senders import Senders
     from holdfast.buildbot.shared.services.claims import Claims
 
 PERIOD_S = 0.2
@@ -44,12 +45,14 @@ class Takeovers:
         master: BuildMaster,
         membership: Membership,
         peers: Peers,
+        senders: Senders,
         claims: Claims,
         link: Callable[[], Link],
     ) -> None:
         self._master = master
         self._membership = membership
         self._peers = peers
+        self._senders = senders
         self._claims = claims
         self._link = link
         self.loop = Loop(master.reactor, "watching the other masters", self._round, PERIOD_S)
@@ -69,6 +72,14 @@ class Takeovers:
         for other in await db.masters.getMasters():
             if other.active and other.id not in members and other.last_active.timestamp() < too_old:
                 await self._master.data.updates.masterStopped(name=other.name, masterid=other.id)
+
+    def taken_over(self, _key: Any, message: Any) -> None:
+        """Exits if an heir in this database has ended this master's epoch."""
+        # Checked here, too, because WAMP names no sender. Release 0.3.0 names no heir.
+        heir = message.get("heir")
+        is_member = self._senders.has_legacy if heir is None else self._senders.is_beating(heir)
+        if is_member and message.get("epoch") == self._membership.epoch:
+            self._membership.exit()
 
     async def _round(self) -> None:
         suspects = self._peers.suspects()
@@ -116,7 +127,9 @@ class Takeovers:
         if text is None:
             return
         note(f"taking over the builds of {member.name}")
-        master.mq.produce(TAKEN_OVER, {"epoch": member.epoch})
+        # In a copy of a database, the row belongs to a master that is alive on the original.
+        if self._senders.is_beating(member.epoch):
+            master.mq.produce(TAKEN_OVER, {"epoch": member.epoch, "heir": self._membership.epoch})
         guarded = {"guard": self._guard(member.masterid, text)}
         await under(guarded, self._claims.free, member.masterid)
         name = (await master.db.masters.getMaster(member.masterid)).name

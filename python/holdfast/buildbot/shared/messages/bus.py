@@ -1,12 +1,16 @@
 """Carries messages between masters through the cluster, on a best-effort basis.
 
 Each master writes its batches to one key of an object, and watches that object. The object is named
-after the database, so two sites in one namespace never receive each other's messages.
+after the database, and the key after the master and its epoch. A copy of the database leads to the
+same object, so :mod:`.senders` decides which keys count.
+
+Masters of release 0.3.0 watch another object, and trust every key. A master writes there only while
+one of them beats in its database, so that a staging copy cannot steer them.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Callable
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 from twisted.internet import defer, task
 
@@ -18,10 +22,16 @@ from holdfast.errors import HoldfastError, Refused
 
 if TYPE_CHECKING:
     from holdfast.buildbot.shared.messages.calls import SharedCluster
+    from holdfast.buildbot.shared.messages.senders import Senders
 
 CLASS_NAME = "holdfast.buildbot.Messages"
 GATHER_S = 0.03
 """How long a message waits to be batched, in seconds. Limits a master's rate of cluster writes."""
+
+
+class _Objects(NamedTuple):
+    current: int
+    legacy: int
 
 
 class Bus:
@@ -30,7 +40,8 @@ class Bus:
     Args:
         cluster: carries the messages.
         site: identifies the database.
-        masterid: the master's id in the database.
+        me: this master's name as a sender.
+        senders: knows the other masters of the database.
         deliver: called with the key and body of each message from another master.
     """
 
@@ -38,21 +49,24 @@ class Bus:
         self,
         cluster: SharedCluster,
         site: str,
-        masterid: int,
+        me: str,
+        senders: Senders,
         deliver: Callable[[batches.Key, Any], None],
     ) -> None:
         self._cluster = cluster
         self._reactor = cluster.reactor
         self._site = site
-        self._me = str(masterid)
+        self._me = me
+        self._senders = senders
         self._deliver = deliver
         self._outbox = batches.Outbox()
         self._inboxes: dict[str, batches.Inbox] = {}
-        self._object_id: int | None = None
+        self._ids: _Objects | None = None
         self._sending: defer.Deferred[None] = defer.succeed(None)
         self._is_sending = False
         self._is_in_trouble = False
         self._listening = spawn(self._listen(), "receiving messages")
+        self._tidying = spawn(self.forget(_masterid(me), me), "deleting an earlier run's messages")
 
     def send(self, key: batches.Key, body: Any) -> None:
         """Sends a message to the other masters. Never waits, and never fails."""
@@ -68,26 +82,46 @@ class Bus:
     async def stop(self) -> None:
         """Sends the last messages if the cluster answers at once, and stops."""
         self._listening.cancel()
+        self._tidying.cancel()
         await self._sending.addTimeout(BRIEF_S, self._reactor, lambda *_: None)
         self._is_sending = True
-        forgetting = spawn(self.forget(self._me), "deleting the last messages")
+        forgetting = spawn(self.forget(_masterid(self._me)), "deleting the last messages")
         await forgetting.addTimeout(BRIEF_S, self._reactor, lambda *_: None)
 
-    async def forget(self, masterid: int | str) -> None:
-        """Deletes the last batch of a departed master, if the cluster answers."""
+    def deliver_held(self) -> None:
+        """Delivers the batches whose senders were just seen to beat, and logs new strangers."""
+        released, strangers = self._senders.release(self._reactor.seconds())
+        for sender, value in released:
+            self._unpack(sender, value)
+        for sender in strangers:
+            note(
+                f"ignoring messages of master {sender!r}, which does not beat in this database. "
+                "If a site runs on a copy of this database, give it another namespace"
+            )
+
+    async def forget(self, masterid: str, kept: str | None = None) -> None:
+        """Deletes the last batch of each run of a master except one, if the cluster answers."""
         try:
-            await self._cluster.remove_value(await self._object(), str(masterid))
+            for object_id in await self._objects():
+                for sender in await self._cluster.list_keys(object_id):
+                    if _masterid(sender) == masterid and sender != kept:
+                        await self._cluster.remove_value(object_id, sender)
         except HoldfastError as error:
             note(f"the last messages of master {masterid} stay in the cluster: {error}")
 
-    async def _object(self) -> int:
-        if self._object_id is None:
-            self._object_id = await self._cluster.find_object_id(self._site, CLASS_NAME)
-        return self._object_id
+    async def _objects(self) -> _Objects:
+        if self._ids is None:
+            self._ids = _Objects(
+                await self._cluster.find_object_id(f"{self._site}-epochs", CLASS_NAME),
+                await self._cluster.find_object_id(self._site, CLASS_NAME),
+            )
+        return self._ids
 
     async def _send_all(self) -> None:
         try:
             await task.deferLater(self._reactor, GATHER_S)
+            while not self._senders.is_settled:
+                await task.deferLater(self._reactor, GATHER_S)
             while self._outbox:
                 taken_at = self._reactor.seconds()
                 for value in self._outbox.take(taken_at):
@@ -102,7 +136,9 @@ class Bus:
     async def _write(self, value: bytes, until: float) -> None:
         while self._reactor.seconds() < until:
             try:
-                await self._cluster.replace_value(await self._object(), self._me, value, None)
+                objects = await self._objects()
+                target = objects.legacy if self._senders.has_legacy else objects.current
+                await self._cluster.replace_value(target, self._me, value, None)
             except HoldfastError as error:
                 if not self._is_in_trouble:
                     note(f"messages do not reach the other masters, retrying: {error}")
@@ -115,25 +151,32 @@ class Bus:
     async def _listen(self) -> None:
         while True:
             try:
-                await self._cluster.follow_writes(await self._object(), self._seen)
+                await self._cluster.follow_writes(await self._objects(), self._seen)
             except HoldfastError as error:
                 # The lease code reports cluster outages. Sweeps make up for missed messages.
                 await self._pause(error)
 
     async def _pause(self, error: HoldfastError) -> None:
         # Another cluster may have replaced this one.
-        self._object_id = None
+        self._ids = None
         seconds = BRIEF_S if isinstance(error, Refused) else pause_after(error)
         await task.deferLater(self._reactor, seconds)
 
     def _seen(self, sender: str, value: bytes | None) -> None:
         if value is None:
             self._inboxes.pop(sender, None)
-        elif sender != self._me:
-            try:
-                messages = self._inboxes.setdefault(sender, batches.Inbox()).take_in(value)
-            except ValueError as error:
-                note(f"ignoring messages of master {sender!r}: {error}")
-                return
-            for key, body in messages:
-                self._deliver(key, body)
+        elif sender != self._me and self._senders.admit(sender, value, self._reactor.seconds()):
+            self._unpack(sender, value)
+
+    def _unpack(self, sender: str, value: bytes) -> None:
+        try:
+            messages = self._inboxes.setdefault(sender, batches.Inbox()).take_in(value)
+        except ValueError as error:
+            note(f"ignoring messages of master {sender!r}: {error}")
+            return
+        for key, body in messages:
+            self._deliver(key, body)
+
+
+def _masterid(sender: str) -> str:
+    return sender.partition("/")[0]

@@ -10,7 +10,11 @@ from holdfast.masters import Masters
 from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from twisted.internet.defer import Deferred
+
+    from holdfast.state import Object, StateItem
 
 
 class SharedCluster(Cluster):
@@ -21,12 +25,24 @@ class SharedCluster(Cluster):
         masters = await self._deferred(Masters(self._context.at_most(BRIEF_S)).list_masters())
         return {master.lease_id for master in masters if master.lease_id is not None}
 
+    async def source_names(self) -> set[str]:
+        """Returns the names of the change sources that were ever claimed in the cluster."""
+        return {one.name for one in await self._deferred(self._sources.list_changesources())}
+
+    async def read_state(self, names: set[str], kinds: set[str]) -> dict[Object, list[StateItem]]:
+        """Returns the state of the objects that have one of these names or unqualified classes."""
+        return {
+            found: await self._deferred(self._state.list_state(found.id))
+            for found in await self._deferred(self._state.list_objects())
+            if found.name in names or found.class_name.rpartition(".")[2] in kinds
+        }
+
     def remove_value(self, object_id: int, key: str) -> Deferred[bool]:
         """Deletes a value."""
         return self._deferred(self._state.delete(object_id, key))
 
     async def follow_writes(
-        self, object_id: int, seen: Callable[[str, bytes | None], None]
+        self, object_ids: Iterable[int], seen: Callable[[str, bytes | None], None]
     ) -> None:
         """Calls ``seen`` with key and value of each write from now on; None for a deletion.
 
@@ -35,7 +51,8 @@ class SharedCluster(Cluster):
         Raises:
             HoldfastError: the cluster no longer has the missed writes, or refuses the watch.
         """
-        watch = await self._deferred(Watch.open(self._context, [StateFilter(object_id)], None))
+        filters = [StateFilter(one) for one in object_ids]
+        watch = await self._deferred(Watch.open(self._context, filters, None))
         try:
             while True:
                 try:

@@ -80,13 +80,22 @@ class Claims:
         await _all(found, lambda holder: holder.adopt_running(), "adopting")
 
     async def hand_over(self) -> None:
-        """Releases each service as soon as it is idle, and stops claiming."""
+        """Releases each service as soon as it is idle, and stops claiming.
+
+        Schedulers go last, after the changes of the last polls: the next master to run them may be
+        stock Buildbot, which does not look for such changes.
+        """
         self._is_leaving = True
-        await _all(self.holders(Holder), lambda holder: holder.hand_over(), "handing over")
+        for holder in self._holders:
+            holder.is_resting = True
+        await _all(self._in(self.sources, self.ones), lambda one: one.hand_over(), "handing over")
+        await _all(self._in(self.schedulers), lambda one: one.leave(), "handing over")
 
     async def hand_back(self) -> None:
-        """Returns control of all services to Buildbot."""
-        await _all(self.holders(Holder), lambda holder: holder.hand_back(), "handing back")
+        """Returns control of all services to Buildbot. No poll runs while the schedulers change."""
+        await _all(self._in(self.sources), lambda one: one.hand_over(), "handing over")
+        await _all(self._in(self.schedulers), lambda one: one.hand_back(), "handing back")
+        await _all(self.holders(Holder), lambda one: one.hand_back(), "handing back")
 
     async def free(self, masterid: int) -> int:
         """Deletes all claims of a master; returns how many were deleted."""
@@ -99,6 +108,9 @@ class Claims:
         if freed:
             self._master.mq.produce(RELEASED, {})
         return freed
+
+    def _in(self, *tables: ClaimTable) -> list[Holder]:
+        return [one for one in self.holders(Holder) if one.table in tables]
 
     async def _sweep(self) -> None:
         self._holders = self.holders(Holder)

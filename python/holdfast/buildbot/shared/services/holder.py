@@ -87,10 +87,17 @@ class Holder:
         self.is_resting = True
         await self._step_down()
 
+    async def leave(self) -> None:
+        """Hands the service over because the master stops."""
+        await self.hand_over()
+
     async def hand_back(self) -> None:
         """Returns control of the service to Buildbot."""
         await self.hand_over()
         self._let_go()
+        wake(self.service)
+        # Waits for Buildbot's first attempt to claim and activate it.
+        await rest(self.service)
         wake(self.service)
 
     def deactivated(self) -> None:

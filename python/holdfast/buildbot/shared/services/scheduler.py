@@ -16,9 +16,9 @@ from buildbot.schedulers.basic import BaseBasicScheduler
 from buildbot.schedulers.dependent import Dependent
 from buildbot.schedulers.forcesched import ForceScheduler
 from buildbot.schedulers.timed import NightlyTriggerable, Timed
-from twisted.internet import defer
+from twisted.internet import defer, task
 
-from holdfast.buildbot.core.loops import Loop
+from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.shared.database.feed import completed
 from holdfast.buildbot.shared.database.ledger import Ledger
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
 ATTEMPTS = 3
 """How often a scheduler may fail on one change before that change is skipped."""
+LEAVING_S = 10.0
+"""How long a stopping master works on a backlog of changes, in seconds."""
 LAZY_S = 300.0
 """How often a ledger is written if the scheduler has only ignored changes, in seconds."""
 UPSTREAM = "upstream"
@@ -127,6 +129,19 @@ class Scheduler(Holder):
             wrap(service, "stableTimerFired", Timers(self).stable)
         if isinstance(service, Timed):
             wrap(service, "_actuate", Timers(self).timed)
+
+    async def leave(self) -> None:
+        """Handles the newest changes first, for up to :data:`LEAVING_S`."""
+
+        async def catch_up() -> None:
+            async with self.turn:
+                await self.catch_up()
+
+        limit: defer.Deferred[None] = task.deferLater(self.master.reactor, LEAVING_S)
+        working = spawn(catch_up(), f"feeding {self.service.name!r}")
+        await defer.DeferredList([working, limit], fireOnOneCallback=True, consumeErrors=True)
+        limit.cancel()
+        await super().leave()
 
     async def hand_back(self) -> None:
         """Handles the newest changes first, because Buildbot will not look for them."""

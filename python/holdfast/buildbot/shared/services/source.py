@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet import defer
 
-from holdfast.buildbot.core.activity import polls_of
+from holdfast.buildbot.core.activity import polls_of, wake
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.patches import Patches
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.rows import Rows
     from holdfast.buildbot.shared.link import Link
     from holdfast.buildbot.shared.services.holder import Tenure
+    from holdfast.buildbot.shared.services.migration import Migration
 
 
 class _Poll(UnitOfWork):
@@ -107,6 +108,7 @@ class Source(Holder):
         table: has its claim.
         marks: rows named ``SOURCE/CHANGE`` by their ids, with a hash of the change.
         link: returns the current link to the cluster.
+        migration: the source is not claimed while it is pending.
     """
 
     def __init__(
@@ -116,10 +118,12 @@ class Source(Holder):
         table: ClaimTable,
         marks: Rows,
         link: Callable[[], Link],
+        migration: Migration,
     ) -> None:
         super().__init__(master, service, table)
         self.marks = marks
         self._link = link
+        self._migration = migration
         self.inherited: Counter[str] = Counter()
         """The marks of earlier owners that no change has matched yet."""
         self.has_marks = False
@@ -150,6 +154,12 @@ class Source(Holder):
             running.cancel_after(self._link().poll_times.limit)
         await super().hand_over()
 
+    async def hand_back(self) -> None:
+        """Lets Buildbot poll after the reconfiguration, which clears a running poll's progress."""
+        await self.hand_over()
+        self._let_go()
+        self.master.initLock.run(wake, self.service)
+
     def _equip(self) -> None:
         """Adapts the poller. It must have a master and be configured by now."""
         service = self.service
@@ -174,7 +184,7 @@ class Source(Holder):
     async def _claim(self) -> bool:
         if self._adapter is None:
             self._equip()
-        return await super()._claim()
+        return not self._migration.is_pending and await super()._claim()
 
     async def _activate(self, activate: Call) -> None:
         tenure = self.tenure

@@ -1,0 +1,91 @@
+"""D8: two sites on copies of one database, with the same settings, do not steer each other."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+
+import pytest
+from buildbot.util.sautils import hash_columns
+
+from tests.support.checkout import ROOT
+
+from .farm import CANCELLED, SUCCESS
+from .test_messages import force
+
+STRANGER = "which does not beat in this database"
+LISTEN = """
+master.got = []
+await master.mq.startConsuming(lambda _, got: master.got.append(got), ("ping",))
+"""
+
+
+@contextlib.contextmanager
+def staging_of(farm, new_farm, twin):
+    """Runs a master on a copy of the database, under the id of ``twin``."""
+    staging = new_farm(s={"plugin": farm.plugin})
+    with contextlib.ExitStack() as stack:
+        stack.push(staging)
+        url = farm.server.buildbot_url(staging.database)
+        farm.site.run("copy-db", url, str(farm.hosts[-1].path))
+        name = twin.ask("return master.name").replace(str(twin.path), str(staging.hosts[0].path))
+        rename = "UPDATE masters SET name = :name, name_hash = :hash WHERE id = :id"
+        staging.sql(rename, name=name, hash=hash_columns(name), id=twin.id)
+        staging.start()
+        assert staging.hosts[0].id == twin.id
+        yield staging
+
+
+def test_neither_site_acts_on_the_messages_of_the_other(new_farm):
+    with new_farm(a={}, web={"is_engine": False}, unused={}) as farm:
+        engine, web, _ = farm.hosts
+        farm.start(engine, web)
+        with staging_of(farm, new_farm, web) as staging, farm.holding("child"):
+            [copy] = staging.hosts
+            with staging.holding("child"):
+                force(web, "parent", "r")
+                force(copy, "parent", "r")
+                child = farm.running("r", "child")[0]
+                assert staging.running("r", "child")[0] == child
+                engine.ask(
+                    f"master.mq.impl.bus.send(('control', 'builds', '{child}', 'stop'), {{}})"
+                )
+                copy.wait_log(STRANGER)
+            staging.wait(lambda: staging.results("r") == [SUCCESS] * 2, "staging's test passes")
+            engine.wait_log(STRANGER)
+
+            # Through WAMP, the messages of the copy arrive like local ones.
+            assert not engine.ask("""
+            [bsid] = master.scheduler_manager.namedServices["trigger"]._waiters
+            master.mq.produce(("buildsets", str(bsid), "complete"), {"bsid": bsid, "results": 0})
+            epoch = master.service_manager.namedServices["Holdfast"].layout._membership.epoch
+            for heir in ({}, {"heir": "of the copy"}):
+                master.mq.produce(("holdfast", "builds", "taken"), {"epoch": epoch, **heir})
+            """)
+            web.control(f"builds/{child}", "stop", reason="a test")
+            farm.wait(lambda: None not in farm.results("r"), "the parent ends")
+            assert farm.results("r") == [CANCELLED] * 2
+            assert not engine.errors() + copy.errors()
+
+
+@pytest.mark.full
+def test_release_0_3_0_hears_its_own_site_only(new_farm, tmp_path):
+    archive = subprocess.check_output(["git", "archive", "aafc3712:python", "holdfast"], cwd=ROOT)
+    subprocess.run(["tar", "x"], input=archive, cwd=tmp_path, check=True)
+    with new_farm(old={}, new={}, unused={}) as farm:
+        old, new, _ = farm.hosts
+        tac = old.path / "buildbot.tac"
+        tac.write_text(f"import sys; sys.path.insert(0, {str(tmp_path)!r})\n{tac.read_text()}")
+        farm.start(old)
+        farm.start(new)
+        assert old.ask("import holdfast; return holdfast.__file__").startswith(str(tmp_path))
+        with staging_of(farm, new_farm, new) as staging:
+            [copy] = staging.hosts
+            for host in (copy, old, new):
+                host.ask(LISTEN)
+            for host in (copy, old, new):
+                host.ask(f"master.mq.produce(('ping',), {host.name!r})")
+            copy.wait_log(f"'{old.id}', {STRANGER}")
+            new.wait_log(STRANGER)
+            heard = [host.ask("return sorted(master.got)") for host in (copy, old, new)]
+            assert heard == [["s"], ["new", "old"], ["new", "old"]]
