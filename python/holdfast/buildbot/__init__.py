@@ -21,7 +21,7 @@ __all__ = ["Holdfast", "HoldfastLock", "HoldfastOne"]
 def __getattr__(name: str) -> Any:
     # Imported only when it is used: ``sql`` does not need it.
     if name in __all__:
-        from holdfast.buildbot.unserved import Unserved, is_served
+        from holdfast.buildbot.core.versions import Unserved, is_served
 
         if not is_served():
             return Unserved

@@ -18,6 +18,7 @@ The type ``holdfast`` of ``c['mq']`` is registered here, too.
 
 from __future__ import annotations
 
+import functools
 from typing import TYPE_CHECKING, Any
 
 from buildbot import config
@@ -40,6 +41,7 @@ def wrap(plugin: type[BuildbotService]) -> None:
     set_up_queue = MQConnector.setup
     stop = BuildMaster.disownServiceParent
 
+    @functools.wraps(load_services)
     def load_and_check(self: Any, filename: str, config_dict: dict[str, Any]) -> None:
         load_services(self, filename, config_dict)
         plugins = _plugins(self.services, plugin)
@@ -54,6 +56,10 @@ def wrap(plugin: type[BuildbotService]) -> None:
             if service.is_shared:
                 await service.start_layout(connector.master)
 
+    @functools.wraps(set_up_queue)
+    def set_up_and_join(self: Any) -> defer.Deferred[None]:
+        return defer.Deferred.fromCoroutine(join_early(self))
+
     async def start_first(manager: Any, new_config: Any) -> None:
         for service in _plugins(manager.get_service_config(new_config), plugin):
             before = manager.namedServices.get(service.name)
@@ -61,9 +67,11 @@ def wrap(plugin: type[BuildbotService]) -> None:
                 await _replace(manager, before, service)
         await reconfigure(manager, new_config)
 
+    @functools.wraps(reconfigure)
     def reconfigure_plugin_first(self: Any, new_config: Any) -> defer.Deferred[None]:
         return defer.Deferred.fromCoroutine(start_first(self, new_config))
 
+    @functools.wraps(stop)
     def stop_in_a_new_turn(self: Any) -> defer.Deferred[None]:
         turn: defer.Deferred[None] = defer.Deferred()
         turn.addCallback(lambda _: stop(self))
@@ -73,7 +81,7 @@ def wrap(plugin: type[BuildbotService]) -> None:
     BuildMaster.disownServiceParent = stop_in_a_new_turn
     MasterConfig.load_services = load_and_check
     BuildbotServiceManager.reconfigServiceWithBuildbotConfig = reconfigure_plugin_first
-    MQConnector.setup = lambda self: defer.Deferred.fromCoroutine(join_early(self))
+    MQConnector.setup = set_up_and_join
     MQConnector.classes[settings.MQ_TYPE] = {
         "class": "holdfast.buildbot.shared.messages.mq.HoldfastMQ",
         "keys": {"debug"},

@@ -16,7 +16,7 @@ from twisted.internet import defer
 
 from holdfast._engine.credential import NOT_A_PATH, hide_tokens, is_secret
 from holdfast.buildbot import early
-from holdfast.buildbot.core import internals
+from holdfast.buildbot.core import internals, signatures, versions
 from holdfast.buildbot.core.cluster import ClusterSettings
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.separate.layout import Separate
@@ -103,9 +103,10 @@ class Holdfast(BuildbotService):
 
     def check_sources(self, sources: Sequence[Any]) -> None:
         """Checks the change sources of a configuration, and Buildbot itself."""
-        lack = internals.complaint(
-            internals.SHARED if self.is_shared else internals.SEPARATE, sources
-        )
+        versions.warn_if_untested()
+        parts = internals.SHARED if self.is_shared else internals.SEPARATE
+        replaced = (signatures.BOTH, signatures.SHARED if self.is_shared else signatures.SEPARATE)
+        lack = internals.complaint(parts, sources) or signatures.complaint(replaced, sources)
         if lack is not None:
             config.error(f"Holdfast: {lack}")
         for source in sources:

@@ -11,19 +11,22 @@ from __future__ import annotations
 import dis
 import importlib
 import inspect
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import buildbot
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
+T = TypeVar("T")
+
+ADVICE = "Use Buildbot 4.3 with SQLAlchemy 2, or a later release of Holdfast"
 _BOTH = {
     "config.master:MasterConfig": "load_services",
     "data.buildrequests:BuildRequest": "generateEvent",
     "data.connector:DataConnector": "rtypes updates",
     "data.masters:Master": "_masterDeactivatedHousekeeping",
-    "db.base:DBConnectorComponent": "ensureLength",
+    "db.base:DBConnectorComponent": "doBatch ensureLength",
     "db.buildrequests:BuildRequestsConnectorComponent": "_unclaim_buildrequests_for_master",
     "db.model:Model": "objects object_state masters changesource_masters buildrequest_claims",
     "db.pool:DBThreadPool": "do",
@@ -50,7 +53,6 @@ SHARED = (
         "changes.gerritchangesource:GerritHttpEventLogPollerConnector": "_on_lines_received_cb",
         "changes.gerritchangesource:GerritSshStreamEventsConnector": "on_line_received_cb",
         "data.masters:Master": "masterStopped expireMasters",
-        "db.base:DBConnectorComponent": "doBatch",
         "db.connector:DBConnector": "configured_db_config upsert",
         "db.model:Model": "scheduler_masters scheduler_changes connected_workers",
         "db.pool:DBThreadPool": "engine do_with_engine do_with_transaction",
@@ -58,7 +60,8 @@ SHARED = (
         "process.botmaster:BotMaster": "brd getBuilderById",
         "process.build:Build": "stopBuild buildFinished stopped finished",
         "process.buildrequest:BuildRequest": "waitedFor",
-        "process.buildrequestdistributor:BuildRequestDistributor": "maybeStartBuildsOn",
+        "process.buildrequestdistributor:BuildRequestDistributor": """maybeStartBuildsOn
+            _maybeStartBuildsOnBuilder""",
         "reporters.base:ReporterBase": "_got_event _event_consumers",
         "schedulers.base:ReconfigurableBaseScheduler": """_enable_consumer _enabledCallback
             startConsumingEnableEvents""",
@@ -102,25 +105,42 @@ LOCKS = {
 
 def complaint(layout: Iterable[Mapping[str, str]], sources: Iterable[Any]) -> str | None:
     """Returns an error if Buildbot lacks a part that the layout needs for these change sources."""
-    kinds = {kind.__name__ for source in sources for kind in type(source).__mro__}
-    pollers = {path: names for path, names in POLLERS.items() if path.partition(":")[2] in kinds}
+    pollers = of_sources(POLLERS, sources)
     missing = [one for parts in (*layout, pollers) for one in _missing(parts)]
     if not missing:
         return None
     return (
         f"this configuration needs parts that are missing with Buildbot {buildbot.version}: "
-        f"{', '.join(missing)}. Use Buildbot 4.3 with SQLAlchemy 2, or a later release of Holdfast"
+        f"{', '.join(missing)}. {ADVICE}"
     )
+
+
+def of_sources(parts: Mapping[str, T], sources: Iterable[Any]) -> dict[str, T]:
+    """Returns the entries for the classes of these change sources."""
+    kinds = {kind.__name__ for source in sources for kind in type(source).__mro__}
+    return {path: entry for path, entry in parts.items() if path.partition(":")[2] in kinds}
+
+
+def find(path: str) -> Any:
+    """Returns the class or module of an entry, or None if it does not exist."""
+    name = path.partition(":")[2]
+    try:
+        module = importlib.import_module(_module(path))
+    except ImportError:
+        return None
+    return getattr(module, name, None) if name else module
+
+
+def _module(path: str) -> str:
+    module = path.partition(":")[0]
+    return module[1:] if module.startswith("/") else f"buildbot.{module}"
 
 
 def _missing(parts: Mapping[str, str]) -> Iterator[str]:
     for path, names in parts.items():
-        module, _, name = path.partition(":")
-        module = module[1:] if module.startswith("/") else f"buildbot.{module}"
-        try:
-            kind = getattr(importlib.import_module(module), name)
-        except (ImportError, AttributeError):
-            yield f"{module}.{name}"
+        kind, name = find(path), path.partition(":")[2]
+        if kind is None:
+            yield f"{_module(path)}.{name}"
             continue
         absent = [one for one in names.split() if one not in dir(kind)]
         known = _instance_attributes(kind) if absent else ()

@@ -18,7 +18,7 @@ from buildbot.process.build import Build
 from buildbot.process.buildrequestdistributor import BuildRequestDistributor
 from buildbot.steps.download_secret_to_worker import RemoveWorkerFileSecret
 
-from holdfast.buildbot.core import internals
+from holdfast.buildbot.core import internals, signatures
 from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.locks.owners import without_plugin
 from holdfast.buildbot.locks.real import RealLock, in_cluster, needs_of
@@ -49,7 +49,9 @@ def install() -> None:
 
 @functools.cache
 def _wrap() -> str | None:
-    lack = internals.complaint([internals.LOCKS], [])
+    lack = internals.complaint([internals.LOCKS], []) or signatures.complaint(
+        [signatures.LOCKS], []
+    )
     if lack is None:
         wrap = Patches().wrap
         wrap(MasterConfig, "check_locks", _check_locks)

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import ast
 import re
+import warnings
 from pathlib import Path
 from types import SimpleNamespace
 
+import buildbot
 import pytest
 import sqlalchemy as sa
 from buildbot.config.errors import ConfigErrors, capture_config_errors
 from buildbot.config.master import MasterConfig
+from buildbot.process.build import Build
 from buildbot.reporters.irc import IRC
 from buildbot.schedulers.basic import AnyBranchScheduler
 from buildbot.schedulers.triggerable import Triggerable
 
 import holdfast.buildbot
 from holdfast.buildbot import Holdfast, HoldfastOne
-from holdfast.buildbot.core import internals
+from holdfast.buildbot.core import internals, signatures
 from holdfast.buildbot.shared.database.dialects import unfit
 from tests.support.checkout import ROOT
 
@@ -106,6 +109,55 @@ def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
     with pytest.raises(ConfigErrors, match=r"4.3.0: Triggerable\._buildset_complete_cb\."):
         load()
     load(services=[shared(database="separate")], mq={"type": "simple"})
+
+
+TABLES = [
+    signatures.BOTH,
+    signatures.SEPARATE,
+    signatures.SHARED,
+    signatures.POLLERS,
+    signatures.LOCKS,
+]
+
+
+@pytest.mark.parametrize(
+    ("module", "function", "is_refused"),
+    [
+        ("buildbot.process.build", lambda self, results, reason: (self, results, reason), True),
+        ("site", lambda _self, _reason: None, True),
+        ("site", lambda _self, _why, _results, _more: None, True),
+        ("site", lambda _self, _why, _results: None, False),
+        ("site", lambda _self, **_kwargs: None, False),
+    ],
+)
+def test_replaced_function_with_other_parameters_is_refused(
+    monkeypatch, module, function, is_refused
+):
+    assert signatures.complaint(TABLES, []) is None
+    function.__module__ = module
+    monkeypatch.setattr(Build, "stopBuild", function)
+    if is_refused:
+        with pytest.raises(ConfigErrors, match=r"Build.stopBuild takes .*not \(reason, results\)"):
+            load()
+    else:
+        load()
+
+
+@pytest.mark.parametrize(("version", "count"), [("4.3.0", 0), ("4.3.1", 1), ("4.10.dev3", 1)])
+def test_untested_buildbot_loads_with_a_warning(monkeypatch, version, count):
+    monkeypatch.setattr(buildbot, "version", version)
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        load()
+    assert sum(f"this is Buildbot {version}" in str(one.message) for one in caught) == count
+
+
+def test_all_patched_functions_have_a_signature():
+    source = "".join(one.read_text() for one in Path(internals.__file__).parents[1].rglob("*.py"))
+    patched = set(re.findall(r'\b(?:wrap|set)\(\s*[\w.]+, "(\w+)",', source))
+    listed = {name for table in TABLES for functions in table.values() for name in functions}
+    # That is a poller's own function.
+    assert patched - listed == {"fn"}
 
 
 def test_all_private_attributes_of_others_are_listed():
