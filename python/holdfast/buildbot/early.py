@@ -12,6 +12,7 @@ this:
   another master may be doing the same. So that layout starts as soon as there is a message queue.
 - Buildbot stops from its handler of SIGTERM, which Python runs in the context of the code that it
   interrupts. If that is a poll, the whole stop would run under the poll's claim, and be refused.
+- That handler ends the process only if every service stops without an error. So errors are logged.
 
 The type ``holdfast`` of ``c['mq']`` is registered here, too.
 """
@@ -19,15 +20,18 @@ The type ``holdfast`` of ``c['mq']`` is registered here, too.
 from __future__ import annotations
 
 import functools
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Callable
 
 from buildbot import config
 from buildbot.config.master import MasterConfig
 from buildbot.master import BuildMaster
 from buildbot.mq.connector import MQConnector
 from buildbot.util.service import BuildbotServiceManager
+from twisted.application.service import MultiService
 from twisted.internet import defer
 
+from holdfast.buildbot.core.notes import note_failure
+from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared import settings
 
 if TYPE_CHECKING:
@@ -74,7 +78,9 @@ def wrap(plugin: type[BuildbotService]) -> None:
     @functools.wraps(stop)
     def stop_in_a_new_turn(self: Any) -> defer.Deferred[None]:
         turn: defer.Deferred[None] = defer.Deferred()
+        turn.addCallback(lambda _: _log_errors_of_stops(self))
         turn.addCallback(lambda _: stop(self))
+        note_failure(turn, "stopping the master")
         self.reactor.callFromThread(turn.callback, None)
         return turn
 
@@ -86,6 +92,19 @@ def wrap(plugin: type[BuildbotService]) -> None:
         "class": "holdfast.buildbot.shared.messages.mq.HoldfastMQ",
         "keys": {"debug"},
     }
+
+
+def _log_errors_of_stops(parent: Any) -> None:
+    """Keeps one service's error from cutting short the stop of the others."""
+    for service in parent if isinstance(parent, MultiService) else ():
+        Patches().wrap(service, "stopService", functools.partial(_stop_and_log, service.name))
+        _log_errors_of_stops(service)
+
+
+def _stop_and_log(name: str | None, stop: Callable[[], Any]) -> defer.Deferred[Any]:
+    stopping = defer.maybeDeferred(stop)
+    note_failure(stopping, f"stopping the service {name!r}")
+    return stopping
 
 
 def _plugins(services: dict[str, Any], plugin: type[BuildbotService]) -> list[Any]:

@@ -64,7 +64,7 @@ SHARED = (
             _maybeStartBuildsOnBuilder""",
         "reporters.base:ReporterBase": "_got_event _event_consumers",
         "schedulers.base:ReconfigurableBaseScheduler": """_enable_consumer _enabledCallback
-            startConsumingEnableEvents""",
+            startConsumingEnableEvents _changeCallback _change_consumption_lock""",
         "schedulers.basic:BaseBasicScheduler": "_stable_timers stableTimerFired",
         "schedulers.dependent:Dependent": """_cached_upstream_bsids _removeUpstreamBuildsets
             _updateCachedUpstreamBuilds""",
@@ -73,7 +73,7 @@ SHARED = (
         "schedulers.triggerable:Triggerable": "_waiters _buildset_complete_cb",
         "util.service:ClusteredBuildbotService": "_claimService _getServiceId",
         # SQLAlchemy 2.
-        "/sqlalchemy:Connection": "_commit_impl",
+        "/sqlalchemy:Connection": "_commit_impl _rollback_to_savepoint_impl",
     },
 )
 POLLERS = {

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
+from holdfast.buildbot.core.outage import cause_of, is_outage
+
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
     from twisted.python.failure import Failure
@@ -22,10 +24,12 @@ def note(text: str) -> None:
 
 
 def note_failure(deferred: Deferred[Any], doing: str) -> None:
-    """Logs an unexpected error of a Deferred, and consumes it."""
+    """Logs an unexpected error of a Deferred, and consumes it. An outage takes one line."""
 
     def noted(failure: Failure) -> None:
-        if not isinstance(failure.value, CancelledError):
+        if failure.value is not None and is_outage(failure.value):
+            note(f"the database has failed while {doing}: {cause_of(failure.value)}")
+        elif not isinstance(failure.value, CancelledError):
             _log.failure("while {doing}", failure, doing=doing, log_system=_MARK)
 
     deferred.addErrback(noted)

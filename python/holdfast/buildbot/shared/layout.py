@@ -22,7 +22,9 @@ from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.heartbeat import Heartbeat
 from holdfast.buildbot.shared.database.members import Membership
 from holdfast.buildbot.shared.database.rows import Rows
-from holdfast.buildbot.shared.database.transactions import Transactions, under
+from holdfast.buildbot.shared.database.scope import AfterWrite, extended
+from holdfast.buildbot.shared.database.skipped import Skipped
+from holdfast.buildbot.shared.database.transactions import Transactions
 from holdfast.buildbot.shared.failover.cleanup import clean_up, retry_running_builds
 from holdfast.buildbot.shared.failover.peers import Peers
 from holdfast.buildbot.shared.failover.takeover import TAKEN_OVER, Takeovers
@@ -33,7 +35,7 @@ from holdfast.buildbot.shared.messages.waits import Waits
 from holdfast.buildbot.shared.one import HoldfastOne
 from holdfast.buildbot.shared.reports.delivery import Reports
 from holdfast.buildbot.shared.reports.events import QUEUED, Events
-from holdfast.buildbot.shared.services import migration, work
+from holdfast.buildbot.shared.services import hooks, migration
 from holdfast.buildbot.shared.services.claims import Claims
 from holdfast.buildbot.shared.services.holder import RELEASED, Holder
 from holdfast.buildbot.shared.services.registry import CHANGED, Configured, Registry
@@ -82,6 +84,9 @@ class Shared:
         why = await master.db.pool.do(dialects.unfit, master.db.model.metadata.tables)
         if why is not None:
             raise config.ConfigErrors([f"Holdfast: {why}"])
+        warning = dialects.driver_warning(master.db.pool.engine.driver)
+        if warning is not None:
+            note(warning)
         await self._create_parts()
         self._link = self._new_link()
         try:
@@ -184,6 +189,7 @@ class Shared:
             master, self._membership, self._peers, self._senders, self._claims, lambda: self._link
         )
         self._feed = Feed(master, ledgers)
+        self._skipped = Skipped(master, await Rows.named(master, "skipped"))
         self._feeding = Loop(master.reactor, "looking for changes", self._feed_schedulers)
         self._registry = Registry(master, registry, self._feed, self._marks, self._membership)
         self._reports = Reports(master, self._membership, self._peers, self._registry)
@@ -197,6 +203,7 @@ class Shared:
             self._claims.loop,
             self._takeovers.loop,
             self._feeding,
+            self._skipped.loop,
             self._registry.loop,
             self._waits.loop,
             self._backlog.loop,
@@ -210,7 +217,7 @@ class Shared:
     def _install(self) -> None:
         master, patches = self._master, self._patches
         self._fence.set(master.db.pool, "do", self._transactions.do)
-        work.install(master, patches)
+        hooks.install(master, patches)
         subscriptions.install(master, patches, self._events, self._reports, self._waits)
         self._events.install(patches)
         self._backlog.install(patches)
@@ -261,7 +268,9 @@ class Shared:
         table = self._claims.schedulers
         if not is_scheduling(service):
             return Holder(self._master, service, table)
-        return Scheduler(self._master, service, table, self._feed, self._feeding.wake)
+        return Scheduler(
+            self._master, service, table, self._feed, self._skipped, self._feeding.wake
+        )
 
     def _hold_source(self, service: Any) -> Holder:
         return Source(
@@ -294,6 +303,7 @@ class Shared:
             "schedulers": claims.active(claims.schedulers)[:NAMES_MAX],
             "change_sources": claims.active(claims.sources)[:NAMES_MAX],
             "takeover": self._takeovers.last,
+            "skipped": self._skipped.status,
         }
         await self._link.describe(status)
 
@@ -324,8 +334,8 @@ class Shared:
     async def _set_master_state(self, set_state: Call, masterid: int, active: bool) -> Any:
         if masterid != self._master.masterid:
             return await set_state(masterid, active)
-        riders = {"riders": {"masters": self._membership.copy_last_active}}
-        has_changed = await under(riders, set_state, masterid, active)
+        copying = AfterWrite(self._master.db.model.masters, self._membership.copy_last_active)
+        has_changed = await extended(copying, set_state, masterid, active)
         if active and has_changed and self._was_active:
             # A master without the plug-in has declared this master dead and ended its builds.
             self._membership.exit()

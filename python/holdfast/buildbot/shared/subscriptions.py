@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any, Callable
 from buildbot.reporters.base import ReporterBase
 from twisted.internet import defer
 
+from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.reports.delivery import reporter_of
-from holdfast.buildbot.shared.services import work
+from holdfast.buildbot.shared.services.scheduling import Scheduling
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -37,10 +38,10 @@ def install(
         *args: Any,
         **kwargs: Any,
     ) -> Any:
-        reporter, unit = reporter_of(callback), work.current.get()
+        reporter, unit = reporter_of(callback), scope.current.get().unit
         if reporter is not None:
             return defer.Deferred.fromCoroutine(reports.subscribe(reporter, tuple(filter)))
-        fed = None if unit is None else unit.consume(callback, tuple(filter))
+        fed = unit.consume(callback, tuple(filter)) if isinstance(unit, Scheduling) else None
         if fed is not None:
             return defer.succeed(fed)
         return stock(waits.confirming(callback), filter, *args, **kwargs)

@@ -1,4 +1,4 @@
-"""Differences between PostgreSQL and MariaDB: errors, time-outs and table engines."""
+"""Differences between PostgreSQL and MariaDB: drivers, time-outs and table engines."""
 
 from __future__ import annotations
 
@@ -7,13 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-_POSTGRESQL_TRANSIENT = ("08", "57P", "40001", "40P01", "25P03", "25006", "53300")
-"""Prefixes of SQLSTATE codes: connection, shutdown, serialization, deadlock, idle transaction,
-read-only after a fail-over, too many connections."""
-_MARIADB_TRANSIENT = frozenset(
-    {1020, 1040, 1047, 1053, 1205, 1213, 1290, 1927, 2002, 2003, 2006, 2013}
-)
-"""The same kinds of errors, and the time-out of a row lock."""
+from holdfast.buildbot.core.outage import DRIVERS
 
 _WRITE = "UPDATE object_state SET value_json = :text WHERE objectid = :objectid AND name = :name"
 _WRITE_MARIADB = sa.text(_WRITE)
@@ -42,6 +36,16 @@ def unfit(conn: sa.Connection, tables: Any) -> str | None:
     )
 
 
+def driver_warning(driver: str) -> str | None:
+    """Returns a warning if the plug-in may misread the errors of this driver."""
+    if driver in DRIVERS:
+        return None
+    return (
+        f"warning: the database driver {driver!r} is not tested, and may lose changes when the "
+        f"database fails. Use one of: {', '.join(DRIVERS)}"
+    )
+
+
 def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle_s: float) -> bool:
     """Replaces a text in ``object_state``; returns whether the row exists.
 
@@ -56,26 +60,3 @@ def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle
         conn.exec_driver_sql(f"SET SESSION idle_write_transaction_timeout = {seconds}")
         conn.info["holdfast_idle_s"] = seconds
     return bool(conn.execute(_WRITE_MARIADB, values).rowcount)
-
-
-def is_read_only(error: sa.exc.DBAPIError) -> bool:
-    """Whether the connection leads to a former primary. If so, a new connection is needed."""
-    return _sqlstate(error.orig) == "25006" or error.orig.args[:1] == (1290,)
-
-
-def is_transient(error: sa.exc.DBAPIError) -> bool:
-    """Whether the same transaction can succeed on a new connection."""
-    if error.connection_invalidated:
-        return True
-    cause = error.orig
-    if cause.args and isinstance(cause.args[0], int):
-        return cause.args[0] in _MARIADB_TRANSIENT
-    code = _sqlstate(cause)
-    if code is None:
-        # The error comes from the driver itself: the server did not answer.
-        return isinstance(error, sa.exc.OperationalError)
-    return code.startswith(_POSTGRESQL_TRANSIENT)
-
-
-def _sqlstate(cause: Exception) -> str | None:
-    return getattr(cause, "pgcode", None) or getattr(cause, "sqlstate", None)

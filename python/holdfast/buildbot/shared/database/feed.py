@@ -11,12 +11,14 @@ import sqlalchemy as sa
 from twisted.internet import defer
 
 from holdfast.buildbot.shared.database.ledger import Cursor, Ledger
+from holdfast.buildbot.shared.database.scope import patiently
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.shared.database.fence import FencedConnection
     from holdfast.buildbot.shared.database.rows import Rows
 
 MESSAGES_KEPT = 100
@@ -48,20 +50,30 @@ class Feed:
         model = master.db.model
         self._columns = {"changes": model.changes.c.changeid, "buildsets": model.buildsets.c.id}
         self._messages: dict[tuple[str, int], Any] = {}
+        self._newest = dict.fromkeys(self._columns, 0)
         self._loading = defer.DeferredLock()
 
     async def list(self, ledgers: Collection[Ledger]) -> Mapping[str, Listing]:
         """Lists, by table, all ids that any of these ledgers may not have handled."""
 
-        def read(conn: sa.Connection) -> dict[str, Listing]:
+        def read(conn: FencedConnection) -> dict[str, Listing]:
             listings = {}
             for table, column in self._columns.items():
                 floor, now = min(one.cursors[table].floor for one in ledgers), int(time.time())
                 ids = conn.scalars(sa.select(column).where(column > floor).order_by(column)).all()
                 listings[table] = Listing(floor, ids, now)
+            newest = {table: max(one.ids, default=0) for table, one in listings.items()}
+            if any(id_ > self._newest[table] for table, id_ in newest.items()):
+                # Ledgers will remember ids that another master has committed. If the database
+                # loses those, it loses this later commit too, and this master notices.
+                conn.pass_fence()
+                conn.commit()
+                self._newest = {
+                    table: max(id_, newest[table]) for table, id_ in self._newest.items()
+                }
             return listings
 
-        listings: dict[str, Listing] = await self._master.db.pool.do(read)
+        listings: dict[str, Listing] = await patiently(self._master.db.pool.do, read)
         return listings
 
     async def message(self, table: str, id_: int) -> Any:
@@ -70,7 +82,7 @@ class Feed:
             if (table, id_) not in self._messages:
                 if len(self._messages) >= MESSAGES_KEPT:
                     del self._messages[next(iter(self._messages))]
-                self._messages[table, id_] = await self._load(table, id_)
+                self._messages[table, id_] = await patiently(self._load, table, id_)
             return self._messages[table, id_]
 
     async def open_ledgers(self, schedulerids: Collection[int]) -> None:

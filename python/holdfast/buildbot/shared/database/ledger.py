@@ -100,6 +100,10 @@ class Ledger:
             made[key] = (*made.get(key, ()), (sources, bsid))
         return replace(self, newest_own=max(self.newest_own, bsid), made=made)
 
+    def resumed(self, key: str, made: Sequence[tuple[str, int]]) -> Ledger:
+        """Returns the ledger with the buildsets of a skipped unit, unless it has them already."""
+        return replace(self, made={key: made, **self.made})
+
     def finished(self, key: str | None) -> Ledger:
         """Returns the ledger without the buildsets of a unit of work."""
         return replace(self, made={one: made for one, made in self.made.items() if one != key})

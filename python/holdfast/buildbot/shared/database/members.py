@@ -4,9 +4,13 @@ A master joins when it starts, under a new *epoch*. It has:
 
 - a *member row*, which it rewrites with each beat. An heir writes its own name there when it ends
   the epoch, and deletes the row when it has cleaned up.
-- *fence rows*, one for each database thread; see :mod:`.transactions`.
+- *fence rows*, one for each database thread; see :mod:`.fence`.
 - a copy of the ``last_active`` that it has written into Buildbot's table ``masters``. If that table
   has another value, the master has been started again without the plug-in.
+
+The member row counts the beats, and the fence rows count the commits. If the database has a lower
+count than the master remembers, it has gone back in time. Its ids will be used again, so nothing in
+the master's memory can be trusted, and the master exits.
 """
 
 from __future__ import annotations
@@ -27,12 +31,19 @@ from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.database.rows import Rows
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.core.cluster import ClusterSettings
 
-EXIT_TAKEN_OVER = 75
-"""Exit code of a master whose builds were taken over: ``EX_TEMPFAIL`` of sysexits.h."""
+EXIT_RESTART = 75
+"""Exit code of a master that must be started again: ``EX_TEMPFAIL`` of sysexits.h."""
+_EPOCH_ENDED = (
+    "another master has taken over this master's builds, or has started under its name, "
+    "or the database has gone back in time to before its start"
+)
+_WENT_BACK = "the database has gone back in time, and lacks a commit of this master"
 _ACTIVE = "/last_active"
 
 
@@ -41,7 +52,7 @@ class Member:
     """A member row."""
 
     epoch: str | None
-    """None when an heir has ended it. It is the first field: a beat matches it by prefix."""
+    """None when an heir has ended it."""
     masterid: int
     name: str
     """Its name in the cluster."""
@@ -83,6 +94,9 @@ class Membership:
         self._fences = fences
         threads = master.db.pool.engine.optimal_thread_pool_size
         self.fences = [f"{masterid}/{self.epoch}/{nth}" for nth in range(threads)]
+        self.commits = dict.fromkeys(self.fences, 0)
+        """The count of each fence row at its last commit."""
+        self._beats = 0
         self._me = Member(self.epoch, masterid, master.name, 0.0, 0.0, sends_epoch=True)
         self._has_left = False
         config = master.db.configured_db_config
@@ -133,17 +147,9 @@ class Membership:
 
     def beat(self, lease_id: int | None) -> list[Sighting]:
         """Rewrites this master's row, and returns the other members. Blocks."""
-        me = replace(self._me, lease_id=lease_id, beat=secrets.randbits(31))
-        state, masters = self._master.db.model.object_state, self._master.db.model.masters
-        mine = state.update().where(
-            state.c.objectid == self._members.objectid,
-            state.c.name == str(self.masterid),
-            state.c.value_json.startswith(json.dumps({"epoch": self.epoch})[:-1]),
-        )
+        masters = self._master.db.model.masters
         with self._engine.connect() as conn:
-            if not conn.execute(mine.values(value_json=me.text)).rowcount and not self._has_left:
-                self.exit()
-            texts = self._members.all(conn)
+            texts = self._write_beat(conn, lease_id)
             ids = [int(name) for name in texts if name.isdigit() and int(name) != self.masterid]
             query = sa.select(masters.c.id, masters.c.last_active).where(masters.c.id.in_(ids))
             active = dict(conn.execute(query).all()) if ids else {}
@@ -183,31 +189,68 @@ class Membership:
             self._members.delete(conn, f"{masterid}{_ACTIVE}")
             self._fences.clear(conn, f"{masterid}/")
 
-    def stamp(self, conn: sa.Connection, fence: str, token: str, idle_s: float) -> None:
-        """Writes a token to a fence row. Exits if the epoch has ended."""
-        if not dialects.write_limited(conn, self._fences.objectid, fence, token, idle_s):
-            self.exit()
+    def stamp(
+        self, conn: sa.Connection, fence: str, known: Mapping[str, int], idle_s: float
+    ) -> int:
+        """Counts a commit in a fence row, and returns the new count.
 
-    def last_token(self, fence: str) -> str:
-        """Returns the token of a fence row, once no transaction holds it. Blocks."""
+        Exits if the epoch has ended, or if the database lacks one of the ``known`` commits.
+        """
+        counts = self._counts(conn)
+        count = counts.get(fence, 0) + 1
+        # Write first: a replica may lag without harm as long as it is read-only.
+        if not dialects.write_limited(conn, self._fences.objectid, fence, str(count), idle_s):
+            self.exit()
+        if _is_behind(counts, known):
+            self.exit(_WENT_BACK)
+        return count
+
+    def read_count(self, fence: str) -> int:
+        """Returns the count of a fence row, once no transaction holds it. Blocks."""
         with self._engine.connect() as conn:
-            token = self._fences.get(conn, fence, lock=True)
-        if token is None:
+            count = self._fences.get(conn, fence, lock=True)
+        if count is None:
             self.exit()
-        return token
+        return int(count)
 
-    def exit(self) -> NoReturn:
+    def exit(self, why: str = _EPOCH_ENDED) -> NoReturn:
         """Exits at once, from any thread. An orderly stop would write to the database."""
-        note(
-            "another master has taken over this master's builds, or has started under its name: "
-            f"exiting with code {EXIT_TAKEN_OVER}. Start it again"
-        )
+        note(f"{why}: exiting with code {EXIT_RESTART}. Start it again")
         # twistd refuses to start if the pid in this file is in use, as it may be in a container.
         pid_file = Path(self._master.basedir, "twistd.pid")
         with contextlib.suppress(OSError):
             if pid_file.read_bytes().strip() == b"%d" % os.getpid():
                 pid_file.unlink()
-        os._exit(EXIT_TAKEN_OVER)
+        os._exit(EXIT_RESTART)
+
+    def _write_beat(self, conn: sa.Connection, lease_id: int | None) -> dict[str, str]:
+        """Counts a beat, and returns all member rows. Exits as :meth:`stamp` does."""
+        name = str(self.masterid)
+        while True:
+            beats, known = self._beats, dict(self.commits)
+            counts, texts = self._counts(conn), self._members.all(conn)
+            stored = _member(texts[name]) if name in texts else None
+            if stored is None or stored.epoch != self.epoch:
+                if self._has_left:
+                    return texts
+                # This changes no row, but fails on a replica that lacks the row only so far.
+                self._members.swap(conn, name, "", "")
+                self.exit()
+            me = replace(self._me, lease_id=lease_id, beat=stored.beat + 1)
+            # The comparison keeps a delayed beat from lowering the count.
+            if self._members.swap(conn, name, texts[name], me.text):
+                if stored.beat < beats or _is_behind(counts, known):
+                    self.exit(_WENT_BACK)
+                self._beats = me.beat
+                return texts
+
+    def _counts(self, conn: sa.Connection) -> dict[str, int]:
+        texts = self._fences.all(conn, f"{self.masterid}/")
+        return {fence: int(text) for fence, text in texts.items()}
+
+
+def _is_behind(counts: Mapping[str, int], known: Mapping[str, int]) -> bool:
+    return any(counts.get(fence, 0) < count for fence, count in known.items())
 
 
 def _member(text: str) -> Member:

@@ -1,47 +1,46 @@
-"""Fences Buildbot's database calls, and retries those that were interrupted.
+"""Runs Buildbot's database calls behind the :mod:`.fence`, and repeats them after an outage.
 
-The first write of each transaction is preceded by a write to one of the master's fence rows. That
-write does three things:
+While the database is unreachable, a call keeps its thread: no other call could use it, and the
+queue keeps its order. After any other outage the call leaves the thread pool, because calls to
+other tables may still work. :func:`patience_s` says how long it is repeated.
 
-- It fails if an heir has ended the master's epoch by deleting the rows. The master then exits.
-- It limits how long the transaction may be idle, so that a frozen master blocks no heir.
-- It leaves a token. If the answer to ``COMMIT`` is lost, the token shows whether it succeeded.
-
-Invariants:
-
-- An heir deletes a fence row only when no transaction holds it, so no write commits afterwards.
-- A call runs again only if its last transaction was rolled back.
+Invariant: a call runs again only if its last transaction was rolled back.
 """
 
 from __future__ import annotations
 
 import itertools
+import math
 import queue
+import threading
 import time
-from contextvars import ContextVar
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 import sqlalchemy as sa
-from twisted.internet import defer
+from twisted.internet import defer, task
 
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.outage import cause_of
-from holdfast.buildbot.shared.database import dialects
+from holdfast.buildbot.core.outage import Outage, outage_of
+from holdfast.buildbot.shared.database.fence import FencedConnection, Interrupted
+from holdfast.buildbot.shared.database.scope import Scope, current
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from holdfast.buildbot.shared.database.members import Membership
 
 T = TypeVar("T")
+Query = Callable[[sa.Connection], Any]
 
 PATIENCE_S = 86_400.0
 """How long a call waits for the database, in seconds: as long as Buildbot's own retries."""
+BRIEF_PATIENCE_S = 600.0
+"""The same for a call that may never succeed, such as a clean-up that always times out."""
 PAUSE_MAX_S = 0.5
 """The longest pause between two attempts, in seconds."""
 DOUBLINGS_MAX = 6
 """How many times a call's idle limit may double, so that a slow master's writes succeed."""
+STUCK_S = 60.0
+"""How long a stop may go on after a call that hangs or was given up has begun, in seconds."""
 
 
 class Withheld(Exception):
@@ -52,28 +51,24 @@ class DatabaseAway(Withheld):
     """The database did not answer in time. The outcome of a ``COMMIT`` may be unknown."""
 
 
-@dataclass(frozen=True)
-class Terms:
-    """Extra work for the transactions of the running code. The functions run in a thread."""
+def patience_s(scope: Scope, failed: Interrupted) -> float:
+    """Returns how long a call is repeated, in seconds. With 0, the caller gets the error."""
+    if scope.is_patient:
+        return math.inf
+    if failed.outage is Outage.UNREACHABLE:
+        return PATIENCE_S
+    if failed.is_write:
+        return BRIEF_PATIENCE_S if failed.outage is Outage.TIME_OUT else PATIENCE_S
+    # The query itself may be the cause, and a page would add another one at each reload.
+    return 0.0 if failed.outage in (Outage.TIME_OUT, Outage.OTHER) else BRIEF_PATIENCE_S
 
-    guard: Callable[[sa.Connection], None] | None = None
-    """Runs before the first write, and refuses it by raising :class:`Withheld`."""
-    riders: Mapping[str, Callable[[sa.Connection, Any], None]] = field(default_factory=dict)
-    """By table: runs after a write to it, in the same transaction, and gets the result."""
 
-
-_terms: ContextVar[Terms] = ContextVar("holdfast_terms", default=Terms())  # noqa: B039 - frozen
-
-
-def under(
-    changes: Mapping[str, Any], function: Callable[..., Any], /, *args: Any, **kwargs: Any
-) -> defer.Deferred[Any]:
-    """Calls a function with some fields of the current :class:`Terms` changed."""
-    token = _terms.set(replace(_terms.get(), **changes))
-    try:
-        return defer.maybeDeferred(function, *args, **kwargs)
-    finally:
-        _terms.reset(token)
+@dataclass(eq=False)
+class _Call:
+    query: Query
+    scope: Scope
+    began: float
+    doublings: int = 0
 
 
 class Transactions:
@@ -86,151 +81,138 @@ class Transactions:
 
     def __init__(self, pool: Any, membership: Membership) -> None:
         self._pool = pool
-        self.membership = membership
+        self._membership = membership
         self._fences: queue.SimpleQueue[str] = queue.SimpleQueue()
         for fence in membership.fences:
             self._fences.put(fence)
-        self.tokens = itertools.count(1)
-        self._patience_s = PATIENCE_S
+        self._repeating = defer.DeferredSemaphore(max(1, len(membership.fences) // 3))
+        """Leaves most threads to first attempts, however many calls keep failing."""
+        self._calls: set[_Call] = set()
+        self._stop_s = math.inf
+        self._stop_began = math.inf
+        self._failed_at = math.inf
+        """When the first call began that was given up during the stop."""
         self._answered_at = time.monotonic()
-        self._noted_at = float("-inf")
+        self._noted_at = -math.inf
 
     def do(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> defer.Deferred[T]:
-        """Calls ``function(conn, …)`` in a thread, under the caller's :class:`Terms`."""
-        terms = _terms.get()
-        ran = self._pool.do_with_engine(
-            lambda engine: self._run(engine, terms, lambda conn: function(conn, *args, **kwargs))
-        )
-        result: defer.Deferred[T] = ran.addCallback(_raise_withheld)
-        return result
+        """Calls ``function(conn, …)`` in a thread, in the caller's :class:`.scope.Scope`."""
+        call = _Call(lambda conn: function(conn, *args, **kwargs), current.get(), time.monotonic())
+        return defer.Deferred.fromCoroutine(self._do(call))
 
     def hurry(self, seconds: float) -> None:
-        """Makes calls fail once the database has been down for this many seconds from now."""
-        self._patience_s, self._answered_at = seconds, time.monotonic()
+        """Gives an outage only this many seconds from now, because the master stops."""
+        self._stop_began = self._answered_at = time.monotonic()
+        self._stop_s = seconds
+        threading.Thread(target=self._exit_if_stuck, name="holdfast-stop", daemon=True).start()
 
     async def settled(self) -> None:
         """Waits until no call is running. Calls that begin afterwards would wait forever."""
-        for _ in self.membership.fences:
+        while self._calls:
+            await task.deferLater(self._pool.reactor, 0.02)
+        # The thread of a cancelled call may still run.
+        for _ in self._membership.fences:
             await self._pool.do_with_engine(lambda _engine: self._fences.get())
 
-    def persist(self, attempt: Callable[[], T]) -> T:
-        """Repeats an attempt until the database answers. Blocks."""
-        began = time.monotonic()
+    async def _do(self, call: _Call) -> Any:
+        self._calls.add(call)
+        try:
+            result = await self._pool.do_with_engine(self._in_thread, call)
+            tries = 0
+            while isinstance(result, Interrupted):
+                if patience_s(call.scope, result) == 0:
+                    raise result.error
+                self._check_patience(call, result, self._stop_began)
+                tries += 1
+                result = await self._repeat(call, tries)
+            if isinstance(result, Withheld):
+                raise result
+            return result
+        except DatabaseAway:
+            if self._stop_began < math.inf:
+                self._failed_at = min(self._failed_at, call.began)
+            if call.scope.unit is not None:
+                call.scope.unit.abandon()
+            raise
+        finally:
+            self._calls.discard(call)
+
+    async def _repeat(self, call: _Call, tries: int) -> Any:
+        async with self._repeating:
+            result = await self._pool.do_with_engine(self._in_thread, call)
+            if isinstance(result, Interrupted):
+                # Pausing in turn limits the rate of failures, and does not slow the recovery.
+                await task.deferLater(self._pool.reactor, _pause_s(tries))
+        return result
+
+    def _in_thread(self, engine: sa.Engine, call: _Call) -> Any:
+        fence = self._fences.get()
+        try:
+            return self._until_reached(call, lambda: self._attempt(engine, call, fence))
+        except (Interrupted, Withheld) as error:
+            if isinstance(error, Interrupted) and error.outage is Outage.READ_ONLY:
+                engine.dispose()
+            # Returned, because Buildbot's pool logs each exception as fatal.
+            return error
+        finally:
+            self._fences.put(fence)
+
+    def _attempt(self, engine: sa.Engine, call: _Call, fence: str) -> Any:
+        def read_count(fence: str) -> int:
+            return self._until_reached(call, lambda: self._read_count(fence))
+
+        idle_s = self._membership.idle_s * 2 ** min(call.doublings, DOUBLINGS_MAX)
+        conn = FencedConnection(engine, self._membership, fence, call.scope, idle_s, read_count)
+        try:
+            with conn:
+                return call.query(conn)
+        except sa.exc.SQLAlchemyError as error:
+            outage = outage_of(error)
+            if outage is None:
+                raise
+            raise Interrupted(error, outage, is_write=conn.has_written) from error
+
+    def _read_count(self, fence: str) -> int:
+        try:
+            return self._membership.read_count(fence)
+        except (sa.exc.SQLAlchemyError, OSError) as error:
+            # Whatever the error is, the call must keep its fence row until it knows the outcome.
+            self._membership.close()
+            raise Interrupted(error, Outage.UNREACHABLE, is_write=False) from error
+
+    def _until_reached(self, call: _Call, attempt: Callable[[], T]) -> T:
+        """Repeats an attempt while the database is unreachable. Blocks."""
         for tries in itertools.count():
             try:
                 result = attempt()
-            except sa.exc.DBAPIError as error:
-                # An error without a statement is a connection error.
-                is_connecting = isinstance(error, sa.exc.OperationalError) and not error.statement
-                if not (is_connecting or dialects.is_transient(error)):
+            except Interrupted as failed:
+                if failed.outage is not Outage.UNREACHABLE:
                     raise
-                if dialects.is_read_only(error):
-                    self._pool.engine.dispose()
-                self._pause(error, began, tries)
+                call.doublings += failed.is_write
+                self._check_patience(call, failed, self._answered_at)
+                time.sleep(_pause_s(tries))
             else:
                 self._answered_at = time.monotonic()
                 return result
         raise AssertionError("the loop has no end")
 
-    def _run(self, engine: sa.Engine, terms: Terms, call: Callable[[sa.Connection], Any]) -> Any:
-        fence = self._fences.get()
-        doublings = 0
-
-        def attempt() -> Any:
-            nonlocal doublings
-            idle_s = self.membership.idle_s * 2 ** min(doublings, DOUBLINGS_MAX)
-            with _Fenced(engine, self, fence, terms, idle_s) as conn:
-                try:
-                    return call(conn)
-                finally:
-                    doublings += conn.has_written
-
-        try:
-            return self.persist(attempt)
-        except Withheld as error:
-            # Returned, because Buildbot's pool logs each exception as fatal.
-            return _Withholding(error)
-        finally:
-            self._fences.put(fence)
-
-    def _pause(self, error: sa.exc.DBAPIError, began: float, tries: int) -> None:
+    def _check_patience(self, call: _Call, failed: Interrupted, since: float) -> None:
+        """Raises ``DatabaseAway``, or logs the retry. A stopping master counts from ``since``."""
         now = time.monotonic()
-        reason = cause_of(error)
-        if now > began + PATIENCE_S or now > self._answered_at + self._patience_s:
-            raise DatabaseAway(f"the database does not answer: {reason}") from error
+        if now > call.began + patience_s(call.scope, failed) or now > since + self._stop_s:
+            raise DatabaseAway(f"the database does not answer: {failed}") from failed.error
         if now > self._noted_at + 10:
             self._noted_at = now
-            note(f"repeating a database call: {reason}")
-        time.sleep(min(0.05 * tries, PAUSE_MAX_S))
+            note(f"repeating a database call: {failed}")
+
+    def _exit_if_stuck(self) -> None:
+        """Ends a stop that waits for a hung thread, or for a build that could not be ended."""
+        while True:
+            time.sleep(PAUSE_MAX_S)
+            oldest = min([self._failed_at, *(call.began for call in self._calls.copy())])
+            if time.monotonic() > max(oldest, self._stop_began) + STUCK_S:
+                self._membership.exit(f"the database has held up the stop for {STUCK_S:g} s")
 
 
-@dataclass(frozen=True)
-class _Withholding:
-    error: Withheld
-
-
-def _raise_withheld(result: Any) -> Any:
-    if isinstance(result, _Withholding):
-        raise result.error
-    return result
-
-
-class _Fenced(sa.Connection):
-    """The connection of one attempt."""
-
-    def __init__(
-        self, engine: sa.Engine, calls: Transactions, fence: str, terms: Terms, idle_s: float
-    ) -> None:
-        super().__init__(engine)
-        self._calls = calls
-        self._fence = fence
-        self._terms = terms
-        self._idle_s = idle_s
-        self._token = ""
-        self._fenced: Any = None
-        """The transaction that has passed the fence."""
-        self._is_fencing = False
-        self.has_written = False
-
-    def execute(self, statement: Any, *args: Any, **kwargs: Any) -> Any:
-        if self._is_fencing or not _is_write(statement):
-            return super().execute(statement, *args, **kwargs)
-        if not self._is_fenced():
-            self._pass_fence()
-        result = super().execute(statement, *args, **kwargs)
-        rider = self._terms.riders.get(statement.table.name) if statement.is_dml else None
-        if rider is not None:
-            rider(self, result)
-        return result
-
-    def _is_fenced(self) -> bool:
-        return self._fenced is not None and self._fenced is self.get_transaction()
-
-    def _pass_fence(self) -> None:
-        self._token = str(next(self._calls.tokens))
-        self._is_fencing = True
-        try:
-            self._calls.membership.stamp(self, self._fence, self._token, self._idle_s)
-        finally:
-            self._is_fencing = False
-        self._fenced = self.get_transaction()
-        self.has_written = True
-        if self._terms.guard is not None:
-            self._terms.guard(self)
-
-    def _commit_impl(self) -> None:
-        try:
-            super()._commit_impl()
-        except sa.exc.DBAPIError as error:
-            if not (error.connection_invalidated and self._is_fenced() and self._has_committed()):
-                raise
-
-    def _has_committed(self) -> bool:
-        calls = self._calls
-        return calls.persist(lambda: calls.membership.last_token(self._fence)) == self._token
-
-
-def _is_write(statement: Any) -> bool:
-    if isinstance(statement, sa.TextClause):
-        return statement.text.lstrip()[:6].upper() in ("INSERT", "UPDATE", "DELETE")
-    return bool(getattr(statement, "is_dml", False))
+def _pause_s(tries: int) -> float:
+    return min(0.05 * tries, PAUSE_MAX_S)

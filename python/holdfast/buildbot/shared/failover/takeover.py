@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.shared.database.transactions import Withheld, under
+from holdfast.buildbot.shared.database.scope import guarded
+from holdfast.buildbot.shared.database.transactions import Withheld
 from holdfast.buildbot.shared.failover.cleanup import clean_up
 
 if TYPE_CHECKING:
@@ -113,7 +114,7 @@ class Takeovers:
     async def _take_claims(self, seen: Sighting) -> None:
         member = seen.member
         guard = self._guard(member.masterid, seen.text)
-        freed = await under({"guard": guard}, self._claims.free, member.masterid)
+        freed = await guarded(guard, self._claims.free, member.masterid)
         note(
             f"{member.name} is silent: its schedulers and change sources are free, and its builds "
             f"are given up in {member.build_grace_s:g} s"
@@ -130,10 +131,10 @@ class Takeovers:
         # In a copy of a database, the row belongs to a master that is alive on the original.
         if self._senders.is_beating(member.epoch):
             master.mq.produce(TAKEN_OVER, {"epoch": member.epoch, "heir": self._membership.epoch})
-        guarded = {"guard": self._guard(member.masterid, text)}
-        await under(guarded, self._claims.free, member.masterid)
+        guard = self._guard(member.masterid, text)
+        await guarded(guard, self._claims.free, member.masterid)
         name = (await master.db.masters.getMaster(member.masterid)).name
-        requests = await under(guarded, clean_up, master, member.masterid, name)
+        requests = await guarded(guard, clean_up, master, member.masterid, name)
         await master.db.pool.do_with_transaction(self._membership.remove, member.masterid, text)
         note(f"took over from {member.name}: {len(requests)} build requests are built again")
         self._taken(member.name, "builds")

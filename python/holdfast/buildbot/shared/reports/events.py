@@ -17,7 +17,7 @@ from twisted.internet import defer
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database.rows import VALUE_BYTES_MAX, Rows
-from holdfast.buildbot.shared.database.transactions import under
+from holdfast.buildbot.shared.database.scope import AfterWrite, extended
 from holdfast.buildbot.shared.messages import batches
 
 if TYPE_CHECKING:
@@ -66,23 +66,28 @@ class Events:
         await defer.DeferredList(list(self._writing))
 
     async def _finish_build(self, finish: Callable[..., Any], buildid: int, results: int) -> Any:
-        return await self._with(("builds", str(buildid), "finished"), finish, buildid, results)
+        key = ("builds", str(buildid), "finished")
+        return await self._with(self._master.db.model.builds, key, finish, buildid, results)
 
     async def _complete_buildset(
         self, complete: Callable[..., Any], bsid: int, *args: Any, **kwargs: Any
     ) -> Any:
         key = ("buildsets", str(bsid), "complete")
-        return await self._with(key, complete, bsid, *args, **kwargs)
+        return await self._with(
+            self._master.db.model.buildsets, key, complete, bsid, *args, **kwargs
+        )
 
-    async def _with(self, key: batches.Key, end: Callable[..., Any], *args: Any, **kw: Any) -> Any:
+    async def _with(
+        self, table: sa.Table, key: batches.Key, end: Callable[..., Any], *args: Any, **kw: Any
+    ) -> Any:
         texts = self._texts(key, None)
 
-        def rider(conn: sa.Connection, result: Any) -> None:
+        def queue(conn: sa.Connection, result: Any) -> None:
             # If two masters complete a buildset at once, one of them changes no row.
             if result.rowcount:
                 self._insert(conn, texts)
 
-        result = await under({"riders": {key[0]: rider}}, end, *args, **kw)
+        result = await extended(AfterWrite(table, queue), end, *args, **kw)
         self._announce(texts)
         return result
 

@@ -15,6 +15,7 @@ from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared.database.claim_tables import ClaimLost
+from holdfast.buildbot.shared.database.scope import patiently
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -34,12 +35,16 @@ class Tenure:
         self.serviceid: int = holder.service.serviceid
         self.is_over = False
 
+    def end(self) -> None:
+        """Refuses all further writes. The service steps down, and claims again."""
+        self._holder.lost(self)
+
     def guard(self, conn: sa.Connection) -> None:
-        """Refuses a transaction unless the claim is valid; see :class:`.transactions.Terms`."""
+        """Refuses a transaction unless the claim is valid; see :data:`..database.scope.Guard`."""
         holder = self._holder
         # Read the flag last, because the row may belong to a later tenure.
         if not holder.table.holds(conn, self.serviceid, holder.master.masterid) or self.is_over:
-            holder.master.reactor.callFromThread(holder.lost, self)
+            holder.master.reactor.callFromThread(self.end)
             raise ClaimLost(holder.service.name)
 
 
@@ -105,8 +110,8 @@ class Holder:
 
     async def _claim(self) -> bool:
         serviceid, masterid = self.service.serviceid, self.master.masterid
-        if self.is_resting or not await self.master.db.pool.do(
-            self.table.claim, serviceid, masterid
+        if self.is_resting or not await patiently(
+            self.master.db.pool.do, self.table.claim, serviceid, masterid
         ):
             self.is_heir = True
             return False

@@ -8,6 +8,7 @@ buildsets that a ``Dependent`` follows. All of the scheduler's work runs as unit
 
 from __future__ import annotations
 
+import functools
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -20,10 +21,13 @@ from twisted.internet import defer, task
 
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.core.outage import cause_of, is_outage
+from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.database.feed import completed
 from holdfast.buildbot.shared.database.ledger import Ledger
+from holdfast.buildbot.shared.database.skipped import Skip, Skipped, Subject
 from holdfast.buildbot.shared.database.transactions import Withheld
-from holdfast.buildbot.shared.services import work
+from holdfast.buildbot.shared.services.changes import hand_change
 from holdfast.buildbot.shared.services.holder import Holder
 from holdfast.buildbot.shared.services.scheduling import Scheduling
 from holdfast.buildbot.shared.services.timers import Timers
@@ -31,6 +35,7 @@ from holdfast.buildbot.shared.services.timers import Timers
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    import sqlalchemy as sa
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.shared.database.claim_tables import ClaimTable
@@ -39,7 +44,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.services.work import Call
 
 ATTEMPTS = 3
-"""How often a scheduler may fail on one change before that change is skipped."""
+"""How often a scheduler may fail on one change before it is skipped. Outages do not count."""
 LEAVING_S = 10.0
 """How long a stopping master works on a backlog of changes, in seconds."""
 LAZY_S = 300.0
@@ -75,6 +80,7 @@ class Scheduler(Holder):
         service: the scheduler.
         table: stores its claim.
         feed: provides its ledger and its changes.
+        skipped: records the changes that it keeps failing on.
         look: requests a call to :meth:`offer`.
     """
 
@@ -84,10 +90,12 @@ class Scheduler(Holder):
         service: Any,
         table: ClaimTable,
         feed: Feed,
+        skipped: Skipped,
         look: Callable[[], None],
     ) -> None:
         super().__init__(master, service, table)
         self.feed = feed
+        self._skipped = skipped
         self._look = look
         self.ledger = Ledger({})
         self._ledger_of: Tenure | None = None
@@ -119,7 +127,7 @@ class Scheduler(Holder):
         wrap(service, "activate", self._activate)
         wrap(service, "deactivate", self._deactivate_between_units)
         wrap(service, "startConsumingChanges", self._start_consuming)
-        wrap(service, "gotChange", self._got_change)
+        wrap(service, "_changeCallback", functools.partial(hand_change, service))
         wrap(service, "addBuildsetForChanges", self._add_for_changes)
         wrap(service, "addBuildsetForSourceStamps", self._in_a_unit)
         if not isinstance(service, NightlyTriggerable):
@@ -182,23 +190,34 @@ class Scheduler(Holder):
             await self._handle(await self.feed.list([self.ledger]))
 
     async def work(
-        self, key: str | None, function: Call, done: Callable[[Ledger], Ledger] | None = None
+        self,
+        key: str | None,
+        function: Call,
+        subject: Subject | None = None,
+        also: Callable[[sa.Connection], None] | None = None,
     ) -> Any:
         """Runs a function as a unit, and stores its state. The caller holds the :attr:`turn`.
 
-        ``done`` marks the unit's subject as handled.
+        The unit's last transaction records ``subject`` as handled, and runs ``also``.
         """
         assert self.tenure is not None, "units run between a claim and its release"
         unit = self._unit = Scheduling(self, self.tenure, key)
+
+        def record(conn: sa.Connection) -> None:
+            unit.record(conn, ledger)
+            if also is not None:
+                also(conn)
+
         try:
             result = await unit.run(function)
-            for got_change in unit.got_changes:
-                await got_change
-            ledger = (self.ledger if done is None else done(self.ledger)).finished(key)
+            ledger = self.ledger.finished(key)
+            if subject is not None:
+                cursor = ledger.cursors[subject.table].after(subject.id, int(time.time()))
+                ledger = ledger.moved(subject.table, cursor)
             # An ignored change needs no write: the next owner would ignore it, too.
-            is_ignored = not (unit.got_changes or unit.held or key in self.ledger.made)
-            if done is None or not is_ignored:
-                await unit.finish(lambda conn: unit.record(conn, ledger))
+            is_ignored = not (also or unit.is_wanted or unit.held or key in self.ledger.made)
+            if subject is None or not is_ignored:
+                await unit.finish(record)
                 self._written, self._written_at = ledger, time.monotonic()
             self.ledger = ledger
         except Exception:
@@ -216,6 +235,7 @@ class Scheduler(Holder):
         async with self.turn:
             try:
                 await self._handle(self._listings)
+                await self._retry_skipped()
                 if self.is_ready and time.monotonic() > self._written_at + LAZY_S:
                     await self._write_ledger()
             except Withheld as error:
@@ -235,7 +255,7 @@ class Scheduler(Holder):
         # One message is enough: a Dependent then handles all of them, in its own order.
         first = next((bsid for bsid in service._cached_upstream_bsids if bsid in complete), None)
         if first is not None:
-            await self._deliver(UPSTREAM, _COMPLETE, first, None)
+            await self._deliver(Subject("buildsets", first, service.serviceid), _COMPLETE)
 
     async def _handle_table(self, table: str, listing: Listing) -> None:
         filter_ = (table, None, "new")
@@ -246,49 +266,80 @@ class Scheduler(Holder):
                 self.ledger = self.ledger.skipped(table, listing.ids[-1])
             return
         for id_ in self.ledger.cursors[table].open(listing.ids):
-
-            def done(ledger: Ledger, id_: int = id_) -> Ledger:
-                return ledger.moved(table, ledger.cursors[table].after(id_, int(time.time())))
-
-            if not await self._deliver(f"{table}/{id_}", filter_, id_, done):
+            if not await self._deliver(Subject(table, id_, self.service.serviceid), filter_):
                 return
         self.ledger = self.ledger.moved(table, self.ledger.cursors[table].aged(listing.at))
 
+    async def _retry_skipped(self) -> None:
+        for subject in self._skipped.due:
+            if subject.schedulerid == self.service.serviceid and not await self._retry(subject):
+                return
+
+    async def _retry(self, subject: Subject) -> bool:
+        rows, filter_ = self._skipped.rows, (subject.table, None, "new")
+        if not (self.is_ready and self._callbacks(filter_)):
+            return False
+        # The list may be older than the last retry.
+        text = await self.master.db.pool.do(rows.get, subject.name)
+        if text is None or not (skip := Skip.parse(text)).is_due:
+            return True
+        self.ledger = self.ledger.resumed(subject.path, skip.made)
+        return await self._deliver(subject, filter_, lambda conn: rows.delete(conn, subject.name))
+
     async def _deliver(
         self,
-        key: str,
+        subject: Subject,
         filter_: tuple[str | None, ...],
-        id_: int,
-        done: Callable[[Ledger], Ledger] | None,
+        also: Callable[[sa.Connection], None] | None = None,
     ) -> bool:
         """Runs the subscribers as one unit; returns False if it must be retried."""
+        path = (subject.table, str(subject.id))
+        key, handled = (UPSTREAM, None) if filter_ == _COMPLETE else (subject.path, subject)
 
         async def call() -> None:
             for callback in callbacks:
-                await defer.maybeDeferred(callback, (filter_[0], str(id_), filter_[2]), message)
+                await defer.maybeDeferred(callback, (*path, filter_[2]), message)
 
         try:
             if key == UPSTREAM:
-                message = await self.master.data.get(("buildsets", str(id_)))
+                message = await self.master.data.get(path)
             else:
-                message = await self.feed.message(str(filter_[0]), id_)
+                message = await self.feed.message(subject.table, subject.id)
             if not (self.is_ready and self._callbacks(filter_)):
                 return False
             callbacks = self._callbacks(filter_) if message is not None else []
-            await self.work(key, call, done)
+            await self.work(key, call, handled, also)
         except Withheld:
             raise
         except Exception as error:
+            doing = f"{self.service.name!r} handled {subject.path}"
+            if is_outage(error):
+                note_failure(defer.fail(error), doing)
+                return False
             attempts = self._failures[key] = self._failures.get(key, 0) + 1
-            doing = f"{self.service.name!r} handled {filter_[0]}/{id_}"
             note_failure(defer.fail(error), f"{doing} (attempt {attempts} of {ATTEMPTS})")
             if attempts < ATTEMPTS:
                 return False
-            note(f"{self.service.name!r} skips {filter_[0]}/{id_}")
-            skip = self.service._removeUpstreamBuildsets if key == UPSTREAM else lambda _ids: None
-            await self.work(key, lambda: skip([id_]), done)
+            await self._skip(key, subject, error)
         self._failures.pop(key, None)
         return True
+
+    async def _skip(self, key: str, subject: Subject, error: Exception) -> None:
+        service = self.service
+        skip = Skip(False, service.name, cause_of(error), self.ledger.made.get(subject.path, ()))
+
+        def record(conn: sa.Connection) -> None:
+            self._skipped.rows.put(conn, subject.name, skip.text)
+
+        if key == UPSTREAM:
+            # A retry announces the buildset as new, so the Dependent follows it again.
+            await self.work(
+                key, lambda: service._removeUpstreamBuildsets([subject.id]), None, record
+            )
+        else:
+            await self.work(key, lambda: None, subject, record)
+        note(f"{service.name!r} skips {subject.path}; see python -m holdfast.buildbot.admin --help")
+        self._skipped.loop.wake()
 
     def _callbacks(self, filter_: tuple[str | None, ...]) -> list[Call]:
         found = (one.callback for one in self._subscriptions if one.filter == filter_)
@@ -310,8 +361,8 @@ class Scheduler(Holder):
                 return
             if self._ledger_of is not tenure:
                 read = self.feed.read_ledger
-                self.ledger = await self.master.db.pool.do(
-                    read, tenure.serviceid, self.service.name
+                self.ledger = await scope.patiently(
+                    self.master.db.pool.do, read, tenure.serviceid, self.service.name
                 )
                 self._ledger_of, self._listings = tenure, {}
             try:
@@ -341,17 +392,13 @@ class Scheduler(Holder):
         unit.is_over = True
         return unit.run(start, *args, **kwargs)
 
-    def _got_change(self, got_change: Call, *args: Any, **kwargs: Any) -> Any:
-        unit = self._unit
-        if unit is None or unit.key in (None, UPSTREAM):
-            return got_change(*args, **kwargs)
-        unit.got_changes.append(unit.run(got_change, *args, **kwargs))
-        return defer.succeed(None)
-
     def _add_for_changes(self, add: Call, *args: Any, **kwargs: Any) -> Any:
-        if self._unit is not None and work.current.get() is self._unit:
-            self._unit.building = tuple(kwargs.get("changeids") or ())
-        return add(*args, **kwargs)
+        unit = self._unit
+        if unit is None or unit.key is not None or scope.current.get().unit is not unit:
+            return add(*args, **kwargs)
+        # This is a timer, which Buildbot does not repeat after an error.
+        unit.building = tuple(kwargs.get("changeids") or ())
+        return defer.maybeDeferred(add, *args, **kwargs).addErrback(unit.abandon_after_outage)
 
     async def _in_a_unit(self, method: Call, *args: Any, **kwargs: Any) -> Any:
         """Fences a call from a subclass's own timer, or from a callback that lost the context."""

@@ -19,7 +19,7 @@ from twisted.internet import defer
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database.rows import Rows
-from holdfast.buildbot.shared.database.transactions import under
+from holdfast.buildbot.shared.database.scope import AfterWrite, extended
 from holdfast.buildbot.shared.services.work import Call, Held, UnitOfWork
 
 if TYPE_CHECKING:
@@ -55,27 +55,27 @@ class Scheduling(UnitOfWork):
         self._triggers: Held = {}
         self.building: Collection[int] = ()
         """The changes of the buildset that is being added."""
-        self.got_changes: list[defer.Deferred[Any]] = []
-        """The calls of ``gotChange``, for which Buildbot does not wait."""
+        self.is_wanted = False
+        """Whether the unit's change has passed the scheduler's filters."""
 
     def record(self, conn: sa.Connection, ledger: Ledger) -> None:
         """Writes the ledger. Blocks."""
         self._scheduler.feed.ledgers.put(conn, str(self.tenure.serviceid), ledger.text)
 
     def consume(self, callback: Call, filter_: tuple[str | None, ...]) -> Any:
-        """See :meth:`UnitOfWork.consume`."""
+        """Returns a subscription that is fed from the database, or None for a normal one."""
         return self._scheduler.subscribe(callback, filter_)
 
-    async def add_buildset(self, add: Call, *args: Any, **buildset: Any) -> Any:
-        """Adds a buildset, unless an earlier run of this unit added it."""
-        sources = _hash(buildset.get("sourcestamps"))
+    async def already_added(self, sourcestamps: Any) -> tuple[int, dict[int, int]] | None:
+        """Returns the ids of a buildset and its requests, if an earlier run has added it."""
+        sources = _hash(sourcestamps)
         for made in self._repeated:
             if made[0] == sources:
                 self._repeated.remove(made)
                 note(f"{self._scheduler.service.name!r} has already added buildset {made[1]}")
                 requests = await self.master.db.buildrequests.getBuildRequests(bsid=made[1])
                 return made[1], {one.builderid: one.buildrequestid for one in requests}
-        return await add(*args, **buildset)
+        return None
 
     async def insert_buildset(self, insert: Call, *args: Any, **buildset: Any) -> Any:
         """Inserts a buildset together with its record."""
@@ -83,13 +83,14 @@ class Scheduling(UnitOfWork):
         async with self._adding:
             ledger, held = scheduler.ledger, {} if self.key else dict(self.held)
 
-            def rider(conn: sa.Connection, result: Any) -> None:
+            def record(conn: sa.Connection, result: Any) -> None:
                 self.record(conn, ledger.added(self.key, sources, result.inserted_primary_key[0]))
                 self.store(conn, held)
                 if self.key is None:
                     self._forget(conn, built)
 
-            bsid, brids = await under({"riders": {"buildsets": rider}}, insert, *args, **buildset)
+            recording = AfterWrite(self.master.db.model.buildsets, record)
+            bsid, brids = await extended(recording, insert, *args, **buildset)
             scheduler.ledger = scheduler.ledger.added(self.key, sources, bsid)
             self.stored(held)
         return bsid, brids

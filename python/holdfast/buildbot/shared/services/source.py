@@ -25,7 +25,8 @@ from holdfast.buildbot.polling.identity import key_of
 from holdfast.buildbot.polling.pollers import poller_of
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX, RunningPoll
 from holdfast.buildbot.shared.database.claim_tables import ClaimLost
-from holdfast.buildbot.shared.database.transactions import Withheld, under
+from holdfast.buildbot.shared.database.scope import AfterWrite, extended, patiently
+from holdfast.buildbot.shared.database.transactions import Withheld
 from holdfast.buildbot.shared.services.holder import Holder
 from holdfast.buildbot.shared.services.work import Call, UnitOfWork
 
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.services.migration import Migration
 
 
-class _Poll(UnitOfWork):
+class Poll(UnitOfWork):
     """One poll of a change source, one event, or its activation."""
 
     def __init__(self, source: Source, tenure: Tenure, poller: Any = None) -> None:
@@ -52,9 +53,9 @@ class _Poll(UnitOfWork):
         self._prefix = f"{tenure.serviceid}/"
         self._has_changes = False
         self._is_partial = False
-        self._withheld: Withheld | None = None
 
     async def add_change(self, add: Call, *args: Any, **change: Any) -> Any:
+        """Adds a change together with its mark, unless an earlier owner has added it."""
         key, source = key_of(change), self._source
         self._has_changes = source.has_marks = True
         if source.inherited[key] > 0:
@@ -66,30 +67,28 @@ class _Poll(UnitOfWork):
             changeid = result.inserted_primary_key[0]
             source.marks.add(conn, {f"{self._prefix}{changeid}": json.dumps(key)})
 
-        try:
-            return await under({"riders": {"changes": mark}}, add, *args, **change)
-        except Withheld as error:
-            # Pollers catch the error, and would record the change as seen.
-            self._withheld = error
-            source.lost(self.tenure)
-            raise
+        adding = extended(AfterWrite(self.master.db.model.changes, mark), add, *args, **change)
+        return await adding.addErrback(self.abandon_after_outage)
 
     async def get_state(self, get: Call, objectid: int, name: str, *args: Any, **kw: Any) -> Any:
+        """Records that the source keeps its progress in Buildbot's state."""
         self._source.has_state = True
         return await super().get_state(get, objectid, name, *args, **kw)
 
-    async def set_state(self, set_: Call, objectid: int, name: str, value: Any) -> None:
+    async def set_state(self, objectid: int, name: str, value: Any) -> None:
+        """Holds the progress back until the poll ends."""
         if self._poller is not None and not self._poller.running and isinstance(value, dict):
             # A GitPoller that is stopped early stores only the branches that it has reached.
             before = await self.master.db.state.getState(objectid, name, {})
             value = {**before, **value} if isinstance(before, dict) else value
             self._is_partial = True
-        await super().set_state(set_, objectid, name, value)
+        await super().set_state(objectid, name, value)
 
     async def end(self) -> None:
         """Stores the progress, and deletes the marks if it covers their changes."""
-        if self._withheld is not None:
-            raise self._withheld
+        if self.tenure.is_over:
+            # Pollers catch the error of a refused change, and would record the change as seen.
+            raise ClaimLost(self._source.service.name)
         source = self._source
         is_covered = bool(self.held) or (self._has_changes and not source.has_state)
         if self._is_partial or not (is_covered and source.has_marks):
@@ -168,6 +167,7 @@ class Source(Holder):
         if self._adapter.receivers():
             self._equipment.wrap(service, "deactivate", self._stop_receiving)
         for poller in polls_of(service):
+            # Buildbot's timer holds the function itself, so replacing the method has no effect.
             self._equipment.wrap(poller, "fn", functools.partial(self._poll, poller))
 
     def _let_go(self) -> None:
@@ -189,9 +189,9 @@ class Source(Holder):
     async def _activate(self, activate: Call) -> None:
         tenure = self.tenure
         assert tenure is not None, "Buildbot activates a service after its claim"
-        marks = await self.master.db.pool.do(self.marks.all, f"{tenure.serviceid}/")
+        marks = await patiently(self.master.db.pool.do, self.marks.all, f"{tenure.serviceid}/")
         self.inherited, self.has_marks = Counter(map(json.loads, marks.values())), bool(marks)
-        unit = _Poll(self, tenure)
+        unit = Poll(self, tenure)
         try:
             await unit.run(self._adapter.activating)
             for owner, name in self._adapter.receivers():
@@ -209,7 +209,7 @@ class Source(Holder):
 
     async def _receive(self, tenure: Tenure, handle: Call, lines: Any) -> None:
         async with self._receiving:
-            unit = _Poll(self, tenure)
+            unit = Poll(self, tenure)
             try:
                 await unit.run(handle, lines)
                 await unit.end()
@@ -221,14 +221,14 @@ class Source(Holder):
     async def _stop_receiving(self, deactivate: Call) -> None:
         assert self.tenure is not None, "a service is deactivated before its release"
         # Its state is dropped: each event has stored the progress, or was refused.
-        await _Poll(self, self.tenure).run(deactivate)
+        await Poll(self, self.tenure).run(deactivate)
         await self._receiving.run(lambda: None)
 
     async def _poll(self, poller: Any, function: Call, _service: Any) -> None:
         tenure, times = self.tenure, self._link().poll_times
         if tenure is None or tenure.is_over:
             return
-        unit = _Poll(self, tenure, poller)
+        unit = Poll(self, tenure, poller)
         running = RunningPoll(self.service, lambda: self.lost(tenure))
 
         async def poll() -> None:
