@@ -1,4 +1,4 @@
-// The status page in Chromium (H3). scripts/test-page runs this file.
+// The status page in Chromium (H3), and a foreign page beside it (H2). scripts/test-page runs this file.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -8,6 +8,7 @@ import { createInterface } from "node:readline";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 
+import * as foreign from "./foreign.mjs";
 import * as site from "./site.mjs";
 const { holdfast, until } = site;
 
@@ -17,7 +18,7 @@ const STATIC_MS = 6000 + 1000;
 
 const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM,
-  args: ["--disable-gpu", "--disable-quic"],
+  args: ["--disable-gpu", "--disable-quic", "--no-proxy-server", `--host-resolver-rules=MAP ${foreign.NAME} 127.0.0.1`],
   ignoreDefaultArgs: ["--disable-back-forward-cache"],
 });
 const complaints = [];
@@ -59,9 +60,9 @@ async function inspect(page, name) {
   }
 }
 
-function report(what, figure) {
+function report(what, figure, rule = "H3") {
   console.log(`  ${what}: ${figure}`);
-  if (process.env.HOLDFAST_FIGURES) appendFileSync(process.env.HOLDFAST_FIGURES, `H3 ${what}\t${figure}\n`);
+  if (process.env.HOLDFAST_FIGURES) appendFileSync(process.env.HOLDFAST_FIGURES, `${rule} ${what}\t${figure}\n`);
 }
 
 const tests = {
@@ -259,6 +260,10 @@ const tests = {
     const page = await open(JSON.parse(line).url);
     await refreshed(page);
     await shows(page, "Healthy");
+  },
+
+  async "a foreign page"() {
+    report("routes closed to a foreign page", await foreign.isShutOut(open), "H2");
   },
 };
 

@@ -2,10 +2,12 @@
 
 mod bad_input;
 mod faults;
+mod http2;
 mod manual;
 mod roles;
 mod tools;
 mod waiting;
+mod web_sites;
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};

@@ -1,23 +1,21 @@
 //! The HTTP endpoints on the client port: `/livez`, `/readyz`, `/metrics`, and the endpoints in [`web`].
-//!
-//! Probes and scrapers call a few times a minute, so each HTTP/1 connection is closed after its response instead of
-//! staying idle. Only `/v1` connections stay open.
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::header::{CONNECTION, CONTENT_TYPE};
-use axum::http::{HeaderValue, Response, StatusCode, Version};
-use axum::middleware::{self, Next};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderValue, Response, StatusCode};
+use axum::middleware;
 use axum::routing::get;
 use tonic::service::Routes;
 
+use super::front::{self, Front};
 use crate::grpc::header::is_grpc;
 use crate::grpc::services::waiting::Waiting;
 use crate::request::node::Node;
-use crate::security::Security;
+use crate::runtime::lanes::COUNTS;
 use crate::store::DataDir;
 use crate::web::guard::Guard;
 use crate::web::metrics::Metrics;
@@ -38,8 +36,7 @@ pub(super) fn client_routes(node: &Arc<Node>) -> Routes {
     let identify = middleware::from_fn_with_state(Arc::clone(node), grpc::access::caller::identify);
     let pages = pages.merge(web::routes(node)).method_not_allowed_fallback(only_get);
     let routes = routes.merge(pages).fallback(nowhere).layer(identify);
-    let security = Some(Arc::clone(node.peers.security()));
-    Front { guard: Guard::of(node), security }.around(routes)
+    Front::of(node).around(routes)
 }
 
 /// The routes that answer probes until the node is running. The answers report the node as alive but not ready.
@@ -56,7 +53,7 @@ pub(super) fn probe_routes(dir: &DataDir, waiting: Option<&Arc<Waiting>>, guard:
     };
     let (dir, waiting) = (dir.clone(), waiting.cloned());
     let why = move || waiting.as_ref().map_or_else(|| not_running(&dir).to_owned(), |it| it.why());
-    Front { guard, security: None }.around(probes.merge(web::waiting(why)))
+    Front::starting(guard).around(probes.merge(web::waiting(why)))
 }
 
 async fn starting(State(dir): State<DataDir>) -> Response<Body> {
@@ -97,7 +94,7 @@ async fn readyz(State(pages): State<Pages>) -> Response<Body> {
 }
 
 async fn metrics(State(pages): State<Pages>) -> Response<Body> {
-    match pages.metrics.text() {
+    match COUNTS.run(async move { pages.metrics.text() }).await {
         Ok(text) => page(StatusCode::OK, OPENMETRICS, text),
         Err(_) => {
             let text = "the state is damaged; this node is stopping\n".to_owned();
@@ -119,44 +116,12 @@ async fn nowhere(request: Request) -> Response<Body> {
     if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("unknown method").into_http();
     }
-    let text =
-        "not found; this port serves gRPC, /v1, a status page at /, /livez, /readyz and /metrics\n"
-            .to_owned();
-    page(StatusCode::NOT_FOUND, TEXT, text)
+    front::not_found()
 }
 
 fn page(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
-}
-
-/// The state of the port's outermost middleware.
-struct Front {
-    guard: Guard,
-    /// `None` until the node runs.
-    security: Option<Arc<Security>>,
-}
-
-impl Front {
-    fn around(self, routes: Router) -> Routes {
-        Routes::from(routes.layer(middleware::from_fn_with_state(Arc::new(self), front)))
-    }
-}
-
-async fn front(State(front): State<Arc<Front>>, request: Request, next: Next) -> Response<Body> {
-    let version = request.version();
-    let mut response = if web::has(request.uri().path()) {
-        let is_secured = front.security.as_ref().is_some_and(|security| security.is_secured());
-        // Without the box, this future would be stored inline, and would enlarge the future of every gRPC call.
-        Box::pin(web::front(&front.guard, is_secured, request, next)).await
-    } else {
-        next.run(request).await
-    };
-    // HTTP/2 has no `Connection` header (RFC 9113, section 8.2.2).
-    if version < Version::HTTP_2 && response.extensions().get::<web::StaysOpen>().is_none() {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    }
     response
 }

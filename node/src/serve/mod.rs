@@ -13,6 +13,7 @@ mod announce;
 mod error;
 mod fork;
 pub(crate) mod found;
+mod front;
 mod handshake;
 mod http;
 mod identity;
@@ -227,7 +228,7 @@ impl Running {
         let (log, store) = (node.log.clone(), node.store.clone());
         let (roster, timeline) = (Arc::clone(node.peers.roster()), self.timeline.clone());
         runtime::blocking(move || {
-            store.shutdown();
+            store.stop();
             log.shutdown();
             timeline.store();
             if let Err(error) = roster.save_logs() {

@@ -14,7 +14,7 @@ use tonic::transport::Server;
 
 use super::accept::{self, Incoming};
 use super::handshake::Handshakes;
-use super::http;
+use super::{front, http};
 use crate::config::Config;
 use crate::grpc;
 use crate::grpc::access::link::{CALLS_MAX, Links};
@@ -62,6 +62,7 @@ impl Servers {
     ) -> Servers {
         let (links, (serves, is_serving)) = (Links::default(), watch::channel(waiting.is_some()));
         let handshakes = Handshakes { gate: gate.clone(), links: links.clone(), is_serving };
+        let guard = Guard::new(config, gate.security());
         let peers = server()
             .initial_stream_window_size(PEER_WINDOW_BYTES)
             .initial_connection_window_size(PEER_WINDOW_BYTES);
@@ -69,15 +70,13 @@ impl Servers {
         // the last reads of the node's clients wait for those entries.
         let peer = runtime::spawn(serve(
             peers,
-            grpc::peer::routes::peer_routes(gate),
+            front::around_peers(guard.clone(), grpc::peer::routes::peer_routes(gate)),
             accept::peers(peer, handshakes.clone()),
             Box::pin(std::future::pending()),
         ));
         let ((routes, started), (stop, mut stopping)) = (oneshot::channel(), watch::channel(false));
-        let (mut incoming, probes) = (
-            accept::clients(client, handshakes),
-            http::probe_routes(dir, waiting, Guard::new(config, gate.security())),
-        );
+        let (mut incoming, probes) =
+            (accept::clients(client, handshakes), http::probe_routes(dir, waiting, guard));
         let client = runtime::spawn(async move {
             let Some(routes) = answer_probes(probes, &mut incoming, started).await else { return };
             serves.send_replace(true);

@@ -73,6 +73,16 @@ impl Guard {
         check_origin(request)
     }
 
+    /// Checks a gRPC call. Programs come through aliases and balancers, so they may name any host. A browser may not,
+    /// because a proxy can turn its request into HTTP/2. It sends `Origin` with every POST.
+    pub(crate) fn check_grpc<B>(&self, request: &Request<B>) -> Result<(), Refused> {
+        if request.headers().contains_key(ORIGIN) {
+            self.check(request)
+        } else {
+            check_origin(request)
+        }
+    }
+
     fn is_own(&self, authority: &str) -> bool {
         host_and_port(authority).is_some_and(|(host, _)| {
             host == "localhost" || host.parse::<IpAddr>().is_ok() || self.hosts.contains(&host)
