@@ -18,6 +18,7 @@ from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared import subscriptions
 from holdfast.buildbot.shared.database import dialects
+from holdfast.buildbot.shared.database.configured import Bookkeeping, Configured
 from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.heartbeat import Heartbeat
 from holdfast.buildbot.shared.database.members import Membership
@@ -38,7 +39,7 @@ from holdfast.buildbot.shared.reports.events import QUEUED, Events
 from holdfast.buildbot.shared.services import hooks, migration
 from holdfast.buildbot.shared.services.claims import Claims
 from holdfast.buildbot.shared.services.holder import RELEASED, Holder
-from holdfast.buildbot.shared.services.registry import CHANGED, Configured, Registry
+from holdfast.buildbot.shared.services.registry import CHANGED, Registry
 from holdfast.buildbot.shared.services.scheduler import Scheduler, is_scheduling
 from holdfast.buildbot.shared.services.source import Source
 
@@ -170,6 +171,7 @@ class Shared:
         master = self._master
         site = await Rows.named(master, "site")
         is_migrating = await migration.detect(master, site)
+        known = {one.id: one.name for one in await master.db.masters.getMasters()}
         master.masterid = await master.db.masters.findMasterId(name=master.name)
         members, fences, claims, ledgers, self._marks, registry = [
             await Rows.named(master, name)
@@ -191,7 +193,8 @@ class Shared:
         self._feed = Feed(master, ledgers)
         self._skipped = Skipped(master, await Rows.named(master, "skipped"))
         self._feeding = Loop(master.reactor, "looking for changes", self._feed_schedulers)
-        self._registry = Registry(master, registry, self._feed, self._marks, self._membership)
+        books = Bookkeeping(master.db, registry, members, ledgers, self._marks, self._skipped.rows)
+        self._registry = Registry(master, books, known, self._peers.is_silent)
         self._reports = Reports(master, self._membership, self._peers, self._registry)
         self._events = Events(master, self._registry, self._reports)
         self._waits = Waits(master)

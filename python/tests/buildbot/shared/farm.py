@@ -94,7 +94,7 @@ class Host(Master):
 
     @property
     def id(self):
-        found = self.farm.sql("SELECT id, name FROM masters")
+        found = self.farm.sql("SELECT id, name FROM masters ORDER BY id DESC")
         return next(id_ for id_, name in found if name.endswith(str(self.path)))
 
     def start_worker(self):

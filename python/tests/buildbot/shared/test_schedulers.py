@@ -209,7 +209,7 @@ def test_backlog_of_reports_is_sent_in_order_and_a_few_at_a_time(farm, master):
     import json
     from twisted.internet import defer
     from holdfast.buildbot.shared.database.rows import Rows
-    from holdfast.buildbot.shared.services.registry import REPORTS_CLASS
+    from holdfast.buildbot.shared.database.configured import REPORTS_CLASS
     master.sent, master.gate = [], defer.DeferredLock()
     await master.gate.acquire()
 

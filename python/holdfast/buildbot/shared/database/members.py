@@ -165,7 +165,7 @@ class Membership:
 
     def ids(self, conn: sa.Connection) -> set[int]:
         """Returns the ids of all members."""
-        return {int(name) for name in self._members.all(conn) if name.isdigit()}
+        return member_ids(conn, self._members)
 
     def is_unchanged(self, conn: sa.Connection, masterid: int, text: str) -> bool:
         """Whether a member row has this text. If so, it is locked until the transaction ends."""
@@ -247,6 +247,11 @@ class Membership:
     def _counts(self, conn: sa.Connection) -> dict[str, int]:
         texts = self._fences.all(conn, f"{self.masterid}/")
         return {fence: int(text) for fence, text in texts.items()}
+
+
+def member_ids(conn: sa.Connection, members: Rows) -> set[int]:
+    """Returns the ids of the masters that have a member row. Blocks."""
+    return {int(name) for name in members.all(conn) if name.isdigit()}
 
 
 def _is_behind(counts: Mapping[str, int], known: Mapping[str, int]) -> bool:

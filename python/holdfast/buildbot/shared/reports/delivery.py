@@ -18,9 +18,9 @@ from twisted.internet import defer, task
 
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.shared.database.configured import REPORTS_CLASS, Configured, Filter
 from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.messages import batches
-from holdfast.buildbot.shared.services.registry import REPORTS_CLASS, Configured, Filter
 from holdfast.buildbot.shared.services.scheduler import Subscription
 
 if TYPE_CHECKING:
