@@ -30,6 +30,13 @@ def server(request):
 
 
 @pytest.fixture(scope="module")
+def postgresql():
+    """A server for the tests of one file, which may stop it or read its log."""
+    with running(PostgreSQL) as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
 def new_farm(site, server, cluster, tmp_path_factory):
     """Makes a farm, for a ``with`` statement."""
     return lambda cluster=cluster, **hosts: Farm(

@@ -101,6 +101,11 @@ class PostgreSQL(Server):
         with (self.directory / "data/postgresql.conf").open("a") as settings:
             settings.write("fsync = off\n")
 
+    def tool(self, name, *arguments):
+        """Runs a client program, such as ``pg_dump``, in the server's directory."""
+        login = ("-h", "127.0.0.1", "-p", str(self.port), "-U", "buildbot")
+        self._run(self._programs / name, *login, *arguments)
+
     def _command(self):
         settings = ["listen_addresses=127.0.0.1", "unix_socket_directories="]
         settings += ["max_connections=300", "jit=off"]
