@@ -71,6 +71,7 @@ SHARED = {
     },
     "data.masters:Master": {
         "expireMasters": "forceHouseKeeping",
+        "masterActive": "name masterid",
         "masterStopped": "name masterid",
     },
     "db.builds:BuildsConnectorComponent": {"finishBuild": "buildid results"},

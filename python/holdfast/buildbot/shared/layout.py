@@ -23,7 +23,7 @@ from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.heartbeat import Heartbeat
 from holdfast.buildbot.shared.database.members import Membership
 from holdfast.buildbot.shared.database.rows import Rows
-from holdfast.buildbot.shared.database.scope import AfterWrite, extended
+from holdfast.buildbot.shared.database.scope import AfterWrite, extended, patiently
 from holdfast.buildbot.shared.database.skipped import Skipped
 from holdfast.buildbot.shared.database.transactions import Transactions
 from holdfast.buildbot.shared.failover.cleanup import clean_up, retry_running_builds
@@ -226,6 +226,9 @@ class Shared:
         self._backlog.install(patches)
         patches.set(master.data.updates, "masterStopped", self._master_stopped)
         patches.set(master.data.updates, "expireMasters", self._takeovers.expire)
+        # Buildbot's heartbeat calls these, and ends for good at its first error.
+        patches.wrap(master.data.updates, "expireMasters", patiently)
+        patches.wrap(master.data.updates, "masterActive", patiently)
         self._fence.wrap(master.db.masters, "setMasterState", self._set_master_state)
         patches.wrap(master, "reconfigServiceWithBuildbotConfig", self._apply)
         patches.wrap(master, "stopService", self._stop_master)

@@ -97,6 +97,8 @@ class Membership:
         self.commits = dict.fromkeys(self.fences, 0)
         """The count of each fence row at its last commit."""
         self._beats = 0
+        # Built once, because every transaction runs it.
+        self._my_fences = fences.query(f"{masterid}/")
         self._me = Member(self.epoch, masterid, master.name, 0.0, 0.0, sends_epoch=True)
         self._has_left = False
         config = master.db.configured_db_config
@@ -245,8 +247,7 @@ class Membership:
                 return texts
 
     def _counts(self, conn: sa.Connection) -> dict[str, int]:
-        texts = self._fences.all(conn, f"{self.masterid}/")
-        return {fence: int(text) for fence, text in texts.items()}
+        return {fence: int(text) for fence, text in conn.execute(self._my_fences).all()}
 
 
 def member_ids(conn: sa.Connection, members: Rows) -> set[int]:

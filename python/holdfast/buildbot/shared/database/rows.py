@@ -42,8 +42,11 @@ class Rows:
 
     def all(self, conn: sa.Connection, prefix: str = "") -> dict[str, str]:
         """Returns the texts of all names that start with a prefix."""
-        query = sa.select(self._table.c.name, self._table.c.value_json).where(self._under(prefix))
-        return dict(conn.execute(query).all())
+        return dict(conn.execute(self.query(prefix)).all())
+
+    def query(self, prefix: str) -> Any:
+        """Returns the statement of :meth:`all`, without running it."""
+        return sa.select(self._table.c.name, self._table.c.value_json).where(self._under(prefix))
 
     def put(self, conn: sa.Connection, name: str, text: str) -> None:
         """Inserts or replaces a row."""
