@@ -29,12 +29,22 @@ type Open = [u64; 4];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migration_of_ea948bb_survives_a_kill_at_each_step() -> anyhow::Result<()> {
-    killed_at_each_step("ea948bb", async |_| Ok(())).await
+    killed_at_each_step("ea948bb", 17, async |_| Ok(())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migration_of_1cde42b_survives_a_kill_at_each_step() -> anyhow::Result<()> {
-    killed_at_each_step("1cde42b", hold_lock).await
+    killed_at_each_step("1cde42b", 17, async |node| hold_lock(node, "nightly", None).await).await
+}
+
+/// Format 3 needs no migration. The kills hit the steps of the first start, which replays the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_aafc371_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+    killed_at_each_step("aafc371", 7, async |node| {
+        hold_lock(node, "nightly", None).await?;
+        hold_lock(node, "weighted", Some(3)).await
+    })
+    .await
 }
 
 /// Keys and certificates expire, so the data directory cannot be checked in. Instead, the old release creates the
@@ -121,9 +131,11 @@ fn archive(release: &str) -> String {
     format!("{}/data/{release}-busy.tar.gz", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Kills the migration of a directory from `release` at each step. `more` adds release-specific data; see [`record`].
+/// Kills the migration of a directory from `release` at each step, or below full scale at every `stride`th.
+/// `more` adds release-specific data; see [`record`].
 async fn killed_at_each_step(
     release: &str,
+    stride: usize,
     more: impl AsyncFn(&Node) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let archive = archive(release);
@@ -136,7 +148,7 @@ async fn killed_at_each_step(
     if !has_strace() {
         return skip("strace is missing, or not allowed");
     }
-    for (kills, steps) in (1..).step_by(scale(1, 17)).enumerate() {
+    for (kills, steps) in (1..).step_by(scale(1, stride)).enumerate() {
         let dir = tempfile::tempdir()?;
         tar(&["-xzf", &archive, "-C", &dir.path().to_string_lossy()])?;
         let had_started = kill_after(steps, &dir.path().join("data"))?;
@@ -248,15 +260,23 @@ async fn begin_work(node: &Node) -> anyhow::Result<Open> {
 }
 
 /// Creates test data: one lease that holds a lock, and a second lease that waits for that lock.
-async fn hold_lock(node: &Node) -> anyhow::Result<()> {
+async fn hold_lock(node: &Node, name: &str, weight: Option<u64>) -> anyhow::Result<()> {
     let mut raw = node.raw().await?;
     for _ in 0..2 {
         let context = raw.context();
         let open = v1::OpenLockLeaseRequest { context, ttl_ms: DAY_MS, ..Default::default() };
         let lease_id = raw.locks.open_lock_lease(open).await?.into_inner().lease_id;
-        let (context, name) = (raw.context(), "nightly".to_owned());
+        let (context, name) = (raw.context(), name.to_owned());
+        let capacity = weight.map(|weight| 2 * weight - 1);
         raw.locks
-            .acquire(v1::AcquireRequest { context, name, lease_id, ..Default::default() })
+            .acquire(v1::AcquireRequest {
+                context,
+                name,
+                lease_id,
+                capacity,
+                weight,
+                ..Default::default()
+            })
             .await?;
     }
     Ok(())

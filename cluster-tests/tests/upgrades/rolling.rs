@@ -95,18 +95,42 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
                 let is_new = version == env!("CARGO_PKG_VERSION");
                 ensure!(is_new == (machine.number() <= number), "{machine} runs {version}");
             }
-            // Follow the guide: wait until `status` reports a spare node. The leader may run either release.
-            let first = site.machine(1);
-            let has_spare = async || {
-                let said = first.holdfast(&["status", "--endpoints", &first.endpoint()]).ok()?;
-                said.stdout.starts_with("Healthy. One more node can fail.").then_some(())
-            };
-            wait_for("status says that the next node may stop", HANG, has_spare).await?;
+            has_spare(site).await?;
         }
         queue.end_with_weights().await?;
         let (written, _) = load.end().await?;
         report(
             &format!("upgrade from 1cde42b under {} writers", Load::writers()),
+            format!("{written} writes, 0 failed"),
+        );
+        secure(site, &keys).await
+    })
+}
+
+// N7
+#[test]
+fn nodes_of_aafc371_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
+    let Some(old) = released("aafc371")? else { return Ok(()) };
+    machines::test(3, async |site| {
+        site.machines().iter().for_each(|machine| machine.install(&old));
+        start(site, peer_addr).await?;
+        let keys = write(&client_of(site, &[1, 2, 3]), "old", 20).await?;
+        let (load, mut queue) = (Load::start(site).await?, Queue::start(site).await?);
+        // Both versions use format 3, so a node can go back while the cluster is only partly upgraded.
+        let new = holdfast()?;
+        replace(site, 1, &new).await?;
+        load.go_on().await?;
+        replace(site, 1, &old).await.context("the way back")?;
+        for number in 1..=3 {
+            queue.move_up().await?;
+            replace(site, number, &new).await.with_context(|| format!("machine {number}"))?;
+            load.go_on().await?;
+            has_spare(site).await?;
+        }
+        queue.end_with_weights().await?;
+        let (written, _) = load.end().await?;
+        report(
+            &format!("upgrade from aafc371 under {} writers", Load::writers()),
             format!("{written} writes, 0 failed"),
         );
         secure(site, &keys).await
@@ -268,6 +292,16 @@ async fn replace(site: &Site, number: u8, program: &Path) -> anyhow::Result<()> 
     wait_for("it is ready", HANG, async || machine.status().await.ok()?.ready.then_some(()))
         .await?;
     has_everything(site).await
+}
+
+/// Follows the guide: waits until `status` reports a spare node. The leader may run either release.
+async fn has_spare(site: &Site) -> anyhow::Result<()> {
+    let first = site.machine(1);
+    wait_for("status says that the next node may stop", HANG, async || {
+        let said = first.holdfast(&["status", "--endpoints", &first.endpoint()]).ok()?;
+        said.stdout.starts_with("Healthy. One more node can fail.").then_some(())
+    })
+    .await
 }
 
 /// Waits until every voter has all log entries that the leader had when this function was called.
