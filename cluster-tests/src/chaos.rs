@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::{Cluster, HANG, scale, wait_for};
@@ -36,11 +37,14 @@ impl Kill {
 }
 
 /// A task that periodically kills a cluster's leader with SIGKILL, and restarts it shortly afterwards.
-#[derive(Debug)]
+///
+/// Several workloads can share the task, each with a clone. The kills continue until every clone is stopped or dropped.
+#[derive(Debug, Clone)]
 pub struct Chaos {
     kills: watch::Receiver<Vec<Kill>>,
-    stop: watch::Sender<bool>,
-    task: JoinHandle<anyhow::Result<()>>,
+    /// The task ends when no sender is left.
+    running: watch::Sender<()>,
+    ended: Shared<BoxFuture<'static, Result<(), String>>>,
 }
 
 impl Chaos {
@@ -48,9 +52,11 @@ impl Chaos {
     #[must_use]
     pub fn start(cluster: Arc<Cluster>, every: Duration, down: Duration) -> Chaos {
         let (noted, kills) = watch::channel(Vec::new());
-        let (stop, stopped) = watch::channel(false);
+        let (running, stopped) = watch::channel(());
         let task = tokio::spawn(run(cluster, every, down, noted, stopped));
-        Chaos { kills, stop, task }
+        let ended = async { task.await.context("the chaos task")? };
+        let ended = ended.map(|ended| ended.map_err(|error| format!("{error:#}")));
+        Chaos { kills, running, ended: ended.boxed().shared() }
     }
 
     /// Returns the leader kills so far. A kill is listed only after the cluster has recovered from it.
@@ -62,7 +68,7 @@ impl Chaos {
     /// Whether the task is still running. The task ends early only on an error, which [`Chaos::stop`] returns.
     #[must_use]
     pub fn is_running(&self) -> bool {
-        !self.task.is_finished()
+        !self.running.is_closed()
     }
 
     /// Waits until the cluster has recovered from this many kills, or until the task has failed.
@@ -71,13 +77,13 @@ impl Chaos {
         wait_for("enough kills", scale(5 * HANG, HANG), is_over).await
     }
 
-    /// Stops the task once all killed nodes are restarted, and returns the kills.
+    /// Waits until all clones are stopped and all killed nodes are restarted, and returns the kills.
     ///
     /// # Errors
     /// Any error that the task encountered.
     pub async fn stop(self) -> anyhow::Result<Vec<Kill>> {
-        self.stop.send_replace(true);
-        self.task.await.context("the chaos task")??;
+        drop(self.running);
+        self.ended.await.map_err(|error| anyhow!(error))?;
         Ok(self.kills.borrow().clone())
     }
 }
@@ -87,14 +93,14 @@ async fn run(
     every: Duration,
     down: Duration,
     noted: watch::Sender<Vec<Kill>>,
-    mut stopped: watch::Receiver<bool>,
+    mut stopped: watch::Receiver<()>,
 ) -> anyhow::Result<()> {
     let state = cluster.client_with(|config| config.namespace = "chaos".to_owned()).state();
     let object = state.get_object_id("chaos", "pulse").await?;
     let mut next = Instant::now() + every;
     for round in 1_u64.. {
         tokio::select! {
-            _ = stopped.wait_for(|stopped| *stopped) => break,
+            _ = stopped.changed() => break,
             () = tokio::time::sleep_until(next) => {}
         }
         let node = cluster.leader().await?;

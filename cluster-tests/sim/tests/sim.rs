@@ -180,6 +180,7 @@ fn each_planted_defect_is_found() {
     });
     let missed = missed.into_inner().unwrap();
     assert!(missed.is_empty(), "{}", missed.join(", "));
+    report("simulation: planted defects", format!("{0} of {0} found", PLANTED.len()));
 }
 
 /// Returns the first seed with which `invariant` detects the deliberate bug `plant`. If there is no such seed, the

@@ -1,14 +1,11 @@
-//! A leader stays the leader while other work saturates all CPUs.
-//!
-//! With `HOLDFAST_SCALE` set, the test uses the production timeouts. Otherwise it shares the machine and uses long
-//! timeouts. It then shows that load alone never changes the leader, and that every write is applied once.
+//! With the production timeouts, a leader stays the leader while other work saturates all CPUs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, report, scale, timed};
+use holdfast_cluster_tests::{Cluster, report, scale};
 use tokio::time::Instant;
 
 const WRITERS: usize = 64;
@@ -19,13 +16,14 @@ const WORK_BYTES: usize = 64 << 20;
 
 // N5
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/prove runs it"]
 async fn busy_processors_elect_nobody() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start_three().await?);
     let leader = cluster.leader().await?;
     let term = cluster.status(leader).await?.header.term;
     let object = cluster.client().state().get_object_id("busy", "Test").await?;
     let began = Instant::now();
-    let until = began + Duration::from_secs(timed(scale(600, 10), 0));
+    let until = began + Duration::from_secs(scale(600, 10));
 
     let is_over = Arc::new(AtomicBool::new(false));
     let compilers: Vec<_> = (0..std::thread::available_parallelism()?.get())

@@ -125,7 +125,7 @@ int fdatasync(int fd) {
 
 /// Writes and reads with a new client, and counts the client's hedged attempts. Each write takes at least `slow`.
 async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> anyhow::Result<()> {
-    let (leader, pairs) = (cluster.leader().await?, timed(40, 1));
+    let (leader, pairs) = (cluster.leader().await?, 40);
     let state = cluster.client_on(leader + 1).state();
     let served = async || {
         anyhow::Ok(cluster.status(leader).await?.requests_proposed + reads(cluster).await?)
@@ -142,12 +142,13 @@ async fn few_calls_are_copied(cluster: &Cluster, what: &str, slow: Duration) -> 
     let calls: u64 = 2 * pairs + 2;
     let copies = (served().await? - before).saturating_sub(calls);
     report(what, format!("{copies} copies of {calls} calls, none unknown"));
-    ensure!(!is_timed() || copies * 20 < calls, "{what}: {copies} copies of {calls} calls");
+    ensure!(copies * 20 < calls, "{what}: {copies} copies of {calls} calls");
     Ok(())
 }
 
 // N10 G5
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/prove runs it"]
 async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let [source, library, switch] = ["slow.c", "slow.so", "on"].map(|name| dir.path().join(name));
@@ -170,7 +171,7 @@ async fn slow_disks_and_far_nodes_get_few_copies() -> anyhow::Result<()> {
 // Regression: to detect that its directory is outdated, a starting node asks what its peers last heard from it. The
 // node waited only 300 ms for the answers, but connecting to a distant peer takes longer.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_far_node_learns_that_its_directory_is_outdated_before_it_serves() -> anyhow::Result<()> {
+async fn a_far_node_learns_that_its_directory_is_outdated() -> anyhow::Result<()> {
     // TLS adds a round trip to each connection.
     let options = Options { network: true, secured: true, ..Options::default() };
     let cluster = Cluster::start(3, options).await?;
@@ -210,23 +211,24 @@ async fn fail_over(cluster: &Cluster, freezes: bool) -> anyhow::Result<Duration>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/prove runs it"]
 async fn near_nodes_fail_over_as_fast_as_in_the_last_release() -> anyhow::Result<()> {
-    let Some(release) = released("1cde42b")? else { return Ok(()) };
+    let Some(release) = released("aafc371")? else { return Ok(()) };
     let start = |program| {
         Cluster::start(3, Options { program, hide_endpoints: true, ..Options::electing() })
     };
     let clusters = [start(Some(release)).await?, start(None).await?];
-    for freezes in timed(&[false, true][..], &[false]) {
+    for freezes in [false, true] {
         let mut took = [Vec::new(), Vec::new()];
-        for _ in 0..timed(21, 1) {
+        for _ in 0..21 {
             for (cluster, took) in clusters.iter().zip(&mut took) {
-                took.push(fail_over(cluster, *freezes).await?);
+                took.push(fail_over(cluster, freezes).await?);
             }
         }
         let [before, now] = took.map(Percentiles::of);
-        let how = if *freezes { "frozen" } else { "killed" };
-        report(&format!("leader {how} on loopback"), format!("1cde42b: {before}; now: {now}"));
-        ensure!(now.median() < bound(before.median() * 5 / 4 + millis(10)), "{before}; {now}");
+        let how = if freezes { "frozen" } else { "killed" };
+        report(&format!("leader {how} on loopback"), format!("aafc371: {before}; now: {now}"));
+        ensure!(now.median() < before.median() * 5 / 4 + millis(10), "{before}; {now}");
     }
     for cluster in clusters {
         cluster.finish().await?;

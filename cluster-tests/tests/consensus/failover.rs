@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 // N5 G1 G3
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_work_again_soon_after_a_leader_is_killed() -> anyhow::Result<()> {
+async fn writes_work_again_after_a_leader_is_killed() -> anyhow::Result<()> {
     let kills = scale(50, timed(5, 3));
     let cluster = Cluster::start(3, Options::electing()).await?;
     let state = cluster.client().state();

@@ -9,3 +9,4 @@ mod hand_over;
 mod history;
 mod partition;
 mod quiet;
+mod storm;

@@ -131,8 +131,9 @@ async fn any_single_lost_direction_stops_nothing() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// A node that is 40 ms away delays no write, unless that node is the leader.
+/// A node that is 40 ms away delays no write, unless that node is the leader. The simulation has the exact case.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/prove runs it"]
 async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     let cluster = start(Options::default()).await?;
     let leader = cluster.leader().await?;
@@ -150,16 +151,9 @@ async fn slow_follower_is_not_waited_for() -> anyhow::Result<()> {
     report("writes: nobody slow", &quick);
     report("writes: one follower 40 ms away", &beside);
     report("writes: the leader 40 ms away", &through);
-    ensure!(beside.median() < bound(by), "{beside}: it waits for the slow follower");
+    ensure!(beside.median() < by, "{beside}: it waits for the slow follower");
     ensure!(through.best() >= 2 * by, "{through}: faster than the way there and back");
     cluster.heal();
-
-    // If writes waited for this follower, each would take 20 s, and four of them would exceed `HANG`.
-    cluster.slow(slow, Duration::from_secs(10))?;
-    let far = tokio::time::timeout(HANG, writes(&state, object, "far")).await;
-    far.context("it waits for the slow follower")??;
-    // Kill the follower, or `finish` would wait 10 s for it. Healing would not speed up bytes already in flight.
-    cluster.kill(slow);
     cluster.finish().await
 }
 

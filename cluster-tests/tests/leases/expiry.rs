@@ -16,7 +16,7 @@ const TAKE_OVER_MAX: Duration = millis(350);
 
 // M4 M7 C4 C5 C6
 #[tokio::test(flavor = "multi_thread")]
-async fn heir_of_a_killed_master_holds_all_in_time() -> anyhow::Result<()> {
+async fn heir_of_a_killed_master_holds_all_after_the_lease() -> anyhow::Result<()> {
     let count = timed(100, 10);
     let ttl = lasting(Duration::from_secs(3));
     let cluster = Cluster::start_three().await?;

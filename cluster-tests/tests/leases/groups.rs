@@ -72,8 +72,15 @@ async fn read(mut watch: Watch, mut seen: Seen, last: i64) -> anyhow::Result<See
 // C7 C4 C5 M7
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> anyhow::Result<()> {
-    let rounds = scale(20, 2);
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
+    let chaos = Chaos::start(cluster.clone(), millis(2500), millis(700));
+    workload(&cluster, chaos).await?;
+    cluster.finish().await
+}
+
+/// Kills one owner after another, and checks each change of ownership that a watch reports.
+pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<()> {
+    let rounds = scale(20, 2);
     let client = cluster.client();
     let members = groups(&client).await?;
     let all: Vec<i64> = members.values().flatten().copied().collect();
@@ -83,14 +90,13 @@ async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> 
     let (owners, tokens) = (BTreeMap::new(), BTreeMap::new());
     let reader = tokio::spawn(read(watch, Seen { members, owners, tokens, grants: 0 }, last));
 
-    let chaos = Chaos::start(cluster.clone(), millis(2500), millis(700));
-    let mut owner = stand_in(&cluster, 0, &all)?;
+    let mut owner = stand_in(cluster, 0, &all)?;
     let mut lease = owner.next("its lease", HANG, opened).await?;
     owner.all_granted().await?;
     let mut round = 0;
     while round < rounds || (chaos.kills().is_empty() && chaos.is_running()) {
         round += 1;
-        let mut heir = stand_in(&cluster, round, &all)?;
+        let mut heir = stand_in(cluster, round, &all)?;
         let heirs_lease = heir.next("its lease", HANG, opened).await?;
         tokio::time::sleep(millis(rand::random_range(0..800))).await;
         owner.kill();
@@ -118,7 +124,7 @@ async fn members_change_hands_together_while_owners_and_leaders_are_killed() -> 
         ),
     );
     end.close().await?;
-    cluster.finish().await
+    Ok(())
 }
 
 /// Ids of the change sources of each group.
@@ -127,7 +133,7 @@ async fn groups(client: &Client) -> anyhow::Result<BTreeMap<String, BTreeSet<i64
     let mut groups: BTreeMap<String, BTreeSet<i64>> = BTreeMap::new();
     for nth in 0..GROUPS * MEMBERS {
         let (id, group) =
-            (sources.find_id(&format!("source-{nth}")).await?, format!("group-{}", nth % GROUPS));
+            (sources.find_id(&format!("member-{nth}")).await?, format!("group-{}", nth % GROUPS));
         ensure!(sources.set_group(id, Some(&group)).await?, "it was in none");
         ensure!(!sources.set_group(id, Some(&group)).await?, "it is in it already");
         groups.entry(group).or_default().insert(id);

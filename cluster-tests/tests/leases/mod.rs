@@ -2,5 +2,5 @@
 
 mod expiry;
 pub(crate) mod grace;
-mod groups;
+pub(crate) mod groups;
 mod queue;

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join_all;
-use holdfast_client::{Client, LockOptions, WatchFilter, WatchOptions};
+use holdfast_client::{WatchFilter, WatchOptions};
 use holdfast_cluster_tests::{
-    Cluster, HANG, Options, Percentiles, bound, connect, cpu_time, is_timed, report, timed,
-    wait_for,
+    Cluster, HANG, Options, Percentiles, connect, cpu_time, report, wait_for,
 };
 use holdfast_proto::v1;
 use tokio::sync::watch;
@@ -20,23 +19,20 @@ use crate::state::watch::{next_changes, open};
 
 // L1 W1
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/prove runs it"]
 async fn waiters_and_watches_cost_others_nothing() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;
-    let (few, many) =
-        (cpu_of_grant(&cluster, 10).await?, cpu_of_grant(&cluster, timed(1000, 20)).await?);
-    let share = share_of_put_rate(&cluster, timed(1000, 10)).await?;
-    ensure!(!is_timed() || many <= 2 * few, "a grant costs {many:?} instead of {few:?}");
-    ensure!(!is_timed() || share >= 0.9, "watches leave {share:.2} of the rate");
-    waiter_is_sent_only_its_own_grant(&cluster).await?;
-    lock_and_unlock_are_three_writes(&cluster.client()).await?;
+    let (few, many) = (cpu_of_grant(&cluster, 10).await?, cpu_of_grant(&cluster, 1000).await?);
+    let share = share_of_put_rate(&cluster, 1000).await?;
+    ensure!(many <= 2 * few, "a grant costs {many:?} instead of {few:?}");
+    ensure!(share >= 0.9, "watches leave {share:.2} of the rate");
     cluster.finish().await
 }
 
 /// Measures the CPU time that the node and the clients use per lock grant, with `waiters` tasks in the lock's queue.
 async fn cpu_of_grant(cluster: &Cluster, waiters: usize) -> anyhow::Result<Duration> {
-    let (client, name, grants) = (cluster.client(), format!("queue-{waiters}"), timed(2000, 30));
-    let options = LockOptions { ttl: bound(LockOptions::default().ttl), ..LockOptions::default() };
-    let lock = client.locks().lock(&name).options(&options);
+    let (client, name, grants) = (cluster.client(), format!("queue-{waiters}"), 2000);
+    let lock = client.locks().lock(&name);
     let first = lock.hold().await?;
     let (count, mut tasks) = (Arc::new(watch::Sender::new(0_u32)), JoinSet::new());
     for _ in 0..waiters {
@@ -63,10 +59,8 @@ async fn cpu_of_grant(cluster: &Cluster, waiters: usize) -> anyhow::Result<Durat
         .await?
         .into_iter()
         .collect::<anyhow::Result<()>>()?;
-    if is_timed() {
-        let figure = format!("{node:.2?} in the node, {clients:.2?} in the clients");
-        report(&format!("CPU for a grant with {waiters} waiters"), figure);
-    }
+    let figure = format!("{node:.2?} in the node, {clients:.2?} in the clients");
+    report(&format!("CPU for a grant with {waiters} waiters"), figure);
     Ok(node + clients)
 }
 
@@ -78,7 +72,7 @@ async fn share_of_put_rate(cluster: &Cluster, watches: usize) -> anyhow::Result<
     let puts = async || {
         let began = Instant::now();
         let put = async |writer| {
-            for nth in 0..timed(500, 2) {
+            for nth in 0..500 {
                 state.set(object, &format!("put-{writer}"), nth.to_string()).await?;
             }
             anyhow::Ok(())
@@ -91,7 +85,7 @@ async fn share_of_put_rate(cluster: &Cluster, watches: usize) -> anyhow::Result<
         watcher.watch(WatchOptions { filters, from_revision: None })
     };
     let (mut without, mut with) = (Vec::new(), Vec::new());
-    for _ in 0..timed(5, 1) {
+    for _ in 0..5 {
         let have_ended = async || (cluster.status(0).await.ok()?.watches == 0).then_some(());
         wait_for("all watches have ended", HANG, have_ended).await?;
         without.push(puts().await?);
@@ -102,16 +96,14 @@ async fn share_of_put_rate(cluster: &Cluster, watches: usize) -> anyhow::Result<
         ensure!(change.revision == written.mod_revision, "{change:?}");
     }
     let share = Percentiles::of(without).median().div_duration_f64(Percentiles::of(with).median());
-    if is_timed() {
-        report(
-            &format!("put rate beside {watches} watches"),
-            format!("{share:.2} of that without"),
-        );
-    }
+    report(&format!("put rate beside {watches} watches"), format!("{share:.2} of that without"));
     Ok(share)
 }
 
-async fn waiter_is_sent_only_its_own_grant(cluster: &Cluster) -> anyhow::Result<()> {
+// L1 W1
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_is_sent_only_its_own_grant() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
     let client = cluster.client();
     let lock = lasting_lock(&client, "own");
     let held = lock.hold().await?;
@@ -133,12 +125,14 @@ async fn waiter_is_sent_only_its_own_grant(cluster: &Cluster) -> anyhow::Result<
         bail!("{events:?}")
     };
     ensure!((grant.lease_id, grant.token) == (lease_id, token), "{grant:?}");
-    Ok(())
+    cluster.finish().await
 }
 
 /// Regression: locking and unlocking took five writes, because each lease opened and closed a session.
-async fn lock_and_unlock_are_three_writes(client: &Client) -> anyhow::Result<()> {
-    let (lock, mut tokens) = (lasting_lock(client, "alone"), Vec::new());
+#[tokio::test(flavor = "multi_thread")]
+async fn lock_and_unlock_are_three_writes() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let (lock, mut tokens) = (lasting_lock(&cluster.client(), "alone"), Vec::new());
     for _ in 0..5 {
         let held = lock.hold().await?;
         tokens.push(held.grant().token);
@@ -147,5 +141,5 @@ async fn lock_and_unlock_are_three_writes(client: &Client) -> anyhow::Result<()>
     // Tokens are revisions, so their difference counts writes. Expiring sessions can add to it, so take the minimum.
     let writes = tokens.windows(2).map(|pair| pair[1] - pair[0]).min();
     ensure!(writes == Some(3), "{tokens:?}");
-    Ok(())
+    cluster.finish().await
 }

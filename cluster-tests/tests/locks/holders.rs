@@ -285,7 +285,7 @@ const FATES: [Fate; 7] = [
 
 // L3 M5 M7
 #[tokio::test(flavor = "multi_thread")]
-async fn next_command_starts_in_time_and_never_beside_the_last() -> anyhow::Result<()> {
+async fn next_command_starts_but_never_beside_the_last() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { hide_endpoints: true, ..Options::default() }).await?;
     // Each round has its own lock, so rounds can run concurrently. A timed run still runs them one at a time.
     let rounds = (0..scale(4, 1) * FATES.len()).map(|round| succeed_holder(&cluster, round));

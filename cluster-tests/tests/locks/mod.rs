@@ -5,4 +5,4 @@ mod costs;
 mod holders;
 pub(crate) mod named;
 mod once;
-mod storm;
+pub(crate) mod storm;

@@ -38,15 +38,21 @@ struct Storm {
 // L2 L4
 #[tokio::test(flavor = "multi_thread")]
 async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Result<()> {
-    let (workers, kills_min, turns_min) = scale((64, 15, 20), (WEIGHTS.len(), 1, 3));
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
+    let chaos = Chaos::start(cluster.clone(), millis(scale(4000, 1500)), millis(500));
+    workload(&cluster, chaos).await?;
+    cluster.finish().await
+}
+
+/// Lets workers share a lock until each has held it after a kill, and checks who held it when.
+pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<()> {
+    let (workers, kills_min, turns_min) = scale((64, 15, 20), (WEIGHTS.len(), 1, 3));
     let (storm, mut tasks) = (Arc::new(Storm::default()), JoinSet::new());
     for worker in 0..workers {
         let options = LockOptions { ttl: TTL, ..LockOptions::default() };
         let lock = cluster.client_on(worker).locks().lock("storm").options(&options);
         tasks.spawn(work(lock, worker, storm.clone()));
     }
-    let chaos = Chaos::start(cluster.clone(), millis(scale(4000, 1500)), millis(500));
     // The workers keep taking the lock until each has held it often enough, and once after the last leader kill.
     let is_enough = async || {
         let (tenures, kills) = (storm.tenures(), chaos.kills());
@@ -88,7 +94,7 @@ async fn weights_never_exceed_the_capacity_and_nobody_starves() -> anyhow::Resul
         ),
     );
     ensure!(shared.worst().max(exclusive.worst()) < bound(15 * TTL), "somebody starved");
-    cluster.finish().await
+    Ok(())
 }
 
 /// Takes the lock repeatedly. Sometimes skips the release, and then counts as a holder until the lease expires.

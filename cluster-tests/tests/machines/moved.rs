@@ -14,7 +14,7 @@ use super::{
 const MOVED_BY: u8 = 10;
 
 #[test]
-fn a_node_at_a_new_address_is_in_use_at_once() -> anyhow::Result<()> {
+fn a_node_at_a_new_address_is_in_use_without_an_election() -> anyhow::Result<()> {
     machines::test(3, async |site| {
         start(site, steady).await?;
         let (lead, before) = leader(site).await?;

@@ -49,7 +49,7 @@ async fn status_is_complete_through_a_slow_proxy() -> anyhow::Result<()> {
 }
 
 #[test]
-fn status_with_a_lost_quorum_says_so_within_a_second() -> anyhow::Result<()> {
+fn status_with_a_lost_quorum_says_so() -> anyhow::Result<()> {
     let mut local = up()?;
     local.ok("state set demo key 1")?;
     let leader = status_json(&local, 0)?["leader"].as_str().context("it leads")?.to_owned();

@@ -3,6 +3,6 @@
 mod commands;
 mod file_power_cut;
 mod listing;
-mod savers;
+pub(crate) mod savers;
 mod service;
 pub(crate) mod store;

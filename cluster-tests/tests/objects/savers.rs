@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::TryStreamExt as _;
@@ -16,8 +15,13 @@ use tokio::sync::watch;
 #[tokio::test(flavor = "multi_thread")]
 async fn savers_on_a_cluster_whose_leaders_are_killed() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
-    let every = scale(Duration::from_secs(3), millis(1_500));
-    let chaos = Chaos::start(cluster.clone(), every, millis(500));
+    let chaos = Chaos::start(cluster.clone(), millis(scale(3_000, 1_500)), millis(500));
+    workload(&cluster, chaos).await?;
+    cluster.finish().await
+}
+
+/// Saves trees during at least one kill, and loads them again.
+pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<()> {
     // Repeat the run if needed, because on a fast machine the savers may finish before the first kill.
     let mut run = 0;
     let summary = loop {
@@ -33,7 +37,7 @@ async fn savers_on_a_cluster_whose_leaders_are_killed() -> anyhow::Result<()> {
     ensure!(!kills.is_empty(), "it was over before a leader was killed");
     cluster.settled().await?;
     report("savers on a cluster", format!("{summary}, {} leader kills", kills.len()));
-    cluster.finish().await
+    Ok(())
 }
 
 // P1 P3

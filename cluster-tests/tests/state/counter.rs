@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::Client;
-use holdfast_cluster_tests::{
-    Chaos, Cluster, Kill, Options, Percentiles, is_timed, millis, report, scale, timed,
-};
+use holdfast_cluster_tests::{Chaos, Cluster, Kill, Options, Percentiles, millis, report, scale};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -19,12 +17,18 @@ const DOWN_FOR: Duration = millis(500);
 // S3 G4 G5
 #[tokio::test(flavor = "multi_thread")]
 async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
-    let kills_min = scale(20, 3);
     // Snapshot and purge the log often, so that kills interrupt this work and restarted nodes need a snapshot.
     let options = Options::electing().with_short_log(scale((300, 50), (60, 10)));
     let cluster = Arc::new(Cluster::start(3, options).await?);
-    let object = cluster.client().state().get_object_id("counter", "Test").await?;
     let chaos = Chaos::start(cluster.clone(), KILL_EVERY, DOWN_FOR);
+    workload(&cluster, chaos).await?;
+    cluster.finish().await
+}
+
+/// Counts during several kills, and checks the count on each node.
+pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<()> {
+    let kills_min = scale(20, 3);
+    let object = cluster.client().state().get_object_id("counter", "Test").await?;
     let (over, is_over) = watch::channel(false);
     let runs: Vec<_> = (0..CLIENTS)
         .map(|number| tokio::spawn(count(cluster.client_on(number), object, is_over.clone())))
@@ -61,16 +65,17 @@ async fn counter_ends_at_the_acknowledged_count() -> anyhow::Result<()> {
         ),
     );
     report("counter: outage seen by a writer", Percentiles::of(kills.iter().map(Kill::outage)));
-    cluster.finish().await
+    Ok(())
 }
 
 /// When many callers compare-and-set one value at once, all but one fail and must retry. The leader lets those callers
 /// retry one after another, so that they conflict less often.
 // S3
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it measures time, so scripts/prove runs it"]
 async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
-    let count = timed(32, 8);
-    let each = scale(200, timed(20, 2));
+    let count = 32;
+    let each = scale(200, 20);
     let cluster = Cluster::start_three().await?;
     let object = cluster.client().state().get_object_id("turns", "Test").await?;
     let mut callers = tokio::task::JoinSet::new();
@@ -101,9 +106,7 @@ async fn callers_that_change_one_value_take_turns() -> anyhow::Result<()> {
     ensure!(value.bytes == all.to_string().into_bytes(), "{value:?} after {all} changes");
     // The leader lets conflicting callers retry in turn. Otherwise, each update would take about one run per caller. A
     // turn is reserved for only 5 ms, so this bound on `runs` depends on timing.
-    if is_timed() {
-        ensure!(runs < all * count / 4, "{runs} runs for {all} changes");
-    }
+    ensure!(runs < all * count / 4, "{runs} runs for {all} changes");
     let rate = all as f64 / took.as_secs_f64();
     report(
         &format!("one value changed by {count} callers"),

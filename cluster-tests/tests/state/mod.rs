@@ -1,8 +1,8 @@
 //! Object state: create-once, racing writes, watches and export.
 
-mod counter;
+pub(crate) mod counter;
 mod exclusive;
 mod export;
 mod late_copies;
-mod races;
+pub(crate) mod races;
 pub(crate) mod watch;

@@ -68,16 +68,21 @@ struct Race {
 // S4 C4 C5 C6 G1 G2 G3 G4 G5 G12
 #[tokio::test(flavor = "multi_thread")]
 async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
+    // With hidden endpoints the clients stay spread over the nodes, so that two thirds of the calls are forwarded.
+    let options = Options { hide_endpoints: true, ..Options::electing() };
+    let cluster = Arc::new(Cluster::start(3, options).await?);
+    let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), DOWN_FOR);
+    workload(&cluster, chaos).await?;
+    cluster.finish().await
+}
+
+/// Runs races until enough of them have overlapped an election, and checks their results.
+pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<()> {
     let kills_min = scale(25, 3);
     let overlaps_min = scale(100, 3);
     let run_max = scale(10 * HANG, HANG);
-    // With hidden endpoints the clients stay spread over the nodes, so that two thirds of the calls
-    // are forwarded.
-    let options = Options { hide_endpoints: true, ..Options::electing() };
-    let cluster = Arc::new(Cluster::start(3, options).await?);
-    let racers = racers(&cluster).await?;
+    let racers = racers(cluster).await?;
 
-    let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), DOWN_FOR);
     let started = Instant::now();
     let (open, opened) = watch::channel(Vec::<Arc<Race>>::new());
     let over = Arc::new(AtomicBool::new(false));
@@ -129,7 +134,7 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
     for race in &by_race {
         check_race(race)?;
     }
-    check_durable(&cluster, &by_race).await?;
+    check_durable(cluster, &by_race).await?;
     ensure!(kills.len() >= kills_min && overlapped >= overlaps_min, "{overlapped} overlapped");
 
     let outages = Percentiles::of(kills.iter().map(Kill::outage));
@@ -146,7 +151,7 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
     );
     report("races: outage seen by a writer", outages);
     report("races: time for a whole race", waits);
-    cluster.finish().await
+    Ok(())
 }
 
 /// How many finished races overlapped an outage. Each race is judged by one client's start and end time.

@@ -25,11 +25,18 @@ type Put = (u64, String, Vec<u8>);
 // W1 W2
 #[tokio::test(flavor = "multi_thread")]
 async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Result<()> {
+    let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
+    let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), millis(500));
+    workload(&cluster, chaos).await?;
+    cluster.finish().await
+}
+
+/// Writes during several kills, and compares what each watcher saw with the acknowledged writes.
+pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<()> {
     const WRITERS: usize = 4;
     const WRITE_EVERY: Duration = millis(100);
     let watchers = scale(1000, 12);
     let kills_min = scale(20, 3);
-    let cluster = Arc::new(Cluster::start(3, Options::electing()).await?);
     let client = cluster.client();
     let object = client.state().get_object_id("watched", "Test").await?;
 
@@ -61,7 +68,6 @@ async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Res
             anyhow::Ok(acknowledged)
         });
     }
-    let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), millis(500));
     chaos.wait_for_kills(kills_min).await?;
     over.store(true, Ordering::Relaxed);
     let mut expected: Vec<Put> = Vec::new();
@@ -93,7 +99,7 @@ async fn every_watcher_sees_every_change_once_while_leaders_die() -> anyhow::Res
         ),
     );
     drop(clients);
-    cluster.finish().await
+    Ok(())
 }
 
 /// The value that tells watchers to stop.

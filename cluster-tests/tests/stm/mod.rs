@@ -6,5 +6,5 @@
 mod conflicts;
 mod lossy;
 mod lossy_calls;
-mod transactions;
+pub(crate) mod transactions;
 mod wire;

@@ -45,8 +45,8 @@ fn meals(number: usize) -> Key {
 }
 
 /// A cluster whose leader is killed, and the clients that run meanwhile.
-struct Trouble {
-    cluster: Arc<Cluster>,
+struct Trouble<'a> {
+    cluster: &'a Cluster,
     chaos: Chaos,
     over: watch::Sender<bool>,
     done: Vec<Arc<AtomicU64>>,
@@ -59,9 +59,8 @@ struct Part {
     done: Arc<AtomicU64>,
 }
 
-impl Trouble {
-    async fn begin(cluster: Arc<Cluster>) -> Trouble {
-        let chaos = Chaos::start(cluster.clone(), millis(scale(2_000, 1_000)), DOWN_FOR);
+impl Trouble<'_> {
+    fn new(cluster: &Cluster, chaos: Chaos) -> Trouble<'_> {
         Trouble { cluster, chaos, over: watch::channel(false).0, done: Vec::new() }
     }
 
@@ -99,6 +98,10 @@ impl Trouble {
     }
 }
 
+fn kill_every() -> Duration {
+    millis(scale(2_000, 1_000))
+}
+
 /// Makes snapshots and log purges frequent, so that kills interrupt them and restarted nodes need a snapshot.
 fn options() -> Options {
     Options::electing().with_short_log(scale((300, 50), (50, 10)))
@@ -108,12 +111,19 @@ fn options() -> Options {
 #[tokio::test(flavor = "multi_thread")]
 async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, options()).await?);
+    let chaos = Chaos::start(cluster.clone(), kill_every(), DOWN_FOR);
+    workload(&cluster, chaos).await?;
+    cluster.finish().await
+}
+
+/// Moves money during several kills, and checks the sum and the counts on each node.
+pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<()> {
     let mut accounts =
         cluster.client().stm().with_budget(HANG).using((0..ACCOUNTS).map(account)).await?;
     accounts.iter_mut().try_for_each(|account| account.set(&AT_FIRST))?;
     accounts.commit().await?;
 
-    let mut trouble = Trouble::begin(cluster.clone()).await;
+    let mut trouble = Trouble::new(cluster, chaos);
     let clients = (0..scale(16, 4))
         .map(|number| tokio::spawn(move_money(cluster.client_on(number), number, trouble.part())))
         .collect();
@@ -149,7 +159,7 @@ async fn money_is_neither_lost_nor_made() -> anyhow::Result<()> {
         ),
     );
     report("money: outage seen by a writer", Percentiles::of(kills.iter().map(Kill::outage)));
-    cluster.finish().await
+    Ok(())
 }
 
 /// Moves money until told to stop. Uses these methods in turn: committing local copies of variables, and a transaction
@@ -252,7 +262,7 @@ async fn is_applied(
 #[tokio::test(flavor = "multi_thread")]
 async fn philosophers_all_eat() -> anyhow::Result<()> {
     let cluster = Arc::new(Cluster::start(3, options()).await?);
-    let mut trouble = Trouble::begin(cluster.clone()).await;
+    let mut trouble = Trouble::new(&cluster, Chaos::start(cluster.clone(), kill_every(), DOWN_FOR));
     let philosophers = (0..PHILOSOPHERS)
         .map(|number| tokio::spawn(dine(cluster.client_on(number), number, trouble.part())))
         .collect();

@@ -71,6 +71,21 @@ fn a_delay_that_begins_causes_no_election_and_a_dead_leader_is_replaced() {
 }
 
 #[test]
+fn a_write_is_acknowledged_before_a_far_follower_can_have_it() {
+    story(3, async |world| {
+        let (leader, _) = settled_leader(world).await;
+        place(world, &[leader % 3 + 1], FARTHEST);
+        for _ in 0..10 {
+            let took = work(world, leader).await;
+            assert!(took < FARTHEST / 2, "{took:?}");
+        }
+        // The same distance delays a write if the quorum needs a far node.
+        place(world, &[leader], FARTHEST);
+        assert!(work(world, leader).await >= FARTHEST);
+    });
+}
+
+#[test]
 fn a_far_node_does_not_slow_the_election_between_near_ones() {
     story(5, async |world| {
         place(world, &[2], FARTHEST);
