@@ -60,6 +60,12 @@ impl Connection {
         }
     }
 
+    /// Clones the connection, with a call timeout of at most `limit`.
+    pub(crate) fn within(&self, limit: Duration) -> Self {
+        let client = self.client.with_timeout(self.client.call_timeout().min(limit));
+        Self { client, ..self.clone() }
+    }
+
     /// Makes a call with a progress indicator. Returns the answer or a user-facing error.
     pub(crate) async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Outcome<T> {
         let waiting = self.output.map(|out| Progress::start(out, "waiting for the cluster"));

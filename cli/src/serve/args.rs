@@ -26,7 +26,7 @@ pub(crate) struct ServeArgs {
     /// Address to serve clients on [default: 127.0.0.1:7480; with a seed, all addresses]
     #[arg(long, env = "HOLDFAST_CLIENT_ADDR", value_name = "IP:PORT")]
     pub(crate) client_addr: Option<SocketAddr>,
-    /// Address to serve other nodes on [default: port 7481 at the client address]
+    /// Address to serve other nodes on [default: port 7481 at the client IP address, whatever the client port]
     #[arg(long, env = "HOLDFAST_PEER_ADDR", value_name = "IP:PORT")]
     pub(crate) peer_addr: Option<SocketAddr>,
     /// Address that clients connect to [default: the client address; with a seed, the --join entry that matches this

@@ -1,28 +1,39 @@
 //! Parses and formats durations and times.
 //!
-//! Input is a number and a unit: `500ms`, `10s`, `2m`, `1h`. A bare number is refused, because it could mean seconds or
-//! milliseconds. Output looks like `0.8 s`, `31 s` or `12 min`.
+//! Input is one or more numbers, each with a unit: `500ms`, `0.5s`, `1h30m`. A bare number is refused, because it could
+//! mean seconds or milliseconds. Output looks like `0.8 s`, `31 s` or `12 min`.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-/// Parses a duration from the command line.
+/// The units of a duration and their lengths in milliseconds, longest first.
+const UNITS: [(&str, u128); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+
+/// Parses a duration from the command line. Rounds up to milliseconds, so that only zero is zero.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let wanted = "write a number and a unit: 500ms, 10s, 2m or 1h";
-    let number: u64 = number.parse().map_err(|_| wanted.to_owned())?;
-    let factor_ms = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(wanted.to_owned()),
-    };
-    let ms = number.checked_mul(factor_ms).ok_or_else(|| wanted.to_owned())?;
-    Ok(Duration::from_millis(ms))
+    let wanted = "write a number and a unit: 500ms, 0.5s, 2m or 1h30m";
+    milliseconds(text).map(Duration::from_millis).ok_or_else(|| wanted.to_owned())
+}
+
+fn milliseconds(mut text: &str) -> Option<u64> {
+    let is_of_number = |c: char| c.is_ascii_digit() || c == '.';
+    // One pass over the units, so each must be shorter than the one before.
+    let (mut units, mut sum) = (UNITS.into_iter(), 0_u128);
+    loop {
+        let (number, rest) = text.split_at(text.find(|c| !is_of_number(c))?);
+        let (unit, rest) = rest.split_at(rest.find(is_of_number).unwrap_or(rest.len()));
+        let (_, unit_ms) = units.find(|(name, _)| *name == unit)?;
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        sum = sum.checked_add(digits.checked_mul(unit_ms)?.div_ceil(divisor))?;
+        if rest.is_empty() {
+            return sum.try_into().ok();
+        }
+        text = rest;
+    }
 }
 
 /// Formats a measured duration, to the millisecond.
@@ -54,7 +65,23 @@ mod tests {
         assert_eq!(parse_duration("10s"), Ok(Duration::from_secs(10)));
         assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(parse_duration("1h"), Ok(Duration::from_secs(3600)));
-        for wrong in ["10", "s", "", "-1s", "1.5s", "10 s", "99999999999999999h"] {
+        assert_eq!(parse_duration("1h30m1.5s"), Ok(Duration::from_millis(5_401_500)));
+        assert_eq!(parse_duration("0.0001s"), Ok(Duration::from_millis(1)));
+        assert_eq!(milliseconds("18446744073709551615ms"), Some(u64::MAX));
+        assert_eq!(milliseconds("18446744073709551616ms"), None);
+        for wrong in [
+            "10",
+            "s",
+            "",
+            "-1s",
+            "1.5.0s",
+            ".s",
+            "1h30",
+            "1s1h",
+            "1s1s",
+            "10 s",
+            "99999999999999999h",
+        ] {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
         }
     }

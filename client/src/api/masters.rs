@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use holdfast_proto::v1 as proto;
 
+use super::fence::{AnyFence, LockFence};
 use super::instance::Instance;
 use crate::engine::{Client, Numbered, Sort, numbered};
 use crate::ground::{Error, millis};
@@ -203,7 +204,7 @@ impl Masters {
     /// # Errors
     /// The common write errors (see `Client`). Refused as `LEASE_LOST` once the lease has ended.
     pub async fn keep_alive(&self, lease: u64) -> Result<Renewal, Error> {
-        self.renew(lease, false).await
+        Ok(self.renew(lease, false, None).await?.answer)
     }
 
     /// Renews this lease for its grace period instead of its ttl, even if that shortens the lease. Use this while no
@@ -212,15 +213,28 @@ impl Masters {
     /// # Errors
     /// The same errors as [`Masters::keep_alive`]. Refused as `NO_GRACE` if the lease has no grace.
     pub async fn keep_within_grace(&self, lease: u64) -> Result<Renewal, Error> {
-        self.renew(lease, true).await
+        Ok(self.renew(lease, true, None).await?.answer)
     }
 
-    async fn renew(&self, lease: u64, within_grace: bool) -> Result<Renewal, Error> {
-        let namespace = self.namespace();
-        let request =
-            proto::KeepAliveRequest { context: None, namespace, lease_id: lease, within_grace };
+    /// Renews a lease, and asks whether it still has `lock`.
+    pub(crate) async fn renew(
+        &self,
+        lease: u64,
+        within_grace: bool,
+        lock: Option<&LockFence>,
+    ) -> Result<WithLock<Renewal>, Error> {
+        let (namespace, fence) = (self.namespace(), lock.map(wire));
+        let request = proto::KeepAliveRequest {
+            context: None,
+            namespace,
+            lease_id: lease,
+            within_grace,
+            fence,
+        };
         let response = self.client.write(request).await?;
-        Ok(Renewal { ttl: Duration::from_millis(response.ttl_ms), number: response.renewal })
+        let answer =
+            Renewal { ttl: Duration::from_millis(response.ttl_ms), number: response.renewal };
+        Ok(WithLock { answer, is_released: response.fence_released })
     }
 
     /// Ends a lease and releases all its claims at once; returns the number of claims.
@@ -228,17 +242,34 @@ impl Masters {
     /// # Errors
     /// The common write errors (see `Client`). Refused as `LEASE_LOST` if the lease has already ended.
     pub async fn close_lease(&self, lease: u64) -> Result<u32, Error> {
-        let request = proto::CloseLeaseRequest {
-            context: None,
-            namespace: self.namespace(),
-            lease_id: lease,
-        };
-        Ok(self.client.write(request).await?.freed)
+        Ok(self.close(lease, None).await?.answer)
+    }
+
+    /// Ends a lease, and asks whether it still had `lock`.
+    pub(crate) async fn close(
+        &self,
+        lease: u64,
+        lock: Option<&LockFence>,
+    ) -> Result<WithLock<u32>, Error> {
+        let (namespace, fence) = (self.namespace(), lock.map(wire));
+        let request = proto::CloseLeaseRequest { context: None, namespace, lease_id: lease, fence };
+        let response = self.client.write(request).await?;
+        Ok(WithLock { answer: response.freed, is_released: response.fence_released })
     }
 
     fn namespace(&self) -> String {
         self.client.namespace().to_owned()
     }
+}
+
+/// The answer to a call on a lease, and whether the lease's lock was released by its token.
+pub(crate) struct WithLock<T> {
+    pub(crate) answer: T,
+    pub(crate) is_released: bool,
+}
+
+fn wire(lock: &LockFence) -> proto::Fence {
+    AnyFence::from(lock.clone()).0
 }
 
 impl From<proto::Master> for Master {

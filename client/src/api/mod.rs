@@ -21,6 +21,7 @@ pub use instance::{Instance, InstanceError, Origin};
 pub use locks::usage::{LockUse, LockUser, Requester};
 pub use locks::watch::{LockChange, LockWatch};
 pub use locks::{Grant, Lock, LockHolder, LockOptions, Locks, Slots};
+pub(crate) use masters::WithLock;
 pub use masters::{HeldBy, Lease, Master, Masters, OpenedLease, Renewal};
 pub(crate) use state::ROUNDS_AT_ONCE;
 pub use state::listing::{Object, Page};

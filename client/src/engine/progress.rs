@@ -286,7 +286,10 @@ impl<'a, R: Headed> Progress<'a, R> {
         let seconds = self.started.elapsed().as_secs_f64();
         let mut summary = format!("{} {what} within {seconds:.1} s", self.name);
         if self.attempts.by_address.is_empty() {
-            summary.push_str("; there are no endpoints to try");
+            summary.push_str(match self.pool.addresses().is_empty() {
+                true => "; there are no endpoints to try",
+                false => "; the time ran out before the first attempt",
+            });
         }
         std::mem::take(&mut self.attempts).into_cause(summary)
     }

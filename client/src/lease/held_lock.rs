@@ -11,7 +11,7 @@ use crate::ground::{Applied, Error};
 
 /// A lock that this program holds. A background task renews the lock, and logs a warning if the lock is lost.
 ///
-/// [`HeldLock::release`] frees the lock, and fails if its lease was already lost. Dropping a `HeldLock` frees the lock
+/// [`HeldLock::release`] frees the lock, and fails if it was already lost. Dropping a `HeldLock` frees the lock
 /// in the background. [`Client::close`](crate::Client::close) waits until the lock is free, and runtime shutdown waits
 /// for at most 2 s. After [`std::process::exit`] the lock stays taken until its ttl has passed.
 #[derive(Debug)]
@@ -32,7 +32,8 @@ pub(super) struct LockLease {
 
 impl HeldLock {
     pub(super) fn new(name: &str, grant: Grant, lease: LockLease) -> HeldLock {
-        lease.holder().name_lock(name);
+        let fence = LockFence { lock: name.to_owned(), token: grant.token };
+        lease.holder().held.lock.get_or_init(|| fence);
         HeldLock { name: name.to_owned(), grant, lease }
     }
 
@@ -54,21 +55,28 @@ impl HeldLock {
         LockFence { lock: self.name.clone(), token: self.grant.token }
     }
 
-    /// Returns the lease under which the lock is held. Use it to find out when the lock will be or has been lost.
+    /// Returns the lease under which the lock is held. The lock ends with it at the latest.
     #[must_use]
     pub fn lease(&self) -> &LeaseHolder {
         self.lease.holder()
     }
 
-    /// Whether the lock's lease is still live. Only reads the clock and never waits.
+    /// Whether the lock is still held. Only reads the clock and never waits. If a program releases the lock by its
+    /// token, this turns false by the next renewal.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.lease().is_live()
+        self.lease().is_live() && !*self.lease().held.is_released.borrow()
     }
 
     /// Waits until the lock is lost; see [`LeaseHolder::lost`].
     pub async fn lost(&self) -> Loss {
-        self.lease().lost().await
+        let mut is_released = self.lease().held.is_released.subscribe();
+        tokio::select! {
+            biased;
+            // The channel cannot close, because the lease owns the sender.
+            _ = is_released.wait_for(|is_released| *is_released) => Loss::Ended,
+            loss = self.lease().lost() => loss,
+        }
     }
 
     /// Frees the lock at once. Before calling this method, stop all work that depends on the lock.
@@ -77,7 +85,13 @@ impl HeldLock {
     /// The common write errors (see `Client`). After such an error, the lock becomes free when its ttl has passed.
     /// [`Error::LeaseLost`] if the lock was already lost.
     pub async fn release(self) -> Result<(), Error> {
-        self.lease.close().await
+        let (lease, is_released) =
+            (self.lease().lease().id, self.lease().held.is_released.subscribe());
+        let closed = self.lease.close().await;
+        if *is_released.borrow() {
+            return Err(Error::LeaseLost { lease, applied: Applied::No });
+        }
+        closed
     }
 
     /// Stops renewing the lock without freeing it, as if this program had died. Use this method when the work under the

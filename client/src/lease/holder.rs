@@ -88,7 +88,7 @@ impl LeaseHolder {
         ttl: Duration,
         grace: Duration,
     ) -> Result<Opened, Error> {
-        LeaseHolder::open_as(client, Some((name, instance)), ttl, grace).await
+        LeaseHolder::open_as(client, Some((name, instance)), ttl, grace, Duration::MAX).await
     }
 
     /// Opens and keeps alive a lease that is only for locks and has no master. A `grace` of zero means no grace period.
@@ -100,7 +100,17 @@ impl LeaseHolder {
         ttl: Duration,
         grace: Duration,
     ) -> Result<LeaseHolder, Error> {
-        match LeaseHolder::open_as(client, None, ttl, grace).await? {
+        LeaseHolder::open_for_locks_within(client, ttl, grace, Duration::MAX).await
+    }
+
+    /// Like [`LeaseHolder::open_for_locks`], but fails after `within` at the latest.
+    pub(super) async fn open_for_locks_within(
+        client: &Client,
+        ttl: Duration,
+        grace: Duration,
+        within: Duration,
+    ) -> Result<LeaseHolder, Error> {
+        match LeaseHolder::open_as(client, None, ttl, grace, within).await? {
             Opened::Granted(holder) => Ok(holder),
             Opened::HeldBy(_) => Err(Error::malformed("OpenLockLease", None)),
         }
@@ -112,10 +122,11 @@ impl LeaseHolder {
         master: Option<(&str, &Instance)>,
         ttl: Duration,
         grace: Duration,
+        within: Duration,
     ) -> Result<Opened, Error> {
         // Use a separate session, so that renewals never queue behind the program's writes.
         let own = client.with_own_session();
-        let deadline = Deadline::after(client.call_timeout());
+        let deadline = Deadline::after(client.call_timeout().min(within));
         // Set if a failed attempt may still have opened a lease. We then return its error instead of a later one.
         let mut doubt: Option<Error> = None;
         loop {
@@ -149,6 +160,7 @@ impl LeaseHolder {
                                 renewed: watch::Sender::new(0),
                                 span: watch::Sender::new(Span::Full),
                                 lock: OnceLock::new(),
+                                is_released: watch::Sender::new(false),
                                 loss_logged: Once::new(),
                                 _instance: master.map(|(_, instance)| instance.clone()),
                             };
@@ -238,7 +250,8 @@ impl LeaseHolder {
     }
 
     /// Waits for a lock, first come, first served, and holds it under this lease. Dropping the future leaves the queue.
-    /// To hold a lock under a separate, new lease, use [`Locks::hold`](crate::Locks::hold).
+    /// To hold a lock under a separate, new lease, use [`Locks::hold`](crate::Locks::hold). Only that
+    /// reports a release by another program.
     ///
     /// # Errors
     /// The same errors as [`Locks::hold`](crate::Locks::hold).
@@ -251,16 +264,19 @@ impl LeaseHolder {
     /// # Errors
     /// The same errors as [`LeaseHolder::acquire`].
     pub async fn try_acquire(&self, name: &str, slots: &Slots) -> Result<Option<Grant>, Error> {
-        self.ask(&LockRequest::new(name, slots), false).await.map(Asked::granted)
+        self.ask(&LockRequest::new(name, slots), false, Duration::MAX).await.map(Asked::granted)
     }
 
-    /// See [`LockRequest::acquire`].
+    /// See [`LockRequest::acquire`]. Fails after `within` at the latest.
     pub(super) async fn ask(
         &self,
         request: &LockRequest,
         waits: bool,
+        within: Duration,
     ) -> Result<Asked<Grant>, Error> {
-        self.held.guard(request.acquire(&self.held.client(), self.held.lease.id, waits)).await
+        let client = self.held.client();
+        let client = client.with_timeout(client.call_timeout().min(within));
+        self.held.guard(request.acquire(&client, self.held.lease.id, waits)).await
     }
 
     /// Waits for a lock to be granted. The lease joined the lock's queue at `revision`.
@@ -270,11 +286,6 @@ impl LeaseHolder {
         revision: u64,
     ) -> Result<Grant, Error> {
         self.held.guard(queue::wait_in_place(&self.held, request, Some(revision))).await
-    }
-
-    /// Stores the lock's name, for the log message that reports the loss of this lease.
-    pub(super) fn name_lock(&self, name: &str) {
-        self.held.lock.get_or_init(|| name.to_owned());
     }
 
     /// Releases a claim if it is still held under this token. Returns whether the claim was released.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::FusedFuture;
+use tokio::time::Instant;
 
 use super::held_lock::{HeldLock, LockLease};
 use super::holder::LeaseHolder;
@@ -90,6 +91,10 @@ impl Locks {
 }
 
 impl NamedLock {
+    /// How long after a positive wait the cluster may still answer. It covers one attempt to take a free lock,
+    /// including a new connection and a node that hangs.
+    pub const ALLOWANCE: Duration = Duration::from_secs(2);
+
     /// Sets the slots, the ttl and the grace period. Multiple slots cannot be combined with a capacity or a weight.
     pub fn options(mut self, options: &LockOptions) -> NamedLock {
         self.request.slots = options.slots.clone();
@@ -149,12 +154,18 @@ impl NamedLock {
     /// Like [`NamedLock::hold`], but waits at most `wait`. If `wait` is zero, asks only once. Returns `None` if the
     /// lock did not become free in time.
     ///
+    /// A positive `wait` also bounds reaching the cluster: the call ends at most [`NamedLock::ALLOWANCE`] later, with
+    /// an error if the cluster has not answered. A grant that comes after that is given back.
+    ///
     /// # Errors
     /// The same errors as [`NamedLock::hold`].
     pub async fn try_hold(&self, wait: Duration) -> Result<Option<HeldLock>, Error> {
         match wait.is_zero() {
             true => self.hold_unless(std::future::ready(())).await,
-            false => self.hold_unless(tokio::time::sleep(wait)).await,
+            false => {
+                self.hold_within(wait.saturating_add(Self::ALLOWANCE), tokio::time::sleep(wait))
+                    .await
+            }
         }
     }
 
@@ -167,10 +178,25 @@ impl NamedLock {
         &self,
         give_up: impl Future<Output = ()>,
     ) -> Result<Option<HeldLock>, Error> {
+        self.hold_within(Duration::MAX, give_up).await
+    }
+
+    /// Like [`NamedLock::hold_unless`], but waits for no answer of the cluster once `limit` has passed. Only `give_up`
+    /// ends the wait in the queue, so it should complete [`NamedLock::ALLOWANCE`] before that.
+    ///
+    /// # Errors
+    /// The same errors as [`NamedLock::hold`].
+    pub async fn hold_within(
+        &self,
+        limit: Duration,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Option<HeldLock>, Error> {
         self.request.check()?;
+        let began = Instant::now();
+        let left = || limit.saturating_sub(began.elapsed());
         let (mut give_up, mut first_lease) = (pin!(give_up.fuse()), None);
         loop {
-            let error = match self.attempt(&mut give_up, &mut first_lease).await {
+            let error = match self.attempt(&mut give_up, &mut first_lease, left).await {
                 // The waiter lost its lease, because it was partitioned or suspended for longer than the TTL. Retry
                 // with a new lease, which takes over the old queue position.
                 Err(error) if first_lease.is_some() && !matches!(error, Error::Refused { .. }) => {
@@ -191,12 +217,14 @@ impl NamedLock {
         &self,
         give_up: &mut (impl Future<Output = ()> + Unpin),
         first_lease: &mut Option<u64>,
+        left: impl Fn() -> Duration,
     ) -> Result<Option<HeldLock>, Error> {
-        let lease = LeaseHolder::open_for_locks(&self.client, self.ttl, self.grace).await?;
+        let lease =
+            LeaseHolder::open_for_locks_within(&self.client, self.ttl, self.grace, left()).await?;
         let lease = LockLease::new(lease);
         let request = LockRequest { first_lease: first_lease.unwrap_or(0), ..self.request.clone() };
         let waits = (&mut *give_up).now_or_never().is_none();
-        let grant = match lease.holder().ask(&request, waits).await {
+        let grant = match lease.holder().ask(&request, waits, left()).await {
             Ok(Asked::NotYet { revision }) if waits => {
                 first_lease.get_or_insert(lease.holder().lease().id);
                 tokio::select! {
@@ -212,8 +240,8 @@ impl NamedLock {
         }
         // Wait for the close only if the cluster is answering. Otherwise dropping `lease` closes it in the background.
         if matches!(grant, Ok(None) | Err(Error::Refused { .. })) {
-            // If closing fails, the lease ends when its ttl has passed.
-            let _ = lease.close().await;
+            // Closing goes on after the limit. If it fails, the lease ends when its ttl has passed.
+            let _ = tokio::time::timeout(left(), lease.close()).await;
         }
         grant.map(|_| None)
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::expiry::{Expiry, Loss, counted};
-use crate::api::{Instance, Lease, Renewal};
+use crate::api::{Instance, Lease, LockFence, Renewal, WithLock};
 use crate::engine::{Client, ClusterId};
 use crate::ground::{Applied, BootTime, Error};
 
@@ -42,8 +42,10 @@ pub(super) struct Held {
     pub(super) renewed: watch::Sender<u64>,
     /// Whether renewals ask for the full TTL or only the grace period. Setting this triggers a renewal at once.
     pub(super) span: watch::Sender<Span>,
-    /// The name of the lock that the lease was opened for. Set once the lock is granted.
-    pub(super) lock: OnceLock<String>,
+    /// The lock that the lease was opened for. Set once the lock is granted.
+    pub(super) lock: OnceLock<LockFence>,
+    /// Whether that lock was released by its token. The lease goes on, because it may have other grants.
+    pub(super) is_released: watch::Sender<bool>,
     pub(super) loss_logged: Once,
     /// Keeps the instance's secret file locked while the lease is held. Otherwise another program could use the secret
     /// to end this lease at once, and the holder would not notice until the next renewal.
@@ -81,15 +83,28 @@ impl Held {
         };
         let lease = self.lease.id;
         self.loss_logged.call_once(|| match self.lock.get() {
-            Some(lock) => tracing::warn!("lock {lock:?} is lost with lease {lease}: {cause}"),
+            Some(LockFence { lock, .. }) => {
+                tracing::warn!("lock {lock:?} is lost with lease {lease}: {cause}")
+            }
             None => tracing::warn!("lease {lease} is lost: {cause}"),
         });
+    }
+
+    /// Records what an answer says about the lease's lock, and returns the rest.
+    fn note<T>(&self, WithLock { answer, is_released }: WithLock<T>) -> T {
+        if is_released
+            && !self.is_released.send_replace(true)
+            && let Some(LockFence { lock, .. }) = self.lock.get()
+        {
+            tracing::warn!("lock {lock:?} is lost: a program has released it by its fence");
+        }
+        answer
     }
 
     /// Ends the lease in the cluster and closes its session. A lease without a master may keep the session as a spare.
     pub(super) async fn close(&self) -> Result<u32, Error> {
         let renewer = self.renewer.with_timeout(self.renewer.call_timeout().min(self.lease.ttl));
-        let freed = renewer.masters().close_lease(self.lease.id).await?;
+        let freed = self.note(renewer.masters().close(self.lease.id, self.lock.get()).await?);
         if self.lease.master == 0 {
             self.client.keep_session_of(&renewer);
         }
@@ -117,12 +132,7 @@ impl Held {
         let left = self.expiry.until().since(began);
         let renewer = self.renewer.with_timeout(left.saturating_sub(RENEWAL_MIN));
         let masters = renewer.masters();
-        let renewal = async {
-            match span {
-                Span::Full => masters.keep_alive(self.lease.id).await,
-                Span::Grace => masters.keep_within_grace(self.lease.id).await,
-            }
-        };
+        let renewal = masters.renew(self.lease.id, span == Span::Grace, self.lock.get());
         let reply = tokio::select! {
             reply = renewal => reply,
             _ = self.expiry.lost() => return None,
@@ -132,7 +142,7 @@ impl Held {
         if self.expiry.loss().is_some() {
             return None;
         }
-        match reply {
+        match reply.map(|reply| self.note(reply)) {
             Ok(Renewal { ttl, number }) => {
                 let ttl = ttl.min(lasts);
                 if !self.expiry.extend(BootTime::now(), began + counted(ttl)) {

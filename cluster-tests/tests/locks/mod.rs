@@ -2,6 +2,7 @@
 
 mod command;
 mod costs;
+mod ends;
 mod holders;
 pub(crate) mod named;
 mod once;

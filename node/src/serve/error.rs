@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use crate::assemble::Unusable;
-use crate::config::Invalid;
+use crate::config::{Invalid, PEER_PORT};
 use crate::request::node::Node;
 use crate::store::{DataDir, DirError, StoreError};
 use crate::tasks::rejoin::Unfit;
@@ -83,8 +83,16 @@ impl ServeError {
     pub(super) fn bind(addr: SocketAddr, error: &std::io::Error) -> ServeError {
         let what = format!("cannot listen on {addr}");
         if error.kind() == std::io::ErrorKind::AddrInUse {
-            let help = "stop the other process, or choose another address with --client-addr \
-                        and --peer-addr";
+            let help = match addr.port() {
+                PEER_PORT => {
+                    "stop the other process, or choose another address with --peer-addr; the \
+                     peer port does not follow the port of --client-addr"
+                }
+                _ => {
+                    "stop the other process, or choose another address with --client-addr and \
+                     --peer-addr"
+                }
+            };
             return ServeError::new("port-in-use", what, "another process listens there", help);
         }
         let help = "use an address of this machine and a port that this user may open";

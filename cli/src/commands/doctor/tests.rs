@@ -102,6 +102,25 @@ fn distance_and_a_far_leader() {
 }
 
 #[test]
+fn a_busy_leader_is_not_a_far_one() {
+    let slow = |since_ms, min_us| {
+        move |scene: &mut Scene| {
+            move_away(scene, 2, 90_000);
+            for link in &mut scene.report(2).links {
+                (link.since_ms, link.round_trip_min_us) = (since_ms, Some(min_us));
+            }
+        }
+    };
+    finds(
+        slow(10_000, 400),
+        0,
+        &["note distance: …was 0.4 ms just before, so a machine may be busy"],
+    );
+    finds(slow(9_999, 89_000), 0, &["note distance"]);
+    finds(slow(10_000, 89_000), 1, &["warning leader", "note distance"]);
+}
+
+#[test]
 fn disks_that_are_slow_or_small() {
     finds(|scene| scene.report(3).sync_us = Some(50_000), 0, &[]);
     finds(|scene| scene.report(3).sync_us = Some(50_001), 1, &["sync: …takes 50 ms on n3"]);

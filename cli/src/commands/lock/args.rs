@@ -67,8 +67,8 @@ pub(crate) struct LockArgs {
     #[arg(long, value_name = "SLOT,…", help_heading = SHARING)]
     #[arg(value_delimiter = ',', conflicts_with = "slots")]
     pub(crate) slot_names: Vec<String>,
-    /// How long to wait for the lock; 0s does not wait [default: no limit]
-    #[arg(short, long, help_heading = WAITING, value_parser = parse_duration)]
+    /// How long to wait for the lock and the cluster; a bare number is seconds, and 0 asks once [default: no limit]
+    #[arg(short, long, help_heading = WAITING, value_parser = parse_wait)]
     wait: Option<Duration>,
     /// Do not wait; the same as --wait 0s
     #[arg(short, long, aliases = ["nb", "nonblocking"], help_heading = WAITING, conflicts_with = "wait")]
@@ -201,6 +201,14 @@ impl fmt::Display for PeriodLength {
     }
 }
 
+/// Parses `--wait`, where a bare number means seconds, as it does for flock(1).
+fn parse_wait(text: &str) -> Result<Duration, String> {
+    match text.chars().all(|c| c.is_ascii_digit() || c == '.') {
+        true => parse_duration(&format!("{text}s")),
+        false => parse_duration(text),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     //! Tests of which options may be combined, and which values they accept.
@@ -248,6 +256,16 @@ mod tests {
         ] {
             assert!(parsed(&format!("{options} a -- true")).is_none(), "{options}");
         }
+    }
+
+    #[test]
+    fn a_bare_wait_is_in_seconds() {
+        let wait = |text| Some(parsed(&format!("-w {text} a -- true"))?.wait()?.as_millis());
+        assert_eq!(
+            ["10", "0", ".007", "0.5s", "2m"].map(wait),
+            [10_000, 0, 7, 500, 120_000].map(Some)
+        );
+        assert_eq!(["1h30", ".", "1e3"].map(wait), [None; 3]);
     }
 
     // L5

@@ -99,7 +99,7 @@ impl Job<'_> {
                 // Resume the guard in case it has been suspended.
                 processes::send(pid, Signal::CONT);
             }
-            // If the lock is lost, `held_until` is the time of the loss. A late renewal does not save a command that is
+            // If the lock is lost, `held_until` has passed. A late renewal does not save a command that is
             // already being terminated.
             let newest = self.held_until();
             if (newest < until || (newest > until && !is_ending))
@@ -115,6 +115,10 @@ impl Job<'_> {
     fn held_until(&self) -> Duration {
         let now = BootTime::now().since_boot();
         let lost_at = self.held.lease().lost_at().since_boot();
+        if !self.held.is_live() {
+            // A lock that was released by its token ends before its lease.
+            return lost_at.min(now);
+        }
         // A lease that is tied to its connection ends one grace period after this process dies. An untied lease lasts
         // its full ttl, but may become tied at any moment. So always use the earlier of the two end times.
         let graced = self.args.grace().map(|grace| now + grace - grace / GRACE_MARGIN_PART);

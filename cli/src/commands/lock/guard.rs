@@ -27,8 +27,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::news::{News, Receiver};
 use super::processes::{self, Descendants};
+use super::program::cannot_run;
 use super::signals::{self, Caught, Signals};
-use crate::output::{Code, Exit, Failure, Outcome};
+use crate::output::{Exit, Outcome};
 
 /// Longest sleep between two checks of the clock. One long timer would fire late after the machine was suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
@@ -161,7 +162,5 @@ pub(crate) fn become_command(args: &GuardedArgs) -> Outcome<Exit> {
         return Ok(Exit::Refused);
     }
     let error = Command::new(&args.command[0]).args(&args.command[1..]).exec();
-    Err(Failure::new(Code::CommandFailed, format!("cannot run {}", args.command[0].display()))
-        .cause(error.to_string())
-        .help("write the program and its arguments behind --; for a shell line, use sh -c '…'"))
+    Err(cannot_run(&args.command[0], &error))
 }

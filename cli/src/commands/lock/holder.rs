@@ -31,6 +31,8 @@ pub(super) struct Holder<'a> {
     pub(super) name: &'a str,
     /// The current period, if `--once-per` was given.
     pub(super) period: Option<Period>,
+    /// The start of `--wait`.
+    pub(super) began: Instant,
     pub(super) output: Output,
 }
 
@@ -74,13 +76,15 @@ impl Holder<'_> {
     /// Acquires the lock. With `--once-per`, also marks the current period in the cluster as used by this invocation.
     async fn acquire(&self, signals: &mut Signals) -> Result<HeldLock, Skip> {
         let Some(period) = &self.period else { return self.hold(signals).await?.ok_or(Skip::Busy) };
-        let record = signals.unless(Record::open(self.connection, self.name, period)).await??;
+        let hurried = || self.connection.within(self.time_left());
+        let opening = Record::open(self.connection, self.name, period, self.time_left());
+        let record = signals.unless(opening).await??;
         // If a caller has already recorded this period, skip the command now instead of queueing for the lock first.
-        if let Some(run) = signals.unless(record.find(self.connection)).await?? {
+        if let Some(run) = signals.unless(record.find(&hurried())).await?? {
             return Err(Skip::AlreadyRun(run));
         }
         let Some(held) = self.hold(signals).await? else {
-            let run = signals.unless(record.find_soon(self.connection)).await??;
+            let run = signals.unless(record.find_soon(&hurried())).await??;
             return Err(run.map_or(Skip::Busy, Skip::AlreadyRun));
         };
         let claim = async {
@@ -107,9 +111,11 @@ impl Holder<'_> {
     /// Acquires the lock with enough lease time left to start the command. Returns `None` once `--wait` has passed.
     async fn hold(&self, signals: &mut Signals) -> Result<Option<HeldLock>, Skip> {
         let (lock, interrupted) = (self.lock(), Notify::new());
-        let until = self.args.wait().and_then(|wait| Instant::now().checked_add(wait));
+        let until = self.args.wait().and_then(|wait| self.began.checked_add(wait));
         let mut holding = pin!(async {
-            while let Some(held) = lock.hold_unless(self.wait(until, &interrupted)).await? {
+            while let Some(held) =
+                lock.hold_within(self.time_left(), self.wait(until, &interrupted)).await?
+            {
                 if can_start(&held, self.args).await {
                     return Ok(Some(held));
                 }
@@ -126,6 +132,12 @@ impl Holder<'_> {
                 Err(caught.into())
             }
         }
+    }
+
+    /// How much longer a positive `--wait` lets the cluster take to answer.
+    fn time_left(&self) -> Duration {
+        let wait = self.args.wait().filter(|wait| !wait.is_zero()).unwrap_or(Duration::MAX);
+        wait.saturating_add(NamedLock::ALLOWANCE).saturating_sub(self.began.elapsed())
     }
 
     /// The lock as the options describe it.
@@ -181,7 +193,7 @@ impl Holder<'_> {
             && let Err(error) = held.release().await
         {
             match error.reason() {
-                // The lease ended after our last renewal, so the command may have run without the lock.
+                // The lock ended after our last renewal, so the command may have run without the lock.
                 Some("LEASE_LOST") => ended = Ended::Lost,
                 _ => self
                     .output

@@ -7,6 +7,7 @@ mod holder;
 mod news;
 mod once;
 mod processes;
+mod program;
 mod show;
 mod signals;
 
@@ -15,6 +16,7 @@ use std::collections::BTreeSet;
 use holdfast_client::LockHolder;
 use jiff::Timestamp;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::cluster::Connection;
 use crate::output::{Code, Exit, Failure, Outcome, Output, shell};
@@ -29,11 +31,16 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
     // Read the clock before anything slow, so that `--once-per` uses the period in which cron started this process.
     let period = args.once_per.map(|length| Period::at(Timestamp::now(), length));
     args.check()?;
+    if let (Some(_), Some(name)) = (&period, args.command.first()) {
+        // A command that cannot start must not use up the period for all hosts.
+        program::check(name)?;
+    }
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {
         None => {
             let name = args.name.as_deref().ok_or_else(|| Failure::bug("a lock without a name"))?;
-            Holder { connection: &connection, args, name, period, output }.run().await
+            let began = Instant::now();
+            Holder { connection: &connection, args, name, period, began, output }.run().await
         }
         Some(LockVerb::List { local }) => show::list(&connection.reading(*local), output).await,
         Some(LockVerb::Show { lock }) => show::show(&connection, lock.name(), output).await,

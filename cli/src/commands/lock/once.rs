@@ -79,15 +79,18 @@ impl<'a> Record<'a> {
         connection: &Connection,
         lock: &str,
         period: &'a Period,
+        within: Duration,
     ) -> Outcome<Record<'a>> {
-        let state = connection.client.state();
-        let object = connection.ok(state.get_object_id(lock, CLASS).await).await?;
+        let (state, hurried) =
+            (connection.client.state(), connection.within(within).client.state());
+        let object = connection.ok(hurried.get_object_id(lock, CLASS).await).await?;
         Ok(Record { state, object, period })
     }
 
     /// Returns who recorded this period as used and when, or `None` if nobody has.
     pub(super) async fn find(&self, connection: &Connection) -> Outcome<Option<Run>> {
-        let found = connection.ok(self.state.get(self.object, &self.period.key).await).await?;
+        let state = connection.client.state();
+        let found = connection.ok(state.get(self.object, &self.period.key).await).await?;
         Ok(found.map(|value| Run::read(&value.bytes)))
     }
 

@@ -136,7 +136,7 @@ impl Locks {
     }
 
     /// Frees the slot that is held under this token, and returns whether such a slot existed. The holder keeps its
-    /// lease. The holder learns of the lost lock only when it sends a write with this token and is refused.
+    /// lease and its other grants. A [`HeldLock`](crate::HeldLock) reports the loss by its next renewal.
     ///
     /// # Errors
     /// The common write errors (see `Client`).

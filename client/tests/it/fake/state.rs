@@ -76,10 +76,16 @@ impl State {
                 let outcome = Some(v1::open_lease_response::Outcome::Lease(lease));
                 v1::OpenLeaseResponse { header, outcome }.encode_to_vec()
             }
-            "keep_alive" => {
-                v1::KeepAliveResponse { header, ttl_ms: 3_600_000, renewal: 1 }.encode_to_vec()
+            "keep_alive" => v1::KeepAliveResponse {
+                header,
+                ttl_ms: 3_600_000,
+                renewal: 1,
+                fence_released: false,
             }
-            "close_lease" => v1::CloseLeaseResponse { header, freed: 2 }.encode_to_vec(),
+            .encode_to_vec(),
+            "close_lease" => {
+                v1::CloseLeaseResponse { header, freed: 2, fence_released: false }.encode_to_vec()
+            }
             "claim" => {
                 let outcome = Some(v1::claim_response::Outcome::Token(9));
                 v1::ClaimResponse { header, outcome }.encode_to_vec()

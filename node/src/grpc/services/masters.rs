@@ -1,14 +1,18 @@
 //! The service `Masters`.
 
+use holdfast_machine::locks;
 use holdfast_machine::masters::{self, Command, Reply};
 use holdfast_proto::v1;
 
 pub(super) use super::attach::{AttachLeaseStream, attach_lease};
 use crate::grpc::call::{Call, Result, namespace};
 use crate::grpc::connector::unexpected;
+use crate::runtime;
 
 /// Allowed lengths of a master instance's secret, in bytes: too long to guess, but short enough to store cheaply.
 const INSTANCE_BYTES: std::ops::RangeInclusive<usize> = 16..=64;
+/// A call's timeout divided by this number is how long a follower may catch up before it looks at a fence.
+const CATCH_UP_PART: u32 = 8;
 
 pub(super) async fn find_master_id(
     call: Call,
@@ -56,7 +60,7 @@ pub(super) async fn list_masters(
     let state = call.read(request.read).await?;
     let found = call.node.checked(masters::list(&state, &namespace(request.namespace)))?;
     let masters = found.into_iter().map(master).collect();
-    Ok(v1::ListMastersResponse { header: call.header(&state), masters })
+    call.sized(v1::ListMastersResponse { header: call.header(&state), masters })
 }
 
 pub(super) async fn open_lease(
@@ -97,6 +101,7 @@ pub(super) async fn keep_alive(
     request: v1::KeepAliveRequest,
 ) -> Result<v1::KeepAliveResponse> {
     let (namespace, lease) = (namespace(request.namespace), request.lease_id);
+    let fence_released = is_released(&call, &namespace, lease, request.fence).await?;
     let command = match request.within_grace {
         false => Command::KeepAlive { namespace, lease },
         true => Command::KeepWithinGrace { namespace, lease },
@@ -105,7 +110,7 @@ pub(super) async fn keep_alive(
     let Reply::Renewed { ttl_ms, renewal } = reply else {
         return Err(unexpected(reply));
     };
-    Ok(v1::KeepAliveResponse { header, ttl_ms, renewal })
+    Ok(v1::KeepAliveResponse { header, ttl_ms, renewal, fence_released })
 }
 
 pub(super) async fn close_lease(
@@ -113,12 +118,35 @@ pub(super) async fn close_lease(
     request: v1::CloseLeaseRequest,
 ) -> Result<v1::CloseLeaseResponse> {
     let (namespace, lease) = (namespace(request.namespace), request.lease_id);
+    let fence_released = is_released(&call, &namespace, lease, request.fence).await?;
     let command = Command::CloseLease { namespace, lease };
     let (reply, header) = call.write(request.context, command).await?;
     let Reply::Closed { freed } = reply else {
         return Err(unexpected(reply));
     };
-    Ok(v1::CloseLeaseResponse { header, freed })
+    Ok(v1::CloseLeaseResponse { header, freed, fence_released })
+}
+
+/// Whether the lock that `fence` names was taken from this lease.
+async fn is_released(
+    call: &Call,
+    namespace: &str,
+    lease: u64,
+    fence: Option<v1::Fence>,
+) -> Result<bool> {
+    let Some(v1::Fence { lock, token, .. }) = fence else { return Ok(false) };
+    if lock.is_empty() {
+        return Err(call.node.bad_request("fence names no lock; name one, or leave the fence out"));
+    }
+    // A leader has applied all that it has acknowledged. A follower catches up, but a renewal must not fail for that:
+    // an older state only reports the release later.
+    let mut state = call.node.applied.state();
+    if !call.node.is_leader() {
+        let now = runtime::now();
+        let soon = now + call.deadline().saturating_duration_since(now) / CATCH_UP_PART;
+        state = call.node.read(false, soon).await.unwrap_or(state);
+    }
+    call.node.checked(locks::is_released(&state, namespace, &lock, lease, token))
 }
 
 fn master(master: masters::Master) -> v1::Master {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use holdfast_proto::v1::{NodeReport, Security};
+use holdfast_proto::v1::{Link, NodeReport, Security};
 
 use super::Level::{Note, Problem, Warning};
 use super::{Backup, Cluster, Finding, Level, Member, State, remedies, round_trip};
@@ -13,6 +13,8 @@ use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
 const NEAR_MAX: Duration = Duration::from_millis(50);
 /// The longest supported round trip (300 ms), plus a tenth for processing on the nodes.
 const FAR_MAX: Duration = Duration::from_millis(330);
+/// A younger link has too few measurements to tell distance from load, in milliseconds.
+const LINK_AGE_MS_MIN: u64 = 10_000;
 /// The minimum lease duration, in round trips. To survive a leader failure, a lease must last `FAIL_OVER_TRIPS` round
 /// trips plus `FAIL_OVER_FIXED`.
 const LEASE_TRIPS: u32 = 10;
@@ -89,7 +91,10 @@ fn spare(cluster: &Cluster) -> Option<Finding> {
 fn distance(cluster: &Cluster) -> Option<Finding> {
     let measured = |(from, link)| Some((round_trip(link)?, from, link.node_id));
     let (longest, from, to) = cluster.links().filter_map(measured).max()?;
-    let what = format!("{} is {} away from {}", node_name(to), fine(longest), node_name(from));
+    let mut what = format!("{} is {} away from {}", node_name(to), fine(longest), node_name(from));
+    if let Some(shortest) = shortest(cluster, from, to).filter(|it| *it * 2 < longest) {
+        what += &format!(", but was {} just before, so a machine may be busy", fine(shortest));
+    }
     if longest > FAR_MAX {
         let what = format!("{what}; Holdfast supports round trips of up to 300 ms");
         return Some(finding(Warning, "distance", what, remedies::TOO_FAR));
@@ -102,19 +107,35 @@ fn distance(cluster: &Cluster) -> Option<Finding> {
     (longest > NEAR_MAX).then(|| finding(Note, "distance", what, help))
 }
 
+/// The shortest recent round trip between two nodes, in either direction.
+fn shortest(cluster: &Cluster, one: u64, other: u64) -> Option<Duration> {
+    let ends = [(one, other), (other, one)];
+    let links = cluster.links().filter(|(from, link)| ends.contains(&(*from, link.node_id)));
+    let least = |link: &Link| {
+        round_trip(link).map(|usual| link.round_trip_min_us.map_or(usual, Duration::from_micros))
+    };
+    links.filter_map(|(_, link)| least(link)).min()
+}
+
 /// Reports a badly placed leader: another voter could reach a majority in a much shorter round-trip time.
 fn far_leader(cluster: &Cluster) -> Option<Finding> {
     let can_vote = |id| cluster.node(id).is_some_and(|n| n.voter && n.state == State::Sound);
-    let to_majority = |id: u64| {
+    let to_majority = |id: u64, measure: &dyn Fn(&Link) -> Option<Duration>| {
         let links = cluster.links().filter(|(from, link)| *from == id && can_vote(link.node_id));
-        let mut trips: Vec<Duration> = links.filter_map(|(_, link)| round_trip(link)).collect();
+        let mut trips: Vec<Duration> = links.filter_map(|(_, link)| measure(link)).collect();
         trips.push(Duration::ZERO);
         trips.sort_unstable();
         trips.get(cluster.quorum() - 1).copied()
     };
-    let (leader, now) = (cluster.leader?, to_majority(cluster.leader?)?);
+    let leader = cluster.leader?;
+    // The leader is the busiest node, and its load would move with the lead. So count only its distance.
+    let distance = |link: &Link| match link.since_ms < LINK_AGE_MS_MIN {
+        true => Some(Duration::ZERO),
+        false => round_trip(link).and(shortest(cluster, leader, link.node_id)),
+    };
+    let now = to_majority(leader, &distance)?;
     let voters = cluster.voters().filter_map(|node| node.id).filter(|id| can_vote(*id));
-    let (best, heir) = voters.filter_map(|id| Some((to_majority(id)?, id))).min()?;
+    let (best, heir) = voters.filter_map(|id| Some((to_majority(id, &round_trip)?, id))).min()?;
     let (leader, heir) = (node_name(leader), node_name(heir));
     let what = format!(
         "each write waits {} for a majority while {leader} leads; under {heir} it would wait {}",

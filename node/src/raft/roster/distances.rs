@@ -14,8 +14,10 @@ use crate::runtime::{self, Instant, locked};
 const ROUND_TRIP_ASSUMED: Duration = Duration::from_millis(300);
 /// Maximum plausible round-trip time. A slower answer indicates a stalled process, not a distant one.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
-/// Number of samples kept. A median of three ignores one late answer, and adapts to a new delay within two samples.
-const SAMPLES: usize = 3;
+/// Number of samples kept. Even on a busy machine, one of ten answers is usually prompt.
+const SAMPLES: usize = 10;
+/// A median of three samples ignores one late answer, and adapts to a new delay within two samples.
+const MEDIAN_OF: usize = 3;
 /// How long a measurement stays valid. A node that has not answered for longer than this may have moved.
 const MEASURED_FOR: Duration = Duration::from_secs(10);
 /// Number of round trips needed to open a connection: the TCP and TLS handshakes, and the `Hello` call.
@@ -110,10 +112,16 @@ impl Link {
 
     /// The round-trip time; `None` without a recent measurement.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        let mut sorted: Vec<Duration> = self.samples.iter().copied().collect();
+        let mut sorted: Vec<Duration> =
+            self.samples.iter().rev().take(MEDIAN_OF).copied().collect();
         sorted.sort_unstable();
         let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied();
         median.filter(|_| self.measured_at.elapsed() < MEASURED_FOR)
+    }
+
+    /// The shortest recent round trip. Distance delays every answer, but load delays only some.
+    pub(crate) fn round_trip_min(&self) -> Option<Duration> {
+        self.round_trip().and(self.samples.iter().copied().min())
     }
 }
 
@@ -145,6 +153,15 @@ mod tests {
         assert_eq!(round_trip(&[1, 1, 1, 300, 300]), 300);
         assert_eq!(round_trip(&[1000]), 1000);
         assert_eq!(round_trip(&[60_000]), 1000, "a stalled process");
+    }
+
+    #[test]
+    fn one_prompt_answer_of_ten_gives_the_shortest_round_trip() {
+        let after = |late| {
+            let link = measured(&[vec![1], vec![90; late]].concat()).link(2).expect("called");
+            link.round_trip_min().expect("measured").as_millis()
+        };
+        assert_eq!([after(9), after(10)], [1, 90]);
     }
 
     // N10

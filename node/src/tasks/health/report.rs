@@ -54,6 +54,7 @@ impl Node {
         Some(v1::Link {
             node_id,
             round_trip_us: link.round_trip().map(micros),
+            round_trip_min_us: link.round_trip_min().map(micros),
             failing: link.failed_at.is_some(),
             since_ms: millis(link.since.elapsed()),
             last_error: link.last_error,

@@ -65,6 +65,21 @@ pub fn holder(
     lease_of(state.view(), namespace, name, token)
 }
 
+/// Whether a live lease no longer has the grant with this token. False if `state` is older than that grant.
+pub fn is_released(
+    state: &State,
+    namespace: &str,
+    name: &str,
+    lease: u64,
+    token: u64,
+) -> Result<bool, Fault> {
+    let view = state.view();
+    if state.header().revision < token || !leases::is_live(view, namespace, lease)? {
+        return Ok(false);
+    }
+    Ok(grant_of(view, namespace, name, lease)?.is_none_or(|(held, _)| held != token))
+}
+
 /// Returns the lease that holds a lock under this token. Like [`holder`], but usable while a command is applied.
 pub(crate) fn lease_of(
     view: View<'_>,
