@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Union
 
-from holdfast._engine import arguments
+from holdfast._engine import arguments, boottime
 from holdfast._wire import locks_pb2
 from holdfast.errors import Refused
 
@@ -20,6 +21,10 @@ Slots = Union[int, "Sequence[str]"]
 
 UNLIMITED = 2**63
 """The capacity of a shared lock without a limit."""
+
+ALLOWANCE = 2.0
+"""How long after a positive wait the cluster may still answer, in seconds. It covers one attempt to
+take a free lock, including a new connection and a node that hangs."""
 
 _DEFAULT_BYTES_MAX = 255
 """Longest host name and default label; the cluster refuses longer ones."""
@@ -47,6 +52,10 @@ class Request:
     wait: float | None = None
     first: bool = False
     """Whether to wait at the head of the queue. Meant for work that a holder is waiting for."""
+    began: float | None = None
+    """When the wait began, on CLOCK_BOOTTIME."""
+    thread: int | None = None
+    """The id of the thread that the wait blocks."""
 
     def __post_init__(self) -> None:
         arguments.check("name", self.name, "str | bytes")
@@ -69,6 +78,21 @@ class Request:
                 "slots cannot be combined with capacity, weight, shared or exclusive; "
                 "give a capacity in place of slots"
             )
+
+    def begun(self) -> Request:
+        """Returns this request with a wait that has begun, now at the latest."""
+        return replace(self, began=boottime.now()) if self.began is None else self
+
+    def wait_left(self) -> float:
+        """How much longer to wait for other holders, in seconds; negative after that."""
+        waited = 0.0 if self.began is None else boottime.now() - self.began
+        return (math.inf if self.wait is None else self.wait) - waited
+
+    def time_left(self) -> float:
+        """How much longer a positive wait lets the cluster take to answer, in seconds."""
+        if self.wait is None or self.wait <= 0:
+            return math.inf
+        return max(0.0, self.wait_left() + ALLOWANCE)
 
     def acquire(
         self, namespace: str, lease_id: int, *, first_lease_id: int, only_free: bool

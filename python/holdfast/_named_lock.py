@@ -11,14 +11,14 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
-import math
 import os
 import threading
 from collections import deque
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from holdfast._engine import arguments, boottime, task
+from holdfast import _lock_advice
+from holdfast._engine import arguments, task
 from holdfast.errors import HoldfastError, LeaseLost, LockTaken
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class NamedLock:
             raise ValueError(f"timeout is {timeout}; give 0 or more seconds, or -1 for no limit")
         return timeout
 
-    def acquire(self, seconds: float | None) -> task.Make[Turn]:
+    def acquire(self, seconds: float | None, *, blocks_thread: bool = False) -> task.Make[Turn]:
         """Returns an operation that waits for this object, then for the lock, within ``seconds``.
 
         Raises:
@@ -65,7 +65,10 @@ class NamedLock:
             LeaseLost: the client was closed meanwhile.
         """
         name, user = self.request.name, threading.get_ident()
-        return lambda: self._locks.unless_closed(name, self._acquire(seconds, user), Turn.give_up)
+        request = replace(
+            self.request, wait=seconds, thread=user if blocks_thread else None
+        ).begun()
+        return lambda: self._locks.unless_closed(name, self._acquire(request, user), Turn.give_up)
 
     def release(self, turn: Turn | None, *, is_failing: bool = False) -> Future[None]:
         """Ends a turn at once. The future is done when the cluster has answered.
@@ -83,27 +86,38 @@ class NamedLock:
             raise RuntimeError(f"cannot release lock {self.request.name!r}: it is not acquired")
         return task.hand_over(lambda: _released(turn, is_failing=is_failing))
 
-    async def _acquire(self, seconds: float | None, user: int) -> Turn:
-        until = boottime.now() + (math.inf if seconds is None else seconds)
+    async def _acquire(self, request: Request, user: int) -> Turn:
         if self._queue.pid != os.getpid():
             self._queue = _Queue()
         queue, place = self._queue, task.Signal[bool]()
         queue.places.append(place)
         try:
-            if queue.places[0] is not place and not await place.wait(seconds):
-                raise LockTaken(self.request.name)
+            if queue.places[0] is not place:
+                await self._await_turn(place, request)
             last = self.turn
             if last is not None and not last.is_inherited:
                 # Otherwise a non-blocking call could find the lock still held by the last turn.
-                with contextlib.suppress(LeaseLost):
-                    await last.freed()
-            held = await self._locks.hold_as(replace(self.request, wait=until - boottime.now()))
+                with contextlib.suppress(LeaseLost, TimeoutError):
+                    await task.within(request.time_left(), task.start(last.freed()))
+            held = await self._locks.hold_as(request)
         except BaseException:
             queue.leave(place)
             raise
         held.lease.user = user
         self.turn = Turn(held, queue, place)
         return self.turn
+
+    async def _await_turn(self, place: task.Signal[bool], request: Request) -> None:
+        _lock_advice.check_turns(self._locks.namespace, request)
+        if (held := self.held) is not None and request.wait != 0:
+            _lock_advice.check_wait(held.lease, request)
+        if await place.wait(request.wait_left()):
+            return
+        if self.held is None:
+            # The caller ahead may be waiting for a cluster that is down, and not for a holder.
+            await self._locks.check_reachable(request)
+        if not place.told:
+            raise LockTaken(request.name)
 
 
 class Turn:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 from holdfast import changesources, cluster, lease, locks, masters, state, transfer, watch
 from holdfast._engine import task
 from holdfast._engine.task import wait
+from holdfast._entering import Opening, enterable
 from holdfast._flavour import (
     CLOSE_SECONDS,
     ClientFacade,
@@ -77,7 +78,7 @@ async def _or_undone(operation: task.Work[T], undo: Callable[[T], object]) -> T:
 
 def _holding(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, locks.HeldLock]],
-) -> Callable[Concatenate[Facade[Any], P], Coroutine[Any, Any, HeldLock]]:
+) -> Callable[Concatenate[Facade[Any], P], Opening[HeldLock]]:
     """As :func:`awaitable`, for a grant, which is released if the call is cancelled."""
     bind = binding(operation)
 
@@ -86,7 +87,7 @@ def _holding(
         return await _or_undone(wrapped(holding, HeldLock), give_up)
 
     documented(method, operation)
-    return method
+    return enterable(method)
 
 
 async def _lost(holder: lease.LeaseHolder) -> Loss:
@@ -302,6 +303,7 @@ class NamedLock(NamedLockFacade):
         Args:
             blocking: False asks once, and does not wait.
             timeout: how long to wait, in seconds; None: the lock's ``wait``, if it has one.
+                A positive time also bounds reaching the cluster, with an allowance of 2 seconds.
 
         Raises:
             HoldfastError: as ``Locks.hold``, such as ``NotApplied`` if no node answered.
@@ -399,6 +401,7 @@ class Client(ClientFacade):
         """Change sources and their owners."""
         return ChangeSources(changesources.ChangeSources(self.context))
 
+    @enterable
     async def hold_lease(
         self, name: str, instance: Instance, ttl: float, *, grace: float = 0.0
     ) -> LeaseHolder:
@@ -413,6 +416,7 @@ class Client(ClientFacade):
         opening = self._open_lease(name, instance, ttl, grace)
         return await _or_undone(wrapped(opening, LeaseHolder), give_up)
 
+    @enterable
     async def watch(self, *filters: WatchFilter, from_revision: int | None = None) -> Watch:
         """Watches the changes that match any of the filters, or all changes of the namespace.
 

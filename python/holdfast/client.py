@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
@@ -62,7 +63,8 @@ def _holding(
     bind = binding(operation)
 
     def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> HeldLock:
-        return waiting.run(wrapped(bind(facade._core, *args, **kwargs), HeldLock), give_up)
+        core = facade._core.for_thread(threading.get_ident())
+        return waiting.run(wrapped(bind(core, *args, **kwargs), HeldLock), give_up)
 
     documented(method, operation)
     return method
@@ -259,12 +261,14 @@ class NamedLock(NamedLockFacade):
         Args:
             blocking: False asks once, and does not wait.
             timeout: how long to wait, in seconds; -1 or None: the lock's ``wait``, if it has one.
+                A positive time also bounds reaching the cluster, with an allowance of 2 seconds.
 
         Raises:
             HoldfastError: as ``Locks.hold``, such as ``NotApplied`` if no node answered.
         """
+        seconds = self._core.patience(blocking, timeout)
         try:
-            waiting.run(self._core.acquire(self._core.patience(blocking, timeout)), Turn.give_up)
+            waiting.run(self._core.acquire(seconds, blocks_thread=True), Turn.give_up)
             return True
         except LockTaken:
             return False
@@ -287,7 +291,7 @@ class NamedLock(NamedLockFacade):
         return waiting.run(partial(self._lease.wait_lost, seconds))
 
     def __enter__(self) -> NamedLock:
-        waiting.run(self._core.acquire(self._core.request.wait), Turn.give_up)
+        waiting.run(self._core.acquire(self._core.request.wait, blocks_thread=True), Turn.give_up)
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:

@@ -36,7 +36,8 @@ from holdfast._engine.deadline import TICK, Deadline
 from holdfast._engine.life import RENEWAL_MIN, Life, Loss, counted, pause
 from holdfast._engine.task import wait
 from holdfast._queue import wait_in_queue
-from holdfast.changesources import ChangeSources, Fence
+from holdfast._wire import calls, common_pb2, masters_pb2
+from holdfast.changesources import ChangeSources, Fence, LockFence
 from holdfast.errors import (
     Applied,
     HoldfastError,
@@ -102,6 +103,9 @@ class LeaseHolder:
         """The renewals that succeeded."""
         self.subject = f"lease {lease.id}"
         """The lease's name in messages."""
+        self.fence: LockFence | None = None
+        """The lock that is the only purpose of this lease. Each renewal asks if it still has it."""
+        self._is_released = False
         self.released: dict[int, Fence] = {}
         """The last claim on each change source that :meth:`release` has ended."""
         self.is_loss_seen = False
@@ -163,10 +167,11 @@ class LeaseHolder:
         grace: float = 0.0,
         *,
         ends_with_client: bool = False,
+        within: float = math.inf,
     ) -> LeaseHolder:
-        """As :meth:`open`, for the lease that ``ask`` opens."""
+        """As :meth:`open`, for the lease that ``ask`` opens, in at most ``within`` seconds."""
         own = replace(context, engine=context.engine.for_leases)
-        deadline = context.deadline()
+        deadline = context.at_most(within).deadline()
         doubt: OutcomeUnknown | None = None
         while True:
             try:
@@ -365,6 +370,11 @@ class LeaseHolder:
         """Waits for the cluster to free a closed lease. Returns and raises as :meth:`close`."""
         return await wait(task.follow(self._start_freeing()))
 
+    def note_released(self) -> None:
+        """Records that a program has released :attr:`fence`. The lease is left to expire."""
+        self._is_released = True
+        self.life.end(Loss.ENDED)
+
     def renew_every(self, seconds: float) -> None:
         """Renews now and then at least this often, so that more of the ttl always remains."""
         self._period = seconds
@@ -423,8 +433,11 @@ class LeaseHolder:
         return self._freeing
 
     async def _free(self) -> int:
+        request = masters_pb2.CloseLeaseRequest(
+            namespace=self.renewer.namespace, lease_id=self.lease.id, fence=self._wire_fence()
+        )
         try:
-            return await Masters(self.renewer.at_most(self.lease.ttl)).close_lease(self.lease.id)
+            closed = await self.renewer.at_most(self.lease.ttl).write(calls.CLOSE_LEASE, request)
         except LeaseLost as error:
             message = f"{self.subject} is lost: the cluster ended it before its holder did"
             log.warning("%s", message)
@@ -434,6 +447,15 @@ class LeaseHolder:
             raise
         finally:
             self._forget()
+        if closed.fence_released:
+            self.note_released()
+            log.warning("%s", self._ending())
+            raise self._lost(Applied.NO)
+        return closed.freed
+
+    def _wire_fence(self) -> common_pb2.Fence | None:
+        fence = self.fence
+        return None if fence is None else common_pb2.Fence(lock=fence.lock, token=fence.token)
 
     async def _renew_on(self, began: float) -> None:
         """Renews the lease until it is lost."""
@@ -488,9 +510,15 @@ class LeaseHolder:
         lasts = self._lasts(span)
         if span == Span.GRACE and not self.life.shorten(began + counted(lasts)):
             return None
-        masters = Masters(self.renewer.at_most(self.life.remaining() - RENEWAL_MIN))
+        renewer = self.renewer.at_most(self.life.remaining() - RENEWAL_MIN)
+        request = masters_pb2.KeepAliveRequest(
+            namespace=renewer.namespace,
+            lease_id=self.lease.id,
+            within_grace=span == Span.GRACE,
+            fence=self._wire_fence(),
+        )
         try:
-            renewal = await masters.keep_alive(self.lease.id, within_grace=span == Span.GRACE)
+            kept = await renewer.write(calls.KEEP_ALIVE, request)
         except LeaseLost:
             # `end` checks the clock first, so a late reply is ignored.
             self.life.end(Loss.ENDED)
@@ -499,10 +527,12 @@ class LeaseHolder:
             if not self.is_live:
                 return None
             raise
-        ttl = min(renewal.ttl, lasts)
+        if kept.fence_released:
+            self.note_released()
+        ttl = min(kept.ttl_ms / 1000, lasts)
         if not self.life.extend(began + counted(ttl)):
             return None
-        self.renewals.note(renewal.number)
+        self.renewals.note(kept.renewal)
         return ttl
 
     def _lasts(self, span: Span) -> float:
@@ -552,6 +582,8 @@ class LeaseHolder:
         loss = self.life.loss()
         if self._pid != os.getpid():
             why = "it belongs to the parent of this process"
+        elif self._is_released:
+            why = "a program has released it by its fence"
         elif loss == Loss.EXPIRED:
             why = "it was not renewed in time; the process was held up, or reached no leader"
         elif loss == Loss.ENDED:

@@ -12,7 +12,9 @@ from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
-from holdfast._engine import arguments, boottime, task
+from holdfast import _lock_advice
+from holdfast._engine import arguments, task
+from holdfast._engine.session import before_sending
 from holdfast._lock_request import UNLIMITED, Request, Slots
 from holdfast._named_lock import NamedLock
 from holdfast._queue import wait_in_queue
@@ -26,6 +28,7 @@ from holdfast.errors import (
     NotApplied,
     OutcomeUnknown,
     Refused,
+    Unavailable,
 )
 from holdfast.lease import LeaseHolder
 from holdfast.masters import Lease, malformed
@@ -124,6 +127,7 @@ class HeldLock:
         self.lease = lease
         self._request = request
         lease.subject = f"lock {fence.lock!r}"
+        lease.fence = fence
 
     def release(self) -> Coroutine[Any, Any, None]:
         """Frees the lock at once. Stop everything that depends on it first.
@@ -149,8 +153,14 @@ class HeldLock:
         Raises:
             LeaseLost: the lock is lost before or during the call.
         """
-        request = replace(self._request, label=label)
-        await self.lease.guard(_ask(self.lease, request, 0, only_free=True))
+        request = replace(self._request, label=label, wait=None)
+        granted = await self.lease.guard(_ask(self.lease, request, 0, only_free=True))
+        if granted is None or granted.token != self.fence.token:
+            self.lease.note_released()
+            if granted is not None:
+                # The lock was free, so the request has taken it again.
+                await self.lease.freed()
+            self.lease.check()
 
 
 @arguments.explained
@@ -163,11 +173,24 @@ class Locks:
     Args:
         context: the client.
         ends_with_client: whether closing the client and the exit of the program free the locks.
+        thread: the id of the thread that :meth:`hold` blocks.
     """
 
-    def __init__(self, context: Context, *, ends_with_client: bool = False) -> None:
+    def __init__(
+        self, context: Context, *, ends_with_client: bool = False, thread: int | None = None
+    ) -> None:
         self._context = context
         self._ends_with_client = ends_with_client
+        self._thread = thread
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the locks."""
+        return self._context.namespace
+
+    def for_thread(self, thread: int) -> Locks:
+        """Returns the same locks for a call that blocks this thread."""
+        return Locks(self._context, ends_with_client=self._ends_with_client, thread=thread)
 
     async def hold(
         self,
@@ -202,11 +225,14 @@ class Locks:
             ttl: how long the lock stays taken after its holder has died, in seconds.
             grace: how long it stays taken after a node has seen its holder's connection break; 0.0
                 is the whole ttl. A holder that reaches no leader for that long loses the lock.
-            wait: how long to wait for other holders, in seconds; 0.0 does not wait, None waits as
-                long as it takes. Reaching the cluster may take the client's deadline.
+            wait: how long to wait for other holders, in seconds; 0.0 asks once, None waits as
+                long as it takes. A positive time also bounds reaching the cluster, with an
+                allowance of 2 seconds. Otherwise that may take the client's deadline.
 
         Raises:
             LockTaken: it was not free within this time.
+            NotApplied: no node answered in time.
+            OutcomeUnknown: the same, after a request was sent. A late grant is given back.
             Refused: as ``OTHER_SLOTS`` while the lock is in use with other slots or another
                 capacity; as ``UPGRADE_PENDING`` if a node's release does not support capacities.
             LimitReached: the queue is full.
@@ -214,7 +240,7 @@ class Locks:
             ValueError: the options contradict each other.
         """
         request = Request(name, slots, capacity, weight, shared, exclusive, label, ttl, grace, wait)
-        return await self.hold_as(request)
+        return await self.hold_as(replace(request, thread=self._thread))
 
     def lock(
         self,
@@ -240,7 +266,7 @@ class Locks:
 
     async def hold_as(self, request: Request) -> HeldLock:
         """As :meth:`hold`."""
-        return await self.unless_closed(request.name, self._hold(request), HeldLock.give_up)
+        return await self.unless_closed(request.name, self._hold(request.begun()), HeldLock.give_up)
 
     async def unless_closed(
         self, name: str, waiting: Coroutine[Any, Any, T], undo: Callable[[T], object]
@@ -294,13 +320,20 @@ class Locks:
     async def release(self, fence: LockFence) -> bool:
         """Frees the slot that is held under this token; returns whether there was one.
 
-        The holder learns of it when a write under the token is refused. To release one's own lock,
-        use :meth:`HeldLock.release`.
+        The holder learns of it by its next renewal, or at the end of its block. To release one's
+        own lock, use :meth:`HeldLock.release`.
         """
         request = locks_pb2.ReleaseLockRequest(
             namespace=self._context.namespace, name=fence.lock, token=fence.token
         )
         return (await self._context.write(calls.RELEASE_LOCK, request)).released
+
+    async def check_reachable(self, request: Request) -> None:
+        """Raises ``NotApplied`` unless the cluster answers in time for this request."""
+        try:
+            await Locks(self._context.at_most(request.time_left())).get(request.name)
+        except Unavailable as error:
+            raise before_sending(error) from None
 
     async def open_lease(self, request: Request) -> LeaseHolder:
         """Opens the lease under which one request waits and holds."""
@@ -314,51 +347,57 @@ class Locks:
             return Lease(opened.lease_id, 0, ttl_ms / 1000)
 
         lease = await LeaseHolder.open_with(
-            self._context, ask, request.ttl, request.grace, ends_with_client=self._ends_with_client
+            self._context,
+            ask,
+            request.ttl,
+            request.grace,
+            ends_with_client=self._ends_with_client,
+            within=request.time_left(),
         )
         lease.subject = f"the place in line for lock {request.name!r}"
         return lease
 
     async def _hold(self, request: Request) -> HeldLock:
-        until = boottime.now() + (math.inf if request.wait is None else request.wait)
         has_lost_a_lease, first = False, 0
         while True:
             try:
                 lease = await self.open_lease(request)
                 earlier, first = first, first or lease.lease.id
-                return await _hold_under(lease, request, earlier, until)
+                return await _hold_under(lease, request, earlier)
             except (LeaseLost, NotApplied, OutcomeUnknown) as error:
                 # Cut off or suspended for too long: rejoin the queue once a node answers.
                 has_lost_a_lease |= isinstance(error, LeaseLost)
-                if not has_lost_a_lease or boottime.now() >= until:
+                if not has_lost_a_lease or request.wait_left() <= 0:
                     raise
 
 
-async def _hold_under(lease: LeaseHolder, request: Request, earlier: int, until: float) -> HeldLock:
+async def _hold_under(lease: LeaseHolder, request: Request, earlier: int) -> HeldLock:
     """Waits at the place of lease ``earlier``, if not 0. Ends the lease unless it gets the lock."""
     try:
-        is_late = boottime.now() >= until
-        held = await lease.guard(_ask(lease, request, earlier, only_free=is_late))
-        if held is None and not is_late:
+        is_late = request.wait_left() <= 0
+        granted = await lease.guard(_ask(lease, request, earlier, only_free=is_late))
+        if granted is None and not is_late:
+            _lock_advice.check_wait(lease, request)
             waiting = task.start(_await_grant(lease, request, earlier))
             with contextlib.suppress(TimeoutError):
-                held = await task.within(until - boottime.now(), waiting)
+                granted = await task.within(request.wait_left(), waiting)
     except BaseException:
         lease.give_up()
         raise
-    if held is None:
-        # The lease logs a failure, and then expires.
-        with contextlib.suppress(HoldfastError):
-            await lease.close()
+    if granted is None:
+        # Closing goes on after the time is up. The lease logs a failure, and then expires.
+        with contextlib.suppress(HoldfastError, TimeoutError):
+            await task.within(request.time_left(), task.start(lease.close()))
         raise LockTaken(request.name)
-    return held
+    _lock_advice.note_grant(lease, request)
+    return HeldLock(LockFence(request.name, granted.token), granted.slot, lease, request)
 
 
 async def _ask(
     lease: LeaseHolder, request: Request, earlier: int, *, only_free: bool = False
-) -> HeldLock | None:
+) -> locks_pb2.LockGranted | None:
     """Asks for the lock; None if it is taken."""
-    context = lease.context
+    context = lease.context.at_most(request.time_left())
     acquire = request.acquire(
         context.namespace, lease.lease.id, first_lease_id=earlier, only_free=only_free
     )
@@ -370,21 +409,18 @@ async def _ask(
     outcome = asked.WhichOneof("outcome")
     if outcome is None:
         raise malformed("Acquire", Header.of(asked.header))
-    if outcome != "granted":
-        return None
-    fence = LockFence(request.name, asked.granted.token)
-    return HeldLock(fence, asked.granted.slot, lease, request)
+    return asked.granted if outcome == "granted" else None
 
 
-async def _await_grant(lease: LeaseHolder, request: Request, earlier: int) -> HeldLock:
+async def _await_grant(lease: LeaseHolder, request: Request, earlier: int) -> locks_pb2.LockGranted:
     """Waits for the turn of a lease that is in the queue."""
     own = lease.lease.id
 
-    async def grant_in(event: Event) -> HeldLock | None:
+    async def grant_in(event: Event) -> locks_pb2.LockGranted | None:
         # Nodes of older releases also report the grants to others.
         if not isinstance(event, LockChanged) or event.lease_id != own or event.token is None:
             return None
-        return HeldLock(LockFence(request.name, event.token), event.slot, lease, request)
+        return locks_pb2.LockGranted(token=event.token, slot=event.slot)
 
     # The id of a lease is the revision that opened it.
     what = LockFilter(request.name, own)

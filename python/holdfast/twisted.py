@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from holdfast import changesources, cluster, lease, locks, masters, state, watch
 from holdfast._engine import task
 from holdfast._engine.task import wait
+from holdfast._entering import Entering
 from holdfast._flavour import (
     ClientFacade,
     Facade,
@@ -90,6 +91,14 @@ def _or_undone(operation: task.Work[T], undo: Callable[[T], object]) -> Deferred
     return deferred_of(task.start(operation, undo), undo)
 
 
+class _Opening(Entering[T], Deferred[T]):
+    """A Deferred that ``async with`` accepts."""
+
+    def __init__(self, opening: Deferred[T]) -> None:
+        super().__init__(lambda _: opening.cancel())
+        opening.chainDeferred(self)
+
+
 def deferred(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Facade[Any], P], Deferred[T]]:
@@ -105,12 +114,12 @@ def deferred(
 
 def _holding(
     operation: Callable[Concatenate[Any, P], Coroutine[Any, Any, locks.HeldLock]],
-) -> Callable[Concatenate[Facade[Any], P], Deferred[HeldLock]]:
+) -> Callable[Concatenate[Facade[Any], P], _Opening[HeldLock]]:
     """As :func:`deferred`, for a grant, which is released if the Deferred is cancelled."""
     bind = binding(operation)
 
-    def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> Deferred[HeldLock]:
-        return _or_undone(wrapped(bind(facade._core, *args, **kwargs), HeldLock), give_up)
+    def method(facade: Facade[Any], /, *args: P.args, **kwargs: P.kwargs) -> _Opening[HeldLock]:
+        return _Opening(_or_undone(wrapped(bind(facade._core, *args, **kwargs), HeldLock), give_up))
 
     documented(method, operation)
     return method

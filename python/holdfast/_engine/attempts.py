@@ -465,7 +465,11 @@ class _Progress(Generic[R]):
     def _summary(self, what: str) -> str:
         seconds = clock.monotonic() - self._started
         summary = f"{self._plan.name} {what} within {seconds:.1f} s"
-        return summary if self._attempts else f"{summary}; there are no endpoints to try"
+        if self._attempts:
+            return summary
+        if self._pool.in_order():
+            return f"{summary}; the time ran out before the first attempt"
+        return f"{summary}; there are no endpoints to try"
 
 
 class _Pause:

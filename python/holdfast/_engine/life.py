@@ -35,7 +35,8 @@ class Loss(enum.Enum):
     """It was not renewed in time, as far as its holder can tell."""
     ENDED = "ended"
     """The cluster said that it has ended: the master was made inactive, or its installation opened
-    another lease. Or the cluster itself was replaced."""
+    another lease. Or the cluster itself was replaced, or a program released the lock by its
+    fence."""
     CLOSED = "closed"
     """Its holder closed it, or this is a forked child and the lease belongs to the parent."""
 

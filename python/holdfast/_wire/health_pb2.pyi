@@ -114,18 +114,20 @@ class NodeReport(_message.Message):
     def __init__(self, node_id: _Optional[int] = ..., age_ms: _Optional[int] = ..., version: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., not_ready: _Optional[str] = ..., applied_index: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., links: _Optional[_Iterable[_Union[Link, _Mapping[str, _Any]]]] = ..., followers: _Optional[_Iterable[_Union[Follower, _Mapping[str, _Any]]]] = ..., sync_us: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_floor_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Link(_message.Message):
-    __slots__ = ("node_id", "round_trip_us", "failing", "since_ms", "last_error")
+    __slots__ = ("node_id", "round_trip_us", "failing", "since_ms", "last_error", "round_trip_min_us")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ROUND_TRIP_US_FIELD_NUMBER: _ClassVar[int]
     FAILING_FIELD_NUMBER: _ClassVar[int]
     SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
+    ROUND_TRIP_MIN_US_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     round_trip_us: int
     failing: bool
     since_ms: int
     last_error: str
-    def __init__(self, node_id: _Optional[int] = ..., round_trip_us: _Optional[int] = ..., failing: bool = ..., since_ms: _Optional[int] = ..., last_error: _Optional[str] = ...) -> None: ...
+    round_trip_min_us: int
+    def __init__(self, node_id: _Optional[int] = ..., round_trip_us: _Optional[int] = ..., failing: bool = ..., since_ms: _Optional[int] = ..., last_error: _Optional[str] = ..., round_trip_min_us: _Optional[int] = ...) -> None: ...
 
 class Follower(_message.Message):
     __slots__ = ("node_id", "silent_ms", "error", "matched_index", "behind")

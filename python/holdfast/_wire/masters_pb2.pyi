@@ -145,44 +145,52 @@ class LeaseHolder(_message.Message):
     def __init__(self, master_id: _Optional[int] = ..., name: _Optional[str] = ..., lease_id: _Optional[int] = ..., lease_remaining_ms: _Optional[int] = ...) -> None: ...
 
 class KeepAliveRequest(_message.Message):
-    __slots__ = ("context", "namespace", "lease_id", "within_grace")
+    __slots__ = ("context", "namespace", "lease_id", "within_grace", "fence")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
     WITHIN_GRACE_FIELD_NUMBER: _ClassVar[int]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     lease_id: int
     within_grace: bool
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., lease_id: _Optional[int] = ..., within_grace: bool = ...) -> None: ...
+    fence: _common_pb2.Fence
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., lease_id: _Optional[int] = ..., within_grace: bool = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class KeepAliveResponse(_message.Message):
-    __slots__ = ("header", "ttl_ms", "renewal")
+    __slots__ = ("header", "ttl_ms", "renewal", "fence_released")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     RENEWAL_FIELD_NUMBER: _ClassVar[int]
+    FENCE_RELEASED_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     ttl_ms: int
     renewal: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., ttl_ms: _Optional[int] = ..., renewal: _Optional[int] = ...) -> None: ...
+    fence_released: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., ttl_ms: _Optional[int] = ..., renewal: _Optional[int] = ..., fence_released: bool = ...) -> None: ...
 
 class CloseLeaseRequest(_message.Message):
-    __slots__ = ("context", "namespace", "lease_id")
+    __slots__ = ("context", "namespace", "lease_id", "fence")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     LEASE_ID_FIELD_NUMBER: _ClassVar[int]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
     context: _common_pb2.WriteContext
     namespace: str
     lease_id: int
-    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., lease_id: _Optional[int] = ...) -> None: ...
+    fence: _common_pb2.Fence
+    def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., lease_id: _Optional[int] = ..., fence: _Optional[_Union[_common_pb2.Fence, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class CloseLeaseResponse(_message.Message):
-    __slots__ = ("header", "freed")
+    __slots__ = ("header", "freed", "fence_released")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     FREED_FIELD_NUMBER: _ClassVar[int]
+    FENCE_RELEASED_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     freed: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., freed: _Optional[int] = ...) -> None: ...
+    fence_released: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., freed: _Optional[int] = ..., fence_released: bool = ...) -> None: ...
 
 class AttachLeaseRequest(_message.Message):
     __slots__ = ("namespace", "lease_id", "renewal", "silence_ms")

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
 import time
+from unittest import mock
 
 import pytest
 
@@ -13,7 +15,7 @@ from holdfast._engine import task
 from holdfast.instance import Instance
 from holdfast.lease import Loss
 from holdfast.transfer import ObjectRow
-from holdfast.watch import StateFilter
+from holdfast.watch import LockFilter, StateFilter
 from tests.support.cluster import wait_until
 from tests.support.plain import check_plain
 from tests.support.proxy import Flow
@@ -272,3 +274,21 @@ async def test_blocks_are_entered_once_and_report_a_loss(client):
     async with await client.locks.hold("held") as lock:
         await client.close()
         assert await lock.lost() == Loss.CLOSED
+
+
+@with_client
+async def test_block_needs_no_await(client):
+    async with (
+        client.watch(LockFilter("job")) as watch,
+        client.locks.hold("job", ttl=NEVER) as lock,
+    ):
+        assert (await watch.next()).event.token == lock.fence.token
+    assert await client.locks.get("job") is None
+    async with client.hold_lease("one", Instance.random(), NEVER) as lease:
+        assert lease.is_live
+    # These are still coroutine functions to all that ask.
+    holding = client.locks.hold("job", ttl=NEVER)
+    assert inspect.iscoroutine(holding)
+    assert (await asyncio.create_task(holding)).is_live
+    assert inspect.iscoroutinefunction(client.locks.hold)
+    await mock.create_autospec(aio.Locks, instance=True).hold("job")

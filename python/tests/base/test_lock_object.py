@@ -16,6 +16,7 @@ from tests.base.test_lock_ends import expire
 from tests.support.cluster import wait_until
 from tests.support.fork import in_child
 from tests.support.scale import HANG, NEVER, scale
+from tests.support.threads import begin
 
 
 @pytest.fixture
@@ -121,3 +122,33 @@ def test_copy_in_another_process_is_another_holder(client, lock):
         assert in_child(check) == 0
         assert not pickle.loads(pickle.dumps(lock)).acquire(blocking=False)
         assert client.locks.get("job").holders[0].token == lock.fence.token
+
+
+@pytest.mark.parametrize("options", [{"shared": True}, {"slots": 2}, {"capacity": 2}, {}])
+def test_taking_turns_on_a_lock_with_room_warns_once(client, caplog, options):
+    with client.locks.lock("job", **options) as lock:
+        for _ in range(2):
+            assert not begin(lock.acquire, timeout=0.01).result(HANG)
+    warnings = [message for message in caplog.messages if "take turns" in message]
+    assert len(warnings) == len(options)
+    assert all(f"hold({option}=" in warnings[0] for option in options)
+
+
+@pytest.mark.parametrize("way", ["same object", "other object", "hold"])
+def test_thread_that_waits_for_itself_is_warned(client, lock, caplog, way):
+    def release_when_warned():
+        try:
+            wait_until(lambda: "which it already holds" in caplog.text, "it is warned")
+        finally:
+            lock.release()
+
+    lock.acquire()
+    assert not lock.acquire(blocking=False)
+    assert not begin(lock.acquire, timeout=0.01).result(HANG)
+    assert "already holds" not in caplog.text
+    releasing = begin(release_when_warned)
+    if way == "hold":
+        client.locks.hold("job")
+    else:
+        (lock if way == "same object" else client.locks.lock("job")).acquire()
+    releasing.result(HANG)

@@ -197,3 +197,10 @@ async def test_list_may_be_reused_once_the_call_has_returned(client):
     batch.clear()
     is_cleared.set()
     assert await importing == 1
+
+
+@with_client
+async def test_block_needs_no_await(client):
+    async with client.locks.hold("job") as lock:
+        assert lock.is_live
+    assert await client.locks.get("job") is None

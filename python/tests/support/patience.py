@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from holdfast import _lock_request
 from holdfast._engine import attempts, cluster_id, endpoint, hedge, http2
 from holdfast._flavour import ClientFacade
 from holdfast.stm import Store
@@ -27,6 +28,7 @@ def _default_limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPa
         defaults = kind.__init__.__kwdefaults__
         monkeypatch.setitem(defaults, name, bound(defaults[name]))
     monkeypatch.setattr(hedge, "_EARLY_MIN", bound(hedge._EARLY_MIN))
+    monkeypatch.setattr(_lock_request, "ALLOWANCE", bound(_lock_request.ALLOWANCE))
 
 
 @pytest.fixture

@@ -45,7 +45,8 @@ MODULES = {
 """The public names of each module; ``*`` is its ``__all__``."""
 INTERNAL = re.compile(
     r"holdfast\.watch\.Watch|holdfast\.buildbot\.\w+\.\w+|.*\.(_\w*|args|engine|context|to_wire"
-    r"|commit_by|telling|clusters|bad|view|take_apart|is_as_stored|parents|is_at_rest|encode|sign"
+    r"|commit_by|telling|clusters|bad|view|take_apart|is_as_stored|is_at_rest|encode|sign"
+    r"|children_in|stored_children"
     r"|number_of|give_id|is_flagged_when_loaded|may_have|is_same|keeps_reads|is_snapshot)"
     r"|holdfast\.errors\.Header\.of"
 )
