@@ -6,15 +6,6 @@ from typing import Any, Callable
 
 import sqlalchemy as sa
 
-from holdfast.buildbot.shared.database.transactions import Withheld
-
-
-class ClaimLost(Withheld):
-    """This master no longer runs the scheduler or change source, so nothing was written."""
-
-    def __init__(self, name: str) -> None:
-        super().__init__(f"this master no longer runs {name!r}")
-
 
 class ClaimTable:
     """A table with one row for each claimed service. The methods block.

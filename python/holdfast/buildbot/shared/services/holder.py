@@ -14,8 +14,8 @@ from holdfast.buildbot.core.activity import finish_polls, rest, wake
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.patches import Patches
-from holdfast.buildbot.shared.database.claim_tables import ClaimLost
 from holdfast.buildbot.shared.database.scope import patiently
+from holdfast.buildbot.shared.database.transactions import Withheld
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -25,6 +25,13 @@ if TYPE_CHECKING:
 
 RELEASED = ("holdfast", "claims", "released")
 """The message announcing that a claim may be free."""
+
+
+class TenureEnded(Withheld):
+    """This master no longer runs the scheduler or change source, so nothing was written."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"this master no longer runs {name!r}")
 
 
 class Tenure:
@@ -45,7 +52,7 @@ class Tenure:
         # Read the flag last, because the row may belong to a later tenure.
         if not holder.table.holds(conn, self.serviceid, holder.master.masterid) or self.is_over:
             holder.master.reactor.callFromThread(self.end)
-            raise ClaimLost(holder.service.name)
+            raise TenureEnded(holder.service.name)
 
 
 class Holder:
@@ -146,7 +153,7 @@ class Holder:
             self.service.active = False
             try:
                 await defer.maybeDeferred(self.service.deactivate)
-            except ClaimLost as error:
+            except TenureEnded as error:
                 note(f"not stored at its deactivation: {error}")
             finally:
                 self.deactivated()

@@ -24,10 +24,9 @@ from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.buildbot.polling.pollers import poller_of
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX, RunningPoll
-from holdfast.buildbot.shared.database.claim_tables import ClaimLost
 from holdfast.buildbot.shared.database.scope import AfterWrite, extended, patiently
 from holdfast.buildbot.shared.database.transactions import Withheld
-from holdfast.buildbot.shared.services.holder import Holder
+from holdfast.buildbot.shared.services.holder import Holder, TenureEnded
 from holdfast.buildbot.shared.services.work import Call, UnitOfWork
 
 if TYPE_CHECKING:
@@ -88,7 +87,7 @@ class Poll(UnitOfWork):
         """Stores the progress, and deletes the marks if it covers their changes."""
         if self.tenure.is_over:
             # Pollers catch the error of a refused change, and would record the change as seen.
-            raise ClaimLost(self._source.service.name)
+            raise TenureEnded(self._source.service.name)
         source = self._source
         is_covered = bool(self.held) or (self._has_changes and not source.has_state)
         if self._is_partial or not (is_covered and source.has_marks):
@@ -234,7 +233,7 @@ class Source(Holder):
         async def poll() -> None:
             await unit.run(running.start, function, self.service)
             if tenure.is_over:
-                raise ClaimLost(self.service.name)
+                raise TenureEnded(self.service.name)
             await unit.run(self._adapter.polled)
             await unit.end()
 

@@ -63,7 +63,7 @@ class UnitOfWork:
         """Stores the held state, in one transaction with ``also``.
 
         Raises:
-            ClaimLost: the claim is lost, and nothing was stored.
+            TenureEnded: the claim is lost, and nothing was stored.
         """
 
         def store(conn: sa.Connection, held: Held) -> None:
