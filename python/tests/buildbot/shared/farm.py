@@ -14,6 +14,7 @@ import urllib.parse
 import urllib.request
 
 import sqlalchemy as sa
+from buildbot.util.sautils import hash_columns
 
 from tests.buildbot.masters import Master
 from tests.support.cluster import wait_until
@@ -161,6 +162,22 @@ class Farm:
         for held in self.path.glob("hold-*"):
             held.unlink()
         self.owned.close()
+
+    @contextlib.contextmanager
+    def on_a_copy(self, idle, twin):
+        """Enters the farm on a copy of the database of ``idle``, a master that does not run.
+
+        The first host gets the id of the master ``twin``.
+        """
+        with contextlib.ExitStack() as stack:
+            stack.push(self)
+            self.site.run("copy-db", self.server.buildbot_url(self.database), str(idle.path))
+            names = self.column("SELECT name FROM masters")
+            [old] = [name for name in names if name.endswith(str(twin.path))]
+            new = old.replace(str(twin.path), str(self.hosts[0].path))
+            rename = "UPDATE masters SET name = :new, name_hash = :hash WHERE name = :old"
+            self.sql(rename, new=new, hash=hash_columns(new), old=old)
+            yield self
 
     def start(self, *hosts):
         """Starts these masters, or all, if stopped. Waits for them and their workers."""

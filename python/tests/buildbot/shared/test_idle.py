@@ -36,8 +36,7 @@ def request(host, builder, count=1):
     body = f"""
     source = dict(codebase="", repository="", project="", branch="", revision={builder!r})
     builderid = await master.data.updates.findBuilderId({builder!r})
-    for _ in range({count}):
-        await master.db.buildsets.addBuildset([source], "a test", {{}}, [builderid], False)
+    await master.db.buildsets.addBuildset([source], "a test", {{}}, [builderid] * {count}, False)
     """
     assert host.ask(body, 10 * HANG) is None
 
@@ -89,10 +88,10 @@ def test_cost_of_blocked_requests(new_farm, mode):
         farm.running("held", "gate")
         counts = []
         for before, length in ((0, 0), (0, 400), (400, 4000)):
-            host.ask("await master.botmaster.brd.activity_lock.acquire()")
-            request(host, "blocked", length - before)
-            time.sleep(5)
-            host.ask("master.botmaster.brd.activity_lock.release()")
+            if length:
+                request(host, "blocked", length - before)
+            # The next sweep finds them, and Buildbot checks each one.
+            time.sleep(10)
             host.ask("await master.botmaster.brd._waitForFinish()", 10 * HANG)
             first = host.ask(READING)
             time.sleep(IDLE_S)

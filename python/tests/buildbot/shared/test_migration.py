@@ -43,6 +43,7 @@ def before(site, cluster, repository):
         b.ask(INTERRUPT)
         repository.commit(2)
         wait_until(lambda: not b.is_running, "it dies")
+        (b.path / "twistd.pid").unlink(missing_ok=True)
     finally:
         Pair(a, b).stop()
     return SimpleNamespace(a=a, b=b, taken=len(repository.revisions))
@@ -51,11 +52,7 @@ def before(site, cluster, repository):
 @contextlib.contextmanager
 def moved(master, new_farm, repository):
     """A farm on a copy of a master's database, not started."""
-    farm = new_farm(**{name: {} for name in scale("ab", "a")})
-    with contextlib.ExitStack() as stack:
-        stack.push(farm)
-        (master.path / "twistd.pid").unlink(missing_ok=True)
-        farm.site.run("copy-db", farm.server.buildbot_url(farm.database), str(master.path))
+    with new_farm(**{name: {} for name in scale("ab", "a")}).on_a_copy(master, master) as farm:
         farm.plugin["namespace"] = NAMESPACE
         for host in farm.hosts:
             host.write_config(repository=str(repository.path), is_engine=False, can_be_cut=True)

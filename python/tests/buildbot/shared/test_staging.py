@@ -6,7 +6,6 @@ import contextlib
 import subprocess
 
 import pytest
-from buildbot.util.sautils import hash_columns
 
 from tests.support.checkout import ROOT
 
@@ -23,14 +22,7 @@ await master.mq.startConsuming(lambda _, got: master.got.append(got), ("ping",))
 @contextlib.contextmanager
 def staging_of(farm, new_farm, twin):
     """Runs a master on a copy of the database, under the id of ``twin``."""
-    staging = new_farm(s={"plugin": farm.plugin})
-    with contextlib.ExitStack() as stack:
-        stack.push(staging)
-        url = farm.server.buildbot_url(staging.database)
-        farm.site.run("copy-db", url, str(farm.hosts[-1].path))
-        name = twin.ask("return master.name").replace(str(twin.path), str(staging.hosts[0].path))
-        rename = "UPDATE masters SET name = :name, name_hash = :hash WHERE id = :id"
-        staging.sql(rename, name=name, hash=hash_columns(name), id=twin.id)
+    with new_farm(s={"plugin": farm.plugin}).on_a_copy(farm.hosts[-1], twin) as staging:
         staging.start()
         assert staging.hosts[0].id == twin.id
         yield staging
