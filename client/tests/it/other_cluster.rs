@@ -212,8 +212,8 @@ async fn endpoint_that_does_not_answer_holds_nobody_up() -> Result<(), Error> {
     silent.always(Action::Hang);
     let client = client(&[&one, &silent]).with_timeout(Duration::from_secs(600));
     in_time(client.state().set(OBJECT, "key", "value")).await?;
-    silent.await_seen("status", 1).await;
+    silent.await_seen("list_members", 1).await;
     in_time(client.state().set(OBJECT, "key", "value")).await?;
-    assert_eq!(silent.seen("status").len(), 1, "it is asked once");
+    assert_eq!(silent.seen("list_members").len(), 1, "it is asked once");
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod events;
 mod log_pipe;
+mod looking;
 pub(crate) mod metrics;
 mod page;
 mod ready;

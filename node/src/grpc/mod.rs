@@ -10,6 +10,7 @@ pub(crate) mod call;
 pub(crate) mod connector;
 mod forward;
 pub(crate) mod header;
+mod lists;
 pub(crate) mod peer;
 pub(crate) mod routes;
 mod screen;

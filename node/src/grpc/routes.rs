@@ -9,8 +9,8 @@ use holdfast_proto::v1;
 use tonic::service::Routes;
 
 use super::access::own_cluster;
-use super::screen;
 use super::services::{Services, health, reflection};
+use super::{lists, screen};
 use crate::request::node::Node;
 
 /// The routes of all client services.
@@ -33,7 +33,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(v1::trust_server::TrustServer::new(services()))
         .prepare();
     let check = middleware::from_fn_with_state(Arc::clone(node), check);
-    Routes::from(routes.into_axum_router().layer(check))
+    Routes::from(routes.into_axum_router().layer(middleware::from_fn(lists::route)).layer(check))
 }
 
 /// Middleware that runs for all services, before a request is read.

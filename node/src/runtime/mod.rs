@@ -8,6 +8,8 @@
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard};
 
+#[cfg(not(feature = "sim"))]
+pub(crate) mod lanes;
 mod pace;
 pub mod process;
 #[cfg(not(feature = "sim"))]

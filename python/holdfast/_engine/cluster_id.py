@@ -20,7 +20,8 @@ from holdfast._engine import clock, rpc, task
 from holdfast._engine.endpoint import ConnectError
 from holdfast._engine.task import wait
 from holdfast._wire import calls
-from holdfast._wire.cluster_pb2 import StatusRequest, StatusResponse
+from holdfast._wire.cluster_pb2 import ListMembersRequest, ListMembersResponse
+from holdfast._wire.common_pb2 import ReadOptions
 from holdfast.errors import Refused
 
 if TYPE_CHECKING:
@@ -120,10 +121,11 @@ async def _cluster_of(endpoint: Endpoint, seconds: float) -> str | None:
 
 async def _ask(endpoint: Endpoint, seconds: float) -> str:
     link = await endpoint.connect()
-    headers = link.headers.block(calls.STATUS.path, seconds)
-    request = StatusRequest().SerializeToString()
+    # Every release answers this call for any credential, without a quorum or a scan.
+    headers = link.headers.block(calls.LIST_MEMBERS.path, seconds)
+    request = ListMembersRequest(read=ReadOptions(local=True)).SerializeToString()
     answer = await wait(rpc.unary(link.connection, headers, request))
-    return StatusResponse.FromString(answer).header.cluster_id
+    return ListMembersResponse.FromString(answer).header.cluster_id
 
 
 def _two_clusters(

@@ -31,6 +31,9 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const ROUND_TRIPS: u32 = 4;
 /// How long a failed check is cached before the endpoints are asked again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// A call for the header of its answer. Every release answers it for any credential, without a quorum or a scan.
+const QUESTION: proto::ListMembersRequest =
+    proto::ListMembersRequest { read: Some(proto::ReadOptions { local: true }) };
 
 /// The state of a client's check that its endpoints belong to one cluster.
 #[derive(Debug, Default)]
@@ -92,7 +95,7 @@ async fn patience(first: Arc<Endpoint>, wait: Duration) {
     let began = Instant::now();
     let measure = async {
         let connection = first.connection().await.ok()?;
-        rpc::send(&connection, proto::StatusRequest {}, wait, None).await.ok()?;
+        rpc::send(&connection, QUESTION, wait, None).await.ok()?;
         Some(began.elapsed() * ROUND_TRIPS)
     };
     let needed = match wait > WAIT_MIN {
@@ -110,7 +113,7 @@ async fn ask_for_cluster(
 ) -> Option<(Arc<Endpoint>, String)> {
     let ask = async {
         let connection = endpoint.connection().await.ok()?;
-        let answer = rpc::send(&connection, proto::StatusRequest {}, wait, None).await;
+        let answer = rpc::send(&connection, QUESTION, wait, None).await;
         // Drop the connection, because most clients never use it again.
         endpoint.forget(&connection);
         Some(answer.ok()?.header?.cluster_id)

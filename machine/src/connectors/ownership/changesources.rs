@@ -479,20 +479,31 @@ pub fn list(
     active: Option<bool>,
     master: Option<i64>,
 ) -> Result<Vec<ChangeSource>, Fault> {
-    let view = state.view();
     let mut sources = Vec::new();
-    for row in SOURCES.scan(view, namespace) {
-        let ((_, id), record) = row?;
-        let claimant = claimant(view, namespace, &record)?;
-        let owner = claimant.as_ref().map(|claimant| claimant.master);
+    for source in after(state, namespace, 0) {
+        let source = source?;
+        let owner = source.claimant.as_ref().map(|claimant| claimant.master);
         if active.is_none_or(|active| active == owner.is_some())
             && master.is_none_or(|master| owner == Some(master))
         {
-            let Record { name, group, .. } = record;
-            sources.push(ChangeSource { id, name, claimant, group });
+            sources.push(source);
         }
     }
     Ok(sources)
+}
+
+/// The change sources of a namespace with an id above `id`, sorted by id. Reads only those that the caller takes.
+pub fn after(
+    state: &State,
+    namespace: &str,
+    id: i64,
+) -> impl Iterator<Item = Result<ChangeSource, Fault>> {
+    let view = state.view();
+    SOURCES.scan_after(view, namespace, (namespace, id.max(0))).map(move |row| {
+        let ((_, id), record) = row?;
+        let claimant = claimant(view, namespace, &record)?;
+        Ok(ChangeSource { id, name: record.name, claimant, group: record.group })
+    })
 }
 
 /// The leases that wait for a change source or for its group, in queue order.
@@ -511,14 +522,8 @@ pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
 /// How many change sources there are, in all namespaces.
 pub fn counts(state: &State) -> Result<Counts, Fault> {
     let view = state.view();
-    let mut counts = Counts::default();
-    for row in SOURCES.scan_all(view) {
-        let ((namespace, _), record) = row?;
-        counts.total += 1;
-        counts.owned += u64::from(claimant(view, &namespace, &record)?.is_some());
-    }
-    counts.places = queues::SOURCES.places(view);
-    Ok(counts)
+    let owned = masters::claims_count(view)?;
+    Ok(Counts { total: SOURCES.rows(view), owned, places: queues::SOURCES.places(view) })
 }
 
 /// The watch event for a change source. It reports who owns the source from this revision on.

@@ -496,13 +496,18 @@ pub fn find(state: &State, namespace: &str, name: &str) -> Result<Option<i64>, F
 
 /// All masters of a namespace, sorted by id.
 pub fn list(state: &State, namespace: &str) -> Result<Vec<Master>, Fault> {
+    after(state, namespace, 0).collect()
+}
+
+/// The masters of a namespace with an id above `id`, sorted by id. Reads only those that the caller takes.
+pub fn after(
+    state: &State,
+    namespace: &str,
+    id: i64,
+) -> impl Iterator<Item = Result<Master, Fault>> {
     let view = state.view();
-    let mut masters = Vec::new();
-    for row in MASTERS.scan(view, namespace) {
-        let ((_, id), record) = row?;
-        masters.push(present(view, id, record)?);
-    }
-    Ok(masters)
+    let rows = MASTERS.scan_after(view, namespace, (namespace, id.max(0)));
+    rows.map(move |row| row.and_then(|((_, id), record)| present(view, id, record)))
 }
 
 /// The first `limit` namespaces that have masters, in order.
@@ -513,6 +518,16 @@ pub fn namespaces(state: &State, limit: usize) -> Result<Vec<String>, Fault> {
 /// How many masters have a live lease, in all namespaces.
 pub fn alive_count(state: &State) -> Result<u64, Fault> {
     leases::live_count(state.view())
+}
+
+/// How many change sources the masters of all namespaces own.
+pub(crate) fn claims_count(view: View<'_>) -> Result<u64, Fault> {
+    let mut claims = 0;
+    for row in MASTERS.scan_all(view) {
+        let ((_, id), record) = row?;
+        claims += u64::from(present(view, id, record)?.claims);
+    }
+    Ok(claims)
 }
 
 /// Reads a master as of the current cluster time, treating an expired lease as already removed.

@@ -20,6 +20,7 @@ use crate::raft::storage::machine::applied_index;
 use crate::raft::types::Member;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
+use crate::runtime::lanes::COUNTS;
 use crate::store::sync;
 use crate::tasks::members;
 
@@ -70,6 +71,10 @@ pub(super) async fn close_session(
 }
 
 pub(super) async fn status(call: Call, _: v1::StatusRequest) -> Result<v1::StatusResponse> {
+    COUNTS.run(async move { describe_node(&call) }).await
+}
+
+fn describe_node(call: &Call) -> Result<v1::StatusResponse> {
     let node = &call.node;
     let state = node.applied.state();
     let counts = node.checked(changesources::counts(&state))?;

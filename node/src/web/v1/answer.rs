@@ -67,6 +67,11 @@ impl Page {
         if self.after.is_empty() { Ok(0) } else { self.after.parse().map_err(|_| foreign_page()) }
     }
 
+    /// Reads the items of this page, and one more, which tells [`Page::cut`] that another page follows.
+    pub(super) fn take<T, C: FromIterator<T>>(&self, items: impl Iterator<Item = T>) -> C {
+        items.take(self.limit + 1).collect()
+    }
+
     /// Truncates the items that follow [`Page::after`] to the limit, and returns the response's `next` field. `more`
     /// says whether further items exist.
     pub(super) fn cut<T>(&self, items: &mut Vec<T>, more: bool, name: fn(&T) -> String) -> Value {

@@ -92,6 +92,7 @@ async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Respon
     let link = link::of(&request);
     link.stay_until(runtime::now() + BUSY_MAX);
     let answer = match Call::receive(Arc::clone(&api), route.parameters, request).await {
+        Ok(call) if route.is_list() => runtime::lanes::LISTS.run((route.handler)(call)).await,
         Ok(call) => (route.handler)(call).await,
         Err(error) => Err(error),
     };

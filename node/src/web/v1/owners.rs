@@ -21,8 +21,11 @@ pub(super) async fn masters(call: Call) -> Result<Response> {
     let (name, after) = (name.as_deref(), page.after_id()?);
     let request = v1::ListMastersRequest { namespace: call.namespace.clone(), read: None };
     let render = |state: &State| {
-        let mut found = call.checked(masters::list(state, &call.namespace))?;
-        found.retain(|master| master.id > after && name.is_none_or(|name| name == master.name));
+        let mut found = match name {
+            Some(name) => Vec::from_iter(find_master(&call, state, name)?),
+            None => call.checked(page.take(masters::after(state, &call.namespace, after)))?,
+        };
+        found.retain(|master| master.id > after);
         let next = page.cut(&mut found, false, |master| master.id.to_string());
         let members =
             json!({ "masters": Value::from_iter(found.iter().map(master)), "next": next });
@@ -38,7 +41,7 @@ pub(super) async fn changesources(call: Call) -> Result<Response> {
     let render = |state: &State| {
         let mut found = match name {
             Some(name) => Vec::from_iter(find_source(&call, state, name)?),
-            None => call.checked(changesources::list(state, &call.namespace, None, None))?,
+            None => call.checked(page.take(changesources::after(state, &call.namespace, after)))?,
         };
         found.retain(|source| source.id > after);
         let next = page.cut(&mut found, false, |source| source.id.to_string());
@@ -99,6 +102,11 @@ fn check_holder(query: &Query, what: &str, own: &[&str], foreign: &[&str]) -> Re
     }
     let help = format!("add at least one of {}", own.join(", "));
     Err(Error::bad_request("the query names no holder".to_owned(), help))
+}
+
+fn find_master(call: &Call, state: &State, name: &str) -> Result<Option<Master>> {
+    let id = call.checked(masters::find(state, &call.namespace, name))?;
+    id.map_or(Ok(None), |id| call.checked(masters::get(state, &call.namespace, id)))
 }
 
 fn find_source(call: &Call, state: &State, name: &str) -> Result<Option<ChangeSource>> {

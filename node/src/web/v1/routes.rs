@@ -20,6 +20,12 @@ pub(super) struct Route {
     pub(super) handler: fn(Call) -> BoxFuture<'static, Result<Response>>,
 }
 
+impl Route {
+    pub(super) fn is_list(&self) -> bool {
+        self.parameters.contains(&PAGE)
+    }
+}
+
 const SCOPE: &[&str] = &["namespace", "timeout"];
 const READ: &[&str] = &["namespace", "timeout", "local", "after", "wait"];
 const PAGE: &[&str] = &["limit", "page"];
