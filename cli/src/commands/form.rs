@@ -7,7 +7,7 @@ use holdfast_node::Formed;
 use serde_json::json;
 
 use crate::output::{Exit, Outcome, Output, shell};
-use crate::serve::{ServeArgs, config_file, settle};
+use crate::serve::{ServeArgs, config_file, owner, settle};
 use crate::words::node_name;
 
 #[derive(Debug, Default, Args)]
@@ -32,6 +32,9 @@ pub(crate) fn run(args: &FormArgs, output: Output) -> Outcome<Exit> {
         ..ServeArgs::default()
     };
     let config = settle(&serve, file)?;
+    if let Err(warning) = owner::adopt(&config.data_dir) {
+        output.note(&format!("warning: {warning}"));
+    }
     let formed = holdfast_node::form(&config.data_dir, config.node_id)?;
     output.answer_lines(text(&formed, args.config.as_deref()).lines(), || {
         json!({

@@ -9,6 +9,7 @@ mod cgroup;
 pub(crate) mod config_file;
 pub(crate) mod log;
 mod memory;
+pub(crate) mod owner;
 pub(crate) mod settings;
 mod settle;
 
@@ -69,11 +70,13 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
     }
     access.new_admin = args.new_admin;
     let config = settle(args, file)?;
+    let adopted = owner::adopt(&config.data_dir);
     let given_back = memory::give_back();
     log::start(config.log_format, is_part_of_stopping)?;
     if let Err(error) = given_back {
         tracing::warn!(%error, "unused memory is not returned to the system");
     }
+    let adopted = adopted.inspect_err(|warning| tracing::warn!("{warning}")).unwrap_or_default();
     raise_descriptor_limit();
     match cgroup::quota_bytes() {
         Some(fits) if fits == config.quota_bytes => {
@@ -108,7 +111,9 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
             Err(Failure::from(error).cause("it cannot read its configuration a second time"))
         }
         Err(error) => {
-            Err(Failure::from(error).cause(holdfast_node::process::restart().to_string()))
+            let failed = adopted.and_then(|adopted| adopted.undo().err());
+            Err(Failure::from(error)
+                .cause(failed.unwrap_or_else(holdfast_node::process::restart).to_string()))
         }
     }
 }

@@ -6,5 +6,6 @@ mod copies;
 mod first_steps;
 mod founding;
 mod identity;
+mod owners;
 mod permissions;
 mod seeded;

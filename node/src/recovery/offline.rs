@@ -21,7 +21,7 @@ use super::successor::{Clock, Founded, Origin, Target};
 use crate::raft::storage::machine::{load_state, snapshot_meta};
 use crate::raft::storage::replay::Replayed;
 use crate::runtime;
-use crate::serve::{RECOVERED_AS, ServeError};
+use crate::serve::{RECOVERED_AS, ServeError, is_of_system};
 use crate::store::backup::{self, Head};
 use crate::store::{DataDir, DirError, Hash, Network, StateStore};
 
@@ -192,7 +192,10 @@ impl Survivor {
     pub fn recover(self, into: &Path, clock: Clock) -> Result<Founded, ServeError> {
         let state = &self.replayed.state;
         // A damaged key must not prevent the recovery. If the key is damaged, the new node gets a new key.
-        let trust = self.dir.trust().ok();
+        let trust = match self.dir.trust() {
+            Err(error) if error.is_denied() => return Err(error.into()),
+            trust => trust.ok(),
+        };
         let origin = Origin {
             unix_ms: self.survey.unix_ms.unwrap_or(0),
             // Older releases have no TRUST file, and do not protect their connections.
@@ -273,6 +276,9 @@ fn empty(path: &Path) -> ServeError {
 }
 
 fn damaged(path: &Path, error: &dyn ToString) -> ServeError {
+    if is_of_system(&error.to_string()) {
+        return ServeError::inaccessible(&error.to_string());
+    }
     let what = format!("the data in {} cannot be used", path.display());
     let help = "use the directory of another node, or restore a backup";
     ServeError::new("store-damaged", what, error.to_string(), help)

@@ -3,10 +3,12 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use rustix::io::Errno;
+
 use crate::assemble::Unusable;
 use crate::config::{Invalid, PEER_PORT};
 use crate::request::node::Node;
-use crate::store::{DataDir, DirError, StoreError};
+use crate::store::{DENIED_HELP, DataDir, DirError, StoreError};
 use crate::tasks::rejoin::Unfit;
 
 /// After a recovery, the old directory stores a reason why no node may start in it again. That reason is this prefix,
@@ -111,10 +113,25 @@ impl ServeError {
         ServeError::new("store-damaged", what, cause.to_string(), help)
     }
 
+    /// The error for a read or write that the operating system has refused.
+    pub(crate) fn inaccessible(cause: &str) -> ServeError {
+        let help = match is_denied(cause) {
+            true => DENIED_HELP,
+            false => "check the disk (dmesg, df -h) and the limit of open files, then try again",
+        };
+        ServeError::new(
+            "data-dir-unwritable",
+            "a data directory cannot be read or written",
+            cause,
+            help,
+        )
+    }
+
     /// The error for a node that cannot be built from its directory.
     pub(super) fn unusable(dir: &DataDir, unusable: Unusable) -> ServeError {
         match unusable {
             Unusable::Store(error) => error.into(),
+            Unusable::Damaged(cause) if is_of_system(&cause) => ServeError::inaccessible(&cause),
             Unusable::Damaged(cause) => ServeError::damaged(&cause),
             Unusable::Unfit(unfit) => {
                 if let Unfit::Forgot(lost) = &unfit
@@ -196,10 +213,22 @@ impl ServeError {
                         open files (LimitNOFILE= in the unit, or ulimit -n), then start it again";
             return ServeError::new("node-fault", what, text, help);
         }
+        if is_denied(text) {
+            return ServeError::new("node-fault", what, text, DENIED_HELP);
+        }
         let help = "check the disk (dmesg; free space and inodes: df -h, df -i), then start the \
                     node again; if it stops again, remove the node and join a new one";
         ServeError::new("node-fault", what, text, help)
     }
+}
+
+/// Whether a message quotes an error of the operating system. openraft and a failed store pass on only the text.
+pub(crate) fn is_of_system(text: &str) -> bool {
+    text.contains("(os error ")
+}
+
+fn is_denied(text: &str) -> bool {
+    [Errno::ACCESS, Errno::PERM].iter().any(|errno| text.contains(&errno.to_string()))
 }
 
 impl fmt::Display for ServeError {
@@ -226,6 +255,17 @@ impl From<StoreError> for ServeError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_of_the_system_is_no_reason_to_discard_a_node() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(temp.path(), std::sync::Arc::new(|_: &str| {})).unwrap();
+        let text = |errno| format!("read log entry 7: {}", std::io::Error::from(errno));
+        let code = |text| ServeError::unusable(&dir, Unusable::Damaged(text)).code();
+        assert_eq!(code(text(Errno::IO)), "data-dir-unwritable");
+        assert_eq!(code("read log entry 7: its record is damaged".to_owned()), "store-damaged");
+        assert_eq!(ServeError::fault(&text(Errno::ACCESS)).help(), DENIED_HELP);
+    }
 
     #[test]
     fn a_want_of_descriptors_is_not_blamed_on_the_disk() {

@@ -32,8 +32,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use error::RECOVERED_AS;
 pub use error::ServeError;
+pub(crate) use error::{RECOVERED_AS, is_of_system};
 pub use found::{Formed, form};
 use identity::Entry;
 pub use protection::{Access, Protection};

@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 
 use holdfast_machine::grouped;
 
+/// The remedy for a missing permission.
+pub(crate) const DENIED_HELP: &str = "run this as the node's user, and give that user the data directory with all \
+    its files: chown -R USER: DIR && chmod -R u+rwX DIR";
+
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -91,6 +95,9 @@ impl StoreError {
     /// What the operator can do about the error.
     pub fn help(&self) -> &'static str {
         match self {
+            Self::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+                DENIED_HELP
+            }
             Self::Io { .. } => "check that the data directory is writable and its disk healthy",
             Self::Corrupt { .. } | Self::Missing { .. } => {
                 "do not start this node again from this directory: remove the node from the \
@@ -131,6 +138,17 @@ impl StoreError {
                 Self::Corrupt { path: path.to_owned(), cause: error.to_string() }
             }
             Err(error) => Self::io("read", path)(error),
+        }
+    }
+
+    /// Checks that the directory of a database exists. One that cannot be inspected does not count as missing.
+    pub(super) fn require_dir(path: &Path) -> Result<(), Self> {
+        match path.metadata() {
+            Ok(found) if found.is_dir() => Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(Self::io("read", path)(error))
+            }
+            Ok(_) | Err(_) => Err(Self::Missing { path: path.to_owned() }),
         }
     }
 

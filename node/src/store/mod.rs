@@ -56,6 +56,7 @@ pub use dir::identity::Identity;
 pub use dir::place::Place;
 pub(crate) use dir::private::is_of_node;
 pub(crate) use dir::trust::{Network, TrustFile};
+pub(crate) use error::DENIED_HELP;
 pub use error::StoreError;
 pub use fault::{Fault, OnFault};
 pub use log::counters::GroupCommits;

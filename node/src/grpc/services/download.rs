@@ -97,8 +97,8 @@ async fn body(node: &Node, object: u64, hash: Hash) -> Result<Vec<u8>> {
     let read = runtime::blocking(move || store.body(&hash.0).map(|bytes| bytes.to_vec())).await;
     read.map_err(|error| match error.kind() == io::ErrorKind::InvalidData {
         true => node.copy_damaged(object, &error),
-        // The store has failed, so the node is stopping.
-        false => Status::internal(error.to_string()),
+        // The store has failed, or this process cannot open the file. Another node can answer.
+        false => Status::unavailable(error.to_string()),
     })
 }
 

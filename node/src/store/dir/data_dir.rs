@@ -23,7 +23,7 @@ use super::error::{DirError, unwritable};
 use super::identity::{self, Identity, Written};
 use super::layout::{self, CURRENT, LOG, Layout, OLD_LOG, STATE_PREFIX, is_database, names};
 use super::place::{self, Place};
-use super::{ballast, private, trust};
+use super::{ballast, private, readable, trust};
 use crate::store::{Fault, OnFault, locked, sync};
 
 const LOCK: &str = "LOCK";
@@ -60,6 +60,7 @@ impl DataDir {
         if written.is_some() || !layout.is_empty() {
             layout::remove_leftovers(&path, layout)
                 .map_err(unwritable(&path, "remove leftovers"))?;
+            readable::check(&path)?;
         }
         Ok(Self(Arc::new(Inner {
             path,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::place::Place;
 use super::record::RecordError;
+use crate::store::error::DENIED_HELP;
 
 /// Why a data directory cannot be used. The runbook has a section for each variant.
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +106,11 @@ impl DirError {
         }
     }
 
+    /// Whether this user lacks a permission.
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self, Self::Unwritable { source, .. } if source.kind() == io::ErrorKind::PermissionDenied)
+    }
+
     /// A sentence that explains the error to the operator.
     pub fn cause(&self) -> String {
         match self {
@@ -131,8 +137,9 @@ impl DirError {
     pub fn help(&self) -> &'static str {
         match self {
             Self::InUse { .. } => "stop that process, or give this node another --data-dir",
+            Self::Unwritable { .. } if self.is_denied() => DENIED_HELP,
             Self::Unwritable { .. } => {
-                "check the path, its owner and free space, or use another --data-dir"
+                "check the path, its owner, its free space and its disk (dmesg), then try again"
             }
             Self::Copied { .. } => {
                 "if you copied it on purpose and the original is stopped, start with --moved (for an \
@@ -165,7 +172,18 @@ pub(crate) fn unwritable(path: &Path, action: &'static str) -> impl FnOnce(io::E
 
 pub(crate) fn bad(file: &Path) -> impl FnOnce(RecordError) -> DirError {
     let file = file.to_owned();
-    move |error| DirError::BadIdentity { file, cause: error.to_string() }
+    move |error| {
+        if let RecordError::Io(error) = error {
+            return unreadable(file.parent().unwrap_or(&file), &file, &error);
+        }
+        DirError::BadIdentity { file, cause: error.to_string() }
+    }
+}
+
+/// The error for a file of the directory `path` that cannot be read. It says nothing about the file's content.
+pub(super) fn unreadable(path: &Path, file: &Path, error: &io::Error) -> DirError {
+    let name = file.strip_prefix(path).unwrap_or(file).display();
+    unwritable(path, "read a file")(io::Error::new(error.kind(), format!("{name}: {error}")))
 }
 
 fn holder(pid: Option<u32>) -> String {

@@ -10,5 +10,6 @@ pub(crate) mod identity;
 pub(crate) mod layout;
 pub(crate) mod place;
 pub(crate) mod private;
+mod readable;
 mod record;
 pub(crate) mod trust;

@@ -79,9 +79,7 @@ struct OldLog {
 impl OldLog {
     fn open(dir: &DataDir) -> Result<Self, StoreError> {
         let (path, fault) = (dir.old_log_path(), dir.fault().clone());
-        if !path.is_dir() {
-            return Err(StoreError::Missing { path });
-        }
+        StoreError::require_dir(&path)?;
         let file = path.join("db");
         pages::check(&file, SIZES.segment)?;
         let db = Db::open(&path, SIZES, fault.clone())?;

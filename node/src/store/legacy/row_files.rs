@@ -52,7 +52,7 @@ pub(super) fn read(path: &Path) -> Result<Old, StoreError> {
 
 /// Merges the complete checkpoints in a file, if any. Also returns whether the file ends right after those checkpoints.
 fn read_file(path: &Path) -> Result<(Option<Old>, bool), StoreError> {
-    if !path.exists() {
+    if !path.try_exists().map_err(StoreError::io("read", path))? {
         return Err(StoreError::Missing { path: path.to_owned() });
     }
     let read = || {

@@ -17,9 +17,7 @@ use super::tip::{End, MARK_BLOCK_BYTES, Tip, last_synced};
 use crate::store::{Fault, StoreError, sync};
 
 pub(super) fn open(path: &Path, fault: Fault) -> Result<Tip, StoreError> {
-    if !path.is_dir() {
-        return Err(StoreError::Missing { path: path.to_owned() });
-    }
+    StoreError::require_dir(path)?;
     let mut replay = Replay {
         path,
         synced: last_synced(path).unwrap_or_default(),

@@ -206,7 +206,9 @@ impl Bodies {
         let path = self.files.path_of(name);
         match self.files.try_read(name) {
             Ok(found) => Ok((path, found)),
-            Err(error) if is_passing(&error) => Err(error),
+            Err(error) if !is_lost(&error) => {
+                Err(io::Error::new(error.kind(), format!("read {}: {error}", path.display())))
+            }
             Err(error) => Err(Damaged { path, cause: error.to_string() }.into()),
         }
     }
@@ -220,10 +222,11 @@ impl Bodies {
     }
 }
 
-/// Whether an error is a transient problem of this process, and not damage on disk.
-fn is_passing(error: &io::Error) -> bool {
-    let passing = [Errno::MFILE, Errno::NFILE, Errno::NOMEM];
-    passing.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+/// Whether the disk or the file system says that it has lost a file's content, which only another copy can bring back.
+/// Any other error, such as a missing permission, leaves the content intact.
+fn is_lost(error: &io::Error) -> bool {
+    let lost = [Errno::IO, Errno::BADMSG, Errno::UCLEAN];
+    Errno::from_io_error(error).is_some_and(|errno| lost.contains(&errno))
 }
 
 fn body_key(hash: &Hash, part: u16) -> Vec<u8> {

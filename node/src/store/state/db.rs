@@ -118,9 +118,7 @@ impl Db {
     }
 
     fn open_unmarked(path: &Path, sizes: Sizes, fault: Fault) -> Result<Self, StoreError> {
-        if !path.is_dir() {
-            return Err(StoreError::Missing { path: path.to_owned() });
-        }
+        StoreError::require_dir(path)?;
         let config = sled::Config::new()
             .path(path)
             .segment_size(sizes.segment)

@@ -45,10 +45,10 @@ impl Table {
         let mut rows = db.range(&[PARTS], &[PARTS + 1]).peekable();
         while let Some(first) = rows.next() {
             let (mut joined, mut parts) = (first?.1.to_vec(), 1);
-            while let Some(Ok((_, part))) =
-                rows.next_if(|row| row.as_ref().is_ok_and(|(key, _)| !key.ends_with(&[0, 0])))
+            while let Some(part) =
+                rows.next_if(|row| !row.as_ref().is_ok_and(|(key, _)| key.ends_with(&[0, 0])))
             {
-                joined.extend_from_slice(&part);
+                joined.extend_from_slice(&part?.1);
                 parts += 1;
             }
             let (key, value) = joined
