@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, Shared};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::{Cluster, HANG, scale, wait_for};
+use crate::{Cluster, HANG, scale, timed, wait_for};
 
 /// The record of one SIGKILL sent to the leader, and of the cluster's recovery.
 #[derive(Debug, Clone, Copy)]
@@ -74,7 +74,7 @@ impl Chaos {
     /// Waits until the cluster has recovered from this many kills, or until the task has failed.
     pub async fn wait_for_kills(&self, count: usize) -> anyhow::Result<()> {
         let is_over = async || (self.kills().len() >= count || !self.is_running()).then_some(());
-        wait_for("enough kills", scale(5 * HANG, HANG), is_over).await
+        wait_for("enough kills", scale(5, 3) * HANG, is_over).await
     }
 
     /// Waits until all clones are stopped and all killed nodes are restarted, and returns the kills.
@@ -119,7 +119,8 @@ async fn run(
         let kill = Kill { node, at, recovered: recovered? };
         noted.send_modify(|kills| kills.push(kill));
         // If recovery was slow, postpone the next kill, so that the clients have time to make progress.
-        next = (next + every).max(Instant::now() + every / 4);
+        let calm = timed(every / 4, (every / 4).max(2 * kill.outage()));
+        next = (next + every).max(Instant::now() + calm);
     }
     Ok(())
 }

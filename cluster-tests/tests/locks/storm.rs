@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use holdfast_client::{BootTime, Error, LockOptions, NamedLock};
 use holdfast_cluster_tests::{
-    Chaos, Cluster, HANG, Options, Percentiles, bound, millis, report, scale, wait_for,
+    Chaos, Cluster, HANG, Options, Percentiles, bound, lasting, millis, report, scale, wait_for,
 };
 use tokio::task::JoinSet;
 
@@ -49,7 +49,7 @@ pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<
     let (workers, kills_min, turns_min) = scale((64, 15, 20), (WEIGHTS.len(), 1, 3));
     let (storm, mut tasks) = (Arc::new(Storm::default()), JoinSet::new());
     for worker in 0..workers {
-        let options = LockOptions { ttl: TTL, ..LockOptions::default() };
+        let options = LockOptions { ttl: lasting(TTL), ..LockOptions::default() };
         let lock = cluster.client_on(worker).locks().lock("storm").options(&options);
         tasks.spawn(work(lock, worker, storm.clone()));
     }
@@ -64,7 +64,7 @@ pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<
         ((0..workers).all(is_served) && most_at_once(&tenures).1 > 1).then_some(())
     };
     tokio::select! {
-        enough = wait_for("each worker has had its turns", scale(10 * HANG, HANG), is_enough) => enough?,
+        enough = wait_for("each worker has had its turns", scale(10, 3) * HANG, is_enough) => enough?,
         ended = tasks.join_next() => bail!("a worker has ended: {ended:?}"),
     }
     storm.is_over.store(true, Ordering::Relaxed);

@@ -80,7 +80,7 @@ async fn one_value_and_one_owner_while_leaders_die() -> anyhow::Result<()> {
 pub(crate) async fn workload(cluster: &Cluster, chaos: Chaos) -> anyhow::Result<()> {
     let kills_min = scale(25, 3);
     let overlaps_min = scale(100, 3);
-    let run_max = scale(10 * HANG, HANG);
+    let run_max = scale(10, 3) * HANG;
     let racers = racers(cluster).await?;
 
     let started = Instant::now();

@@ -77,7 +77,7 @@ impl Trouble<'_> {
         clients: Vec<tokio::task::JoinHandle<anyhow::Result<T>>>,
     ) -> anyhow::Result<(Vec<T>, Vec<Kill>)> {
         let kills_min = scale(20, 3);
-        wait_for("enough kills, and progress of every client", scale(5 * HANG, HANG), || async {
+        wait_for("enough kills, and progress of every client", scale(5, 3) * HANG, || async {
             let all_did = self.done.iter().all(|done| done.load(Ordering::Relaxed) >= DONE_MIN);
             let is_over =
                 (all_did && self.chaos.kills().len() >= kills_min) || !self.chaos.is_running();
