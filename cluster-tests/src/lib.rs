@@ -51,6 +51,7 @@ mod proxy;
 pub mod recorder;
 pub mod saver;
 mod scale;
+mod seeds;
 mod skip;
 mod stand_in;
 mod usage;
@@ -75,6 +76,7 @@ pub use recorder::{Record, Recorder, boot_us, micros};
 pub use scale::{
     HANG, PATIENCE, Percentiles, bound, is_full, is_timed, lasting, millis, report, scale, timed,
 };
+pub use seeds::given_seeds;
 pub use skip::skip;
 pub use stand_in::{Event, StandIn, StandInOptions};
 pub use usage::{Memory, cpu_time};

@@ -14,6 +14,8 @@ use crate::monitoring::alarm::Alarms;
 use crate::raft::network::Peers;
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::replication::appends::REDIAL_AFTER;
+#[cfg(not(feature = "sim"))]
+use crate::raft::replication::backpressure::Backpressure;
 use crate::raft::replication::committed::Committed;
 use crate::raft::replication::inbox::Inbox;
 use crate::raft::replication::outbox::Factory;
@@ -103,6 +105,8 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         applied: Arc::clone(&applied),
         lag: Arc::default(),
         committed,
+        #[cfg(not(feature = "sim"))]
+        backpressure: Backpressure { log: log.clone(), store: store.clone() },
     };
     let lead = leadership::follow(&inbox, config.election_max_ms, &tasks);
     let reads =

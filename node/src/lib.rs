@@ -73,6 +73,7 @@ mod security {
 mod store {
     pub(crate) mod boot_count;
     pub(crate) mod pins;
+    pub(crate) mod space;
 
     pub(crate) use crate::sim::disk::{
         Building, DataDir, DirError, HeardOf, LogStart, LogStore, Pin, Pins, Row, RowChange,

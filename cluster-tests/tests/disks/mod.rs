@@ -10,5 +10,6 @@ mod power_cut;
 pub(crate) mod quota;
 mod reboot;
 mod salvage;
+mod space;
 mod stalled_follower;
 mod sync_count;

@@ -255,9 +255,11 @@ pub(crate) fn free(path: &Path) -> anyhow::Result<u64> {
 }
 
 /// Uses up space until only `leave` bytes are free.
-fn fill(path: &Path, leave: u64) -> anyhow::Result<PathBuf> {
+pub(super) fn fill(path: &Path, leave: u64) -> anyhow::Result<PathBuf> {
     let filler = path.join("filler");
     let file = std::fs::File::create(&filler)?;
+    // Blocks that were just freed count as free space only after a sync.
+    rustix::fs::syncfs(&file)?;
     let take = free(path)?.checked_sub(leave).context("less is left already")?;
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, take)?;
     file.sync_all()?;

@@ -339,7 +339,9 @@ fn full(no_room: &NoRoom, message: String) -> Failure {
         NoRoom::Quota { actual, asked, allowed } => {
             ("QUOTA_FULL", [("actual", actual), ("asked", asked), ("allowed", allowed)])
         }
-        NoRoom::Disk { node, actual, allowed } | NoRoom::Inodes { node, actual, allowed } => {
+        NoRoom::Disk { node, actual, allowed }
+        | NoRoom::Inodes { node, actual, allowed }
+        | NoRoom::Backlog { node, actual, allowed } => {
             ("DISK_FULL", [("node", node), ("actual", actual), ("allowed", allowed)])
         }
     };

@@ -220,6 +220,11 @@ fn not_proposed_to_wire(reason: NotProposed, message: String) -> peer::NotPropos
             (not.node_id, not.actual_bytes, not.allowed_bytes) = (node, actual, allowed);
             DISK_FULL
         }
+        NotProposed::NoRoom(NoRoom::Backlog { node, actual, allowed }) => {
+            (not.node_id, not.actual_bytes, not.allowed_bytes) = (node, actual, allowed);
+            not.backlog = true;
+            DISK_FULL
+        }
         NotProposed::NoRoom(NoRoom::Inodes { node, actual, allowed }) => {
             (not.node_id, not.actual_bytes, not.allowed_bytes) = (node, actual, allowed);
             not.counts_inodes = true;
@@ -239,6 +244,9 @@ fn reason_from_wire(not: &peer::NotProposed) -> NotProposed {
         QUOTA_FULL => NotProposed::NoRoom(NoRoom::Quota { actual, asked, allowed }),
         DISK_FULL if not.counts_inodes => {
             NotProposed::NoRoom(NoRoom::Inodes { node: not.node_id, actual, allowed })
+        }
+        DISK_FULL if not.backlog => {
+            NotProposed::NoRoom(NoRoom::Backlog { node: not.node_id, actual, allowed })
         }
         DISK_FULL => NotProposed::NoRoom(NoRoom::Disk { node: not.node_id, actual, allowed }),
         _ => NotProposed::NotLeader,
@@ -264,6 +272,7 @@ mod tests {
             NotProposed::Stopping,
             NotProposed::NoRoom(NoRoom::Quota { actual: 1, asked: 2, allowed: 3 }),
             NotProposed::NoRoom(NoRoom::Disk { node: 4, actual: 5, allowed: 6 }),
+            NotProposed::NoRoom(NoRoom::Backlog { node: 4, actual: 5, allowed: 6 }),
             NotProposed::NoRoom(NoRoom::Inodes { node: 4, actual: 5, allowed: 6 }),
         ] {
             let wire = not_proposed_to_wire(reason, "why".to_owned());

@@ -5,7 +5,6 @@ use std::io;
 use holdfast_proto::peer;
 
 use crate::request::node::Node;
-use crate::request::quota::Space;
 
 /// A simulated node is never secured.
 #[derive(Default)]
@@ -20,9 +19,8 @@ impl Security {
 }
 
 impl Node {
-    pub(crate) async fn look_at_disk(&self) -> io::Result<Space> {
-        let (node, free_bytes, free_inodes) = (self.peers.own().node_id, u64::MAX, u64::MAX);
-        Ok(Space { node, free_bytes, free_inodes, floor_bytes: 0, floor_inodes: 0, is_low: false })
+    pub(crate) fn disk_used_bytes(&self) -> u64 {
+        0
     }
 
     pub(crate) async fn space_for_peer(&self) -> io::Result<peer::SpaceResponse> {

@@ -10,7 +10,7 @@
 //! HEARD           the latest start of each other node
 //! TRUST           the private key of this node, and whether its cluster is secured
 //! EVENTS          the recent events, for the status page; never synced
-//! ballast/        reserved space, released to start on a full disk
+//! ballast/        reserved space, released when the disk is full
 //! raft-log/       vote and log entries, in files that are written once
 //! state-<n>/      the replicated state, generation n: a sled database of its rows and small bodies, and
 //!                 the other bodies in large/
@@ -29,8 +29,7 @@
 //! - The file CURRENT lists the stores in use. If one of them is missing or damaged, it is never replaced with an empty
 //!   one. A node that has lost its vote or its log must rejoin as a new node.
 //!
-//! Not covered here: the meaning of the bytes, snapshot transfer, and the free-space policy (except for
-//! [`DataDir::free_bytes`]).
+//! Not covered here: the meaning of the bytes, snapshot transfer, and which requests a full disk refuses.
 
 pub mod backup;
 pub(crate) mod boot_count;
@@ -41,6 +40,8 @@ mod legacy;
 mod log;
 pub(crate) mod pins;
 mod queue;
+mod room;
+pub(crate) mod space;
 mod state;
 pub mod sync;
 #[cfg(test)]

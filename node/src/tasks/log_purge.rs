@@ -28,15 +28,13 @@ use crate::raft::replication::transfers::{SILENCE_MAX, Transfers};
 use crate::raft::types::LogId;
 use crate::request::quota::{Quota, Space};
 use crate::runtime;
+use crate::store::space::{LOG_BYTES_MAX, STATE_LEAVES};
 use crate::store::{LogStore, StateStore};
 
 /// How often the log is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The interval between checks when disk space is low. It is short, because log growth then uses up the reserve.
 const LOOK_EVERY_LOW: Duration = Duration::from_millis(100);
-/// The byte limit for each of the log's two parts, before and after the newest snapshot. When the part after the
-/// snapshot reaches this size, another snapshot is due. At most this many bytes are kept from before the snapshot.
-const LOG_BYTES_MAX: u64 = 128 << 20;
 /// The byte limit for each of the log's two parts when disk space is low. Together, the parts fill one log file.
 const LOG_BYTES_MIN: u64 = 4 << 20;
 
@@ -72,6 +70,11 @@ pub(crate) async fn watch(
             transfers.note_silence(node, silence);
             let has = matched.as_ref().and_then(|matched| *matched.get(&node)?);
             slowest = slowest.min(has.filter(|_| silence <= SILENCE_MAX).unwrap_or(u64::MAX));
+        }
+        // A follower may be stuck on a full disk. Keeping its entries must not stop this node too.
+        if quota.space().is_some_and(|disk| disk.needed_bytes > 0 || disk.free_bytes < STATE_LEAVES)
+        {
+            slowest = u64::MAX;
         }
         let Some(purgeable) = limits.purgeable(durable, bytes_max, slowest) else { continue };
         let hold = if let Some(matched) = matched {
@@ -183,8 +186,15 @@ mod tests {
         let (floor_bytes, free_inodes, floor_inodes) = (256 * MIB, u64::MAX, 0);
         for (free, bytes_max) in [(u64::MAX / MIB, 128), (668, 128), (256, 25), (172, 4), (0, 4)] {
             let (free_bytes, is_low) = (free * MIB, free < 256);
-            let disk =
-                Space { node: 1, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low };
+            let disk = Space {
+                node: 1,
+                free_bytes,
+                floor_bytes,
+                free_inodes,
+                floor_inodes,
+                is_low,
+                needed_bytes: 0,
+            };
             assert_eq!(log(100, MIB).bytes_max(disk), bytes_max * MIB, "{free} MiB are free");
         }
     }

@@ -124,7 +124,7 @@ fn a_busy_leader_is_not_a_far_one() {
 fn disks_that_are_slow_or_small() {
     finds(|scene| scene.report(3).sync_us = Some(50_000), 0, &[]);
     finds(|scene| scene.report(3).sync_us = Some(50_001), 1, &["sync: …takes 50 ms on n3"]);
-    let needed = (4 << 30) + (255 << 20);
+    let needed = (14 << 30) + (627 << 20) + (2 << 20) / 3;
     finds(|scene| scene.report(3).disk_free_bytes = Some(needed), 0, &[]);
     finds(|scene| scene.report(3).disk_free_bytes = Some(needed - 1), 1, &["warning disk: n3 "]);
     // Free disk space is compared with the quota of the leader (n2). A follower's quota does not matter.

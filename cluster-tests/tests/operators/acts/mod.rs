@@ -22,7 +22,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{HANG, is_full, loopfs, report};
+use holdfast_cluster_tests::{HANG, given_seeds, is_full, loopfs, report};
 use tokio::task::JoinSet;
 
 use ledger::Ledger;
@@ -95,19 +95,13 @@ fn after_any_acts_the_cluster_serves_or_names_a_way_out() -> anyhow::Result<()> 
 
 /// Returns the seeds to run, and the number of rounds per seed.
 fn seeds() -> anyhow::Result<(Range<u64>, usize)> {
-    let Ok(given) = std::env::var("HOLDFAST_SEED") else {
+    let Some(seeds) = given_seeds()? else {
         let first = u64::from(rand::random::<u32>());
         return Ok(match is_full() {
             true => (first..first + FULL_SEEDS, FULL_ROUNDS),
             false => (CI_SEED..CI_SEED + 1, CI_ROUNDS),
         });
     };
-    let number = |text: &str| text.parse::<u64>().context("HOLDFAST_SEED is N or N..M");
-    let seeds = match given.split_once("..") {
-        Some((first, end)) => number(first)?..number(end)?,
-        None => number(&given)?..number(&given)? + 1,
-    };
-    ensure!(!seeds.is_empty(), "HOLDFAST_SEED={given} names no seed");
     Ok((seeds, FULL_ROUNDS))
 }
 

@@ -255,8 +255,8 @@ impl Peer for PeerCalls {
             match (frame.frame, &mut received) {
                 (Some(Frame::Header(header)), None) => {
                     let store = node.store.clone();
-                    let spare_bytes = node.look_at_disk().await.map_err(failed)?.spare_bytes();
-                    let begun = Received::begin(header, store, spare_bytes).map_err(failed)?;
+                    let begun = runtime::blocking(move || Received::begin(header, store)).await;
+                    let begun = or_refused(begun).await?;
                     node.inbox.lag.awaits_snapshot(begun.meta.last_log_id.map_or(0, |id| id.index));
                     received = Some(begun);
                 }
@@ -267,7 +267,7 @@ impl Peer for PeerCalls {
                     let mut taking = received.take().expect("matched above");
                     // Store the body at normal priority. On a busy machine, a background thread would delay each body.
                     let taken = runtime::blocking(move || taking.body(&bytes).map(|()| taking));
-                    received = Some(taken.await.map_err(failed)?);
+                    received = Some(or_refused(taken.await).await?);
                 }
                 (Some(Frame::End(end)), Some(_)) => {
                     let received = received.take().expect("matched above");
@@ -364,13 +364,22 @@ impl Peer for PeerCalls {
     }
 }
 
+/// Delays the refusal of a snapshot that does not fit, because the leader tries again at once.
+async fn or_refused<T>(step: std::io::Result<T>) -> Result<T, Status> {
+    const DELAY: Duration = Duration::from_secs(2);
+    if step.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::StorageFull) {
+        runtime::sleep(DELAY).await;
+    }
+    step.map_err(failed)
+}
+
 async fn install(
     node: &Node,
     received: Received,
     end: peer::SnapshotEnd,
 ) -> Result<Response<peer::InstallSnapshotResponse>, Status> {
-    let finished = runtime::background(move || received.finish(&end)).await;
-    let (vote, snapshot) = finished.map_err(failed)?;
+    let finished = received.priority.run(move || received.finish(&end)).await;
+    let (vote, snapshot) = or_refused(finished).await?;
     let installed = node.inbox.install(vote, snapshot).await;
     let response = installed.map_err(failed)?;
     node.snapshots.installed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);

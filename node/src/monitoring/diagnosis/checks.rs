@@ -8,6 +8,7 @@ use holdfast_proto::v1::{Link, NodeReport, Security};
 use super::Level::{Note, Problem, Warning};
 use super::{Backup, Cluster, Finding, Level, Member, State, remedies, round_trip};
 use crate::monitoring::words::{counted, fine, human, listed, node_name, size};
+use crate::store::space;
 
 /// If a round trip between nodes takes at most this long, even the shortest allowed lease TTL is long enough.
 const NEAR_MAX: Duration = Duration::from_millis(50);
@@ -186,13 +187,12 @@ fn differing<'a>(values: impl Iterator<Item = (&'a str, String)>) -> Option<Stri
     (nodes.len() > 1).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
-/// Reports a disk that would fill up before the quota is reached. The check allows for twice the quota, because a node
-/// stores the state twice while it receives a snapshot.
+/// Reports a disk that is smaller than a full quota needs.
 fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
     let leader = reports(cluster).find(|report| Some(report.node_id) == cluster.leader);
     let quota = leader.unwrap_or(report).quota_bytes;
-    let growth = quota.saturating_mul(2).saturating_sub(report.state_bytes);
-    let needed = growth.saturating_add(report.disk_floor_bytes);
+    let used = report.disk_used_bytes.max(report.state_bytes);
+    let needed = space::for_quota(quota, report.disk_floor_bytes).saturating_sub(used);
     let free = report.disk_free_bytes.filter(|free| *free < needed)?;
     let what = format!(
         "{} has {} of disk space free, and needs {} for a full quota of {}",

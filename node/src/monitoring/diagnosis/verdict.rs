@@ -89,6 +89,25 @@ impl Cluster {
         })
     }
 
+    /// Describes the outage if voters are short of disk space, which may keep them from following a leader.
+    fn without_space(&self, answering: &str) -> Option<Outage> {
+        let waits = |node: &Member| {
+            let mut alarms = node.report.iter().flat_map(|report| &report.alarms);
+            let text = alarms.find_map(|text| text.strip_prefix("disk-low: "))?;
+            Some((node.name.clone(), format!("on {}, {text}", node.name)))
+        };
+        let (names, causes): (Vec<_>, Vec<_>) = self.voters().filter_map(waits).unzip();
+        (!names.is_empty()).then(|| Outage {
+            what: CANNOT_WRITE,
+            cause: format!("{answering}; {}", causes.join("; ")),
+            help: format!(
+                "free disk space on {}; see holdfast help disk-full. If the outage lasts, holdfast \
+                 doctor shows the links between the nodes.",
+                listed(&names, "and")
+            ),
+        })
+    }
+
     fn no_quorum(&self, doubt: Option<String>) -> Outage {
         let runs = |node: &&Member| node.answers_caller || node.state != State::Silent;
         let (running, missing): (Vec<_>, Vec<_>) = self.voters().partition(runs);
@@ -98,6 +117,9 @@ impl Cluster {
         let (count, who) = (self.voters().count(), running_names.join(", "));
         let cause = format!("{} of {count} voters {verb} ({who})", running.len());
         if running.len() >= self.quorum() {
+            if let Some(outage) = self.without_space(&cause) {
+                return outage;
+            }
             let mut help = "look again in a second; holdfast doctor shows the links between the \
                             nodes. Stale reads work with --local."
                 .to_owned();

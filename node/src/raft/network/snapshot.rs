@@ -20,10 +20,11 @@ use holdfast_proto::peer::snapshot_frame::Frame;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::raft::storage::image::{Image, fresh_bytes};
+use crate::raft::storage::image::{Image, Priority};
 use crate::raft::types::{Snapshot, SnapshotMeta, Vote};
 use crate::raft::{codec, convert};
 use crate::runtime::{self, watch};
+use crate::store::space::{self, Footprint};
 use crate::store::{Building, StateStore};
 
 /// Maximum size of the row data in one frame, in bytes.
@@ -48,10 +49,12 @@ pub(super) fn frames(
     let header = peer::SnapshotHeader {
         vote: Some(convert::vote_to_wire(vote)),
         meta: codec::encode(&snapshot.meta),
+        urgent: snapshot.snapshot.priority == Priority::Normal,
+        disk_bytes: 0,
     };
     let image = snapshot.snapshot.clone();
     runtime::spawn(async move {
-        let sending = runtime::background(move || send_frames(header, &image, &frames));
+        let sending = image.priority.run(move || send_frames(header, &image, &frames));
         if let Err(error) = sending.await {
             // Only log the error. Usually the receiver has disconnected, which fails the transfer anyway.
             tracing::debug!(%error, "a snapshot was not sent completely");
@@ -107,7 +110,8 @@ fn send_frames(
         let frame = peer::SnapshotFrame { frame: Some(frame) };
         frames.blocking_send(frame).map_err(io::Error::other)
     };
-    send(Frame::Header(header))?;
+    let Footprint { database, files } = Footprint::of(image.state())?;
+    send(Frame::Header(peer::SnapshotHeader { disk_bytes: database + files, ..header }))?;
     let (rows, crc32) = send_rows(image.state(), send)?;
     let mut bodies = 0;
     image.for_each_body(|bytes| {
@@ -164,8 +168,7 @@ pub(crate) struct Received {
     rows: Vec<Row>,
     crc: crc32fast::Hasher,
     store: StateStore,
-    /// The disk space that the snapshot must leave free.
-    spare_bytes: u64,
+    pub(crate) priority: Priority,
     /// The state that is being built; `None` until the first body arrives.
     building: Option<Building>,
     bodies: u64,
@@ -176,11 +179,12 @@ fn damaged(what: impl std::fmt::Display) -> io::Error {
 }
 
 impl Received {
-    pub(crate) fn begin(
-        header: peer::SnapshotHeader,
-        store: StateStore,
-        spare_bytes: u64,
-    ) -> io::Result<Received> {
+    /// Fails with `StorageFull` if the announced size does not fit. Blocks for disk IO.
+    pub(crate) fn begin(header: peer::SnapshotHeader, store: StateStore) -> io::Result<Received> {
+        // Older leaders announce no size.
+        if header.disk_bytes > 0 {
+            store.reserve(header.disk_bytes)?;
+        }
         Ok(Received {
             vote: convert::vote_from_wire(header.vote).map_err(damaged)?,
             meta: codec::decode("snapshot metadata", &header.meta)?,
@@ -189,7 +193,7 @@ impl Received {
             rows: Vec::new(),
             crc: crc32fast::Hasher::new(),
             store,
-            spare_bytes,
+            priority: if header.urgent { Priority::Normal } else { Priority::Low },
             building: None,
             bodies: 0,
         })
@@ -197,7 +201,7 @@ impl Received {
 
     /// Stores a received body. Blocks for disk IO, so do not call it on a runtime thread.
     pub(crate) fn body(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.store.check_room(bytes.len() as u64, self.spare_bytes)?;
+        let _reservation = self.store.reserve(bytes.len() as u64)?;
         let building = match &mut self.building {
             Some(building) => building,
             empty => empty.insert(self.store.build()?),
@@ -254,18 +258,21 @@ impl Received {
         if self.bodies != end.bodies {
             return Err(damaged(format_args!("{} of {} bodies arrived", self.bodies, end.bodies)));
         }
-        // Check for disk space now, because a failure to write the rows during installation would stop the node.
+        // Reserve the disk space now, because a failure to write the rows during installation would stop the node.
         let bytes = self.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        self.store.check_room(fresh_bytes(bytes, self.rows.len()), self.spare_bytes)?;
+        let reservation = self.store.reserve(space::generation(bytes, self.rows.len()))?;
         let state = State::from_rows(self.rows).map_err(damaged)?;
-        let building = self.building.map_or_else(|| self.store.build(), Ok)?;
-        let snapshot = Image::arrived(state, building)?;
+        let mut building = self.building.map_or_else(|| self.store.build(), Ok)?;
+        building.hold(reservation);
+        let snapshot = Image::arrived(state, building, self.priority)?;
         Ok((self.vote, Snapshot { meta: self.meta, snapshot }))
     }
 }
 
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use super::*;
     use crate::raft::storage::machine::snapshot_meta;
     use crate::store::DataDir;
@@ -288,8 +295,16 @@ mod tests {
         let header = peer::SnapshotHeader {
             vote: Some(convert::vote_to_wire(Vote::new(1, 1))),
             meta: codec::encode(&snapshot_meta(&State::new()).expect("no members")),
+            ..Default::default()
         };
-        let mut received = Received::begin(header, store, u64::MAX).expect("begin");
+        store.room().free_bytes_max.store(space::STATE_LEAVES + 1, Ordering::Relaxed);
+        let announced = |disk_bytes| {
+            Received::begin(peer::SnapshotHeader { disk_bytes, ..header.clone() }, store.clone())
+        };
+        assert!(announced(1).is_ok());
+        let refusal = announced(3).err().expect("no room").to_string();
+        assert!(refusal.contains("needs 2 more bytes"), "{refusal}");
+        let mut received = announced(0).expect("begin");
         let body = received.body(b"body").expect_err("no room");
         let rows = received.finish(&peer::SnapshotEnd::default()).err().expect("no room");
         assert_eq!([body.kind(), rows.kind()], [io::ErrorKind::StorageFull; 2]);

@@ -28,6 +28,8 @@ pub(crate) struct Inbox {
     pub(crate) applied: Arc<Applied>,
     pub(crate) lag: Arc<Lag>,
     pub(crate) committed: Arc<Committed>,
+    #[cfg(not(feature = "sim"))]
+    pub(crate) backpressure: super::backpressure::Backpressure,
 }
 
 impl Inbox {
@@ -40,6 +42,8 @@ impl Inbox {
         let admitted = stream::unfold(begin, |(mut requests, inbox)| async move {
             let request = requests.next().await?;
             let is_admitted = inbox.admits(&request).await;
+            #[cfg(not(feature = "sim"))]
+            let is_admitted = is_admitted && inbox.backpressure.admits(&request.entries).await;
             is_admitted.then_some((request, (requests, inbox)))
         });
         self.raft.stream_append(admitted.fuse().boxed()).boxed()
@@ -122,6 +126,7 @@ mod tests {
 
     use super::*;
     use crate::raft::network::{Dialer, Peers};
+    use crate::raft::replication::backpressure::Backpressure;
     use crate::raft::replication::outbox::Factory;
     use crate::raft::storage::image::Image;
     use crate::raft::storage::log::Log;
@@ -144,12 +149,13 @@ mod tests {
         let (roster, applied) = (Arc::clone(peers.roster()), machine.applied());
         let pace = Pace::new(Default::default(), Default::default());
         let counters = Arc::default();
+        let backpressure = Backpressure { log: log.clone(), store: store.clone() };
         let log = Log::new(log, start).unwrap();
         let stop_reason = crate::runtime::watch::channel(None).0;
         let committed = Arc::new(Committed::new(log.clone(), &applied, stop_reason));
         let factory = Factory { log: log.clone(), peers, counters, pace: Arc::clone(&pace) };
         let raft = Raft::new(2, Arc::default(), factory, log, machine).await.unwrap();
-        (Inbox { raft, roster, pace, applied, lag: Arc::default(), committed }, store)
+        (Inbox { raft, roster, pace, applied, lag: Arc::default(), committed, backpressure }, store)
     }
 
     #[tokio::test(flavor = "multi_thread")]

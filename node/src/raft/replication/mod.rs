@@ -1,6 +1,8 @@
 //! Raft's messages between a leader and its followers, independent of the transport.
 
 pub(crate) mod appends;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod backpressure;
 pub(crate) mod committed;
 mod entries;
 pub(crate) mod heartbeats;

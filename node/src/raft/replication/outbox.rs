@@ -25,6 +25,7 @@ use super::transfers::Stage;
 use crate::raft::network::{Link, Peers};
 use crate::raft::peer::SnapshotCounters;
 use crate::raft::storage::image::Image;
+use crate::raft::storage::image::Priority;
 use crate::raft::storage::log::Log;
 use crate::raft::types::{LogId, Member, Snapshot, TypeConfig, Vote};
 use crate::runtime::{self, LATE_VOTE_MAX, Pace};
@@ -188,7 +189,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot,
+        mut snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -196,6 +197,7 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let _under_way = counters.transfers.begin(target, index);
         self.node.peers.roster().followed.entries(target, vote.leader_id.term, None);
+        snapshot.snapshot.priority = priority(&self.node, vote.leader_id.term, &snapshot);
         let rows = snapshot.snapshot.state().len();
         let announce = |stage| {
             let is_new = counters.transfers.advance(target, vote.leader_id.term, stage);
@@ -213,7 +215,11 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
             } else {
                 announce(Stage::Sending);
             }
-            self.link.install_snapshot(vote, snapshot).await
+            self.link.install_snapshot(vote, snapshot).await.inspect_err(|cause| {
+                if counters.transfers.advance(target, vote.leader_id.term, Stage::Failed) {
+                    tracing::warn!("n{target} has not taken the snapshot: {cause}");
+                }
+            })
         };
         let vote = runtime::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -232,6 +238,19 @@ impl RaftNetworkV2<TypeConfig> for Outbox {
     ) -> Result<TransferLeaderResponse<TypeConfig>, Failure> {
         in_time(&option, self.shared().transfer_leader(request)).await.map(Ok)
     }
+}
+
+/// A snapshot has a low priority only if this leader commits entries without the nodes that need one.
+fn priority(node: &Factory, term: u64, snapshot: &Snapshot) -> Priority {
+    let keeps_up = |id: &&u64| {
+        let contact = node.peers.roster().followed.contact(**id, term);
+        let answers = contact.is_some_and(|it| it.error.is_none() && it.entries_error.is_none());
+        **id == node.peers.own().node_id || (answers && !node.counters.transfers.is_under_way(**id))
+    };
+    let mut voters = snapshot.meta.last_membership.membership().get_joint_config().iter();
+    let has_quorum = voters.all(|voters| voters.iter().filter(keeps_up).count() > voters.len() / 2);
+    let has_committed = snapshot.meta.last_log_id.is_some_and(|id| id.leader_id.term == term);
+    if has_quorum && has_committed { Priority::Low } else { Priority::Normal }
 }
 
 /// Waits for the answer to an election RPC, for up to `LATE_VOTE_MAX` beyond openraft's soft timeout.

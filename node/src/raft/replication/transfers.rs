@@ -30,6 +30,8 @@ pub(crate) enum Stage {
     Asking,
     /// The receiver has answered, and the snapshot is being sent.
     Sending,
+    /// The snapshot was refused, or its transfer broke off.
+    Failed,
 }
 
 #[derive(Clone, Copy)]

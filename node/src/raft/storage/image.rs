@@ -9,24 +9,16 @@ use std::sync::{Arc, Mutex};
 
 use holdfast_machine::{State, objects};
 
-use crate::runtime::locked;
+use crate::runtime::{self, locked};
 use crate::store::{Building, Pin, StateStore};
-
-/// sled's overhead per row, in bytes.
-const ROW_BYTES: u64 = 16;
-/// The disk space of a new database is at most this factor times the size of its rows and bodies.
-const FRESH_TIMES: u64 = 3;
-
-/// Upper limit on the disk space of a new generation that holds `rows` rows with a total size of `bytes`.
-pub(crate) fn fresh_bytes(bytes: u64, rows: usize) -> u64 {
-    FRESH_TIMES * (bytes + rows as u64 * ROW_BYTES)
-}
 
 /// A snapshot; see the module docs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Image {
     state: State,
     bodies: Bodies,
+    /// How the work of sending or installing it competes with other work.
+    pub(crate) priority: Priority,
 }
 
 #[derive(Clone)]
@@ -40,6 +32,28 @@ enum Bodies {
     Arrived(Arc<Mutex<Option<Building>>>),
 }
 
+/// The priority of a snapshot's threads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// The cluster writes without the receiver, and should not be slowed.
+    Low,
+    /// The quorum may be waiting for the receiver.
+    Normal,
+}
+
+impl Priority {
+    /// Runs long work off the runtime's threads.
+    pub(crate) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        match self {
+            Priority::Low => runtime::background(work).await,
+            Priority::Normal => runtime::blocking(work).await,
+        }
+    }
+}
+
 fn damaged(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("snapshot: {what}"))
 }
@@ -47,11 +61,19 @@ fn damaged(what: impl std::fmt::Display) -> io::Error {
 impl Image {
     /// Creates the image of a local state. The pin keeps the state's bodies from being deleted.
     pub(crate) fn kept(state: State, store: StateStore, pin: Pin) -> Image {
-        Image { state, bodies: Bodies::Kept { store, _pin: Arc::new(pin) } }
+        Image {
+            state,
+            bodies: Bodies::Kept { store, _pin: Arc::new(pin) },
+            priority: Priority::Low,
+        }
     }
 
     /// Creates the image of a received state. Fails if `building` lacks a body of that state, or has an extra body.
-    pub(crate) fn arrived(state: State, building: Building) -> io::Result<Image> {
+    pub(crate) fn arrived(
+        state: State,
+        building: Building,
+        priority: Priority,
+    ) -> io::Result<Image> {
         let mut named = objects::chunks(&state).map(|chunk| chunk.map(|(hash, _)| hash.0));
         for arrived in building.bodies() {
             match named.next().transpose().map_err(damaged)? {
@@ -65,7 +87,7 @@ impl Image {
             return Err(damaged("a body named by its rows is missing"));
         }
         drop(named);
-        Ok(Image { state, bodies: Bodies::Arrived(Arc::new(Mutex::new(Some(building)))) })
+        Ok(Image { state, bodies: Bodies::Arrived(Arc::new(Mutex::new(Some(building)))), priority })
     }
 
     pub(crate) fn state(&self) -> &State {

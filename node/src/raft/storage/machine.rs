@@ -16,7 +16,7 @@ use std::io;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use futures::{Stream, StreamExt as _};
-use holdfast_machine::{Change, Fault, LogPosition, Payload, State};
+use holdfast_machine::{Change, Fault, LogPosition, Payload, State, grouped};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::oneshot;
@@ -30,6 +30,7 @@ use crate::raft::types::{
     Entry, LogId, Membership, Replies, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use crate::runtime::{self, locked, watch};
+use crate::store::space::{Footprint, STATE_LEAVES};
 use crate::store::{Building, Pin, Pins, Row, RowChange, StateStore};
 
 /// Maximum number of entries that are applied as one group. Replies are sent only after the whole group is applied, so
@@ -173,7 +174,15 @@ pub(crate) fn install_state(
     state: &State,
 ) -> io::Result<()> {
     let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
-    store.install(building, rows, state.header_row(), applied_index(state))
+    match store.install(building, rows, state.header_row(), applied_index(state)) {
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            let Footprint { database, files } = Footprint::of(state)?;
+            let needed = grouped(database + files + STATE_LEAVES);
+            let what = format!("the state needs up to {needed} bytes of disk space: {error}");
+            Err(io::Error::new(error.kind(), what))
+        }
+        installed => installed,
+    }
 }
 
 /// The state machine that openraft drives.
@@ -293,12 +302,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let last_log_id = snapshot_meta(image.state())?.last_log_id;
         assert_eq!(last_log_id, meta.last_log_id, "a snapshot is its state");
         let store = self.store.clone();
-        let state = runtime::background(move || {
-            let (state, building) = image.into_building(&store)?;
-            install_state(&store, building, &state)?;
-            Ok(state)
-        })
-        .await?;
+        let state = image
+            .priority
+            .run(move || {
+                let (state, building) = image.into_building(&store)?;
+                install_state(&store, building, &state)?;
+                Ok(state)
+            })
+            .await?;
         #[cfg(not(feature = "sim"))]
         self.applied.events.note_gap();
         let before = self.applied.publish_installed(state);

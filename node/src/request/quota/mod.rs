@@ -55,6 +55,12 @@ pub(crate) enum NoRoom {
         grouped(.actual), grouped(.allowed)
     )]
     Inodes { node: u64, actual: u64, allowed: u64 },
+    #[error(
+        "n{node} has {} bytes of free disk space, and needs {} to store earlier writes; free some \
+         space, or delete data",
+        grouped(.actual), grouped(.allowed)
+    )]
+    Backlog { node: u64, actual: u64, allowed: u64 },
 }
 
 /// The free space on a node's data disk.
@@ -69,6 +75,8 @@ pub(crate) struct Space {
     pub(crate) floor_inodes: u64,
     /// Set when free bytes or free inodes fall below their floor. Cleared when both are well above their floors.
     pub(crate) is_low: bool,
+    /// The free bytes that a checkpoint, a snapshot or the log waits for; 0 if nothing waits. A wait sets `is_low` too.
+    pub(crate) needed_bytes: u64,
 }
 
 impl Space {
@@ -77,17 +85,21 @@ impl Space {
         self.floor_bytes / 2
     }
 
-    /// Returns the bytes that must stay free while the state is rewritten into a new database. Only this rewrite
-    /// shrinks the state's files; even deletes make sled grow. So on a low disk, it may use half of the free space.
-    pub(crate) fn spare_bytes(self) -> u64 {
-        if self.is_low { self.free_bytes / 2 } else { self.floor_bytes }
-    }
-
     /// The refusal for a disk that is low on space. Reports bytes or inodes, whichever is lower relative to its floor.
     pub(crate) fn no_room(self) -> NoRoom {
-        let Space { node, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low: _ } = self;
+        let Space {
+            node,
+            free_bytes,
+            floor_bytes,
+            free_inodes,
+            floor_inodes,
+            needed_bytes,
+            is_low: _,
+        } = self;
         let part = |free: u64, of_other: u64| u128::from(free) * u128::from(of_other);
-        if part(free_inodes, floor_bytes) < part(free_bytes, floor_inodes) {
+        if needed_bytes > 0 {
+            NoRoom::Backlog { node, actual: free_bytes, allowed: needed_bytes }
+        } else if part(free_inodes, floor_bytes) < part(free_bytes, floor_inodes) {
             NoRoom::Inodes { node, actual: free_inodes, allowed: floor_inodes }
         } else {
             NoRoom::Disk { node, actual: free_bytes, allowed: floor_bytes }
@@ -206,13 +218,28 @@ impl Quota {
     }
 
     /// Records the free space on this node's disk.
-    pub(crate) fn note_free(&self, node: u64, free_bytes: u64, free_inodes: u64) -> Space {
+    pub(crate) fn note_free(
+        &self,
+        node: u64,
+        free_bytes: u64,
+        free_inodes: u64,
+        needed_bytes: u64,
+    ) -> Space {
         let (floor_bytes, floor_inodes) = (self.floor_bytes, self.floor_inodes);
         let mut disks = locked(&self.disks);
         let was_low = disks.own.is_some_and(|own| own.is_low);
-        let is_low =
-            is_low(was_low, free_bytes, floor_bytes) || is_low(was_low, free_inodes, floor_inodes);
-        let own = Space { node, free_bytes, floor_bytes, free_inodes, floor_inodes, is_low };
+        let is_low = needed_bytes > 0
+            || is_low(was_low, free_bytes, floor_bytes)
+            || is_low(was_low, free_inodes, floor_inodes);
+        let own = Space {
+            node,
+            free_bytes,
+            floor_bytes,
+            free_inodes,
+            floor_inodes,
+            is_low,
+            needed_bytes,
+        };
         disks.own = Some(own);
         disks.admitted = 0;
         own
@@ -330,12 +357,20 @@ mod tests {
 
     fn space(node: u64, is_low: bool) -> Space {
         let (free_inodes, floor_inodes) = (u64::MAX, 100);
-        Space { node, free_bytes: node, floor_bytes: 100, free_inodes, floor_inodes, is_low }
+        Space {
+            node,
+            free_bytes: node,
+            floor_bytes: 100,
+            free_inodes,
+            floor_inodes,
+            is_low,
+            needed_bytes: 0,
+        }
     }
 
     impl Quota {
         fn note_bytes(&self, free_bytes: u64) -> Space {
-            self.note_free(1, free_bytes, u64::MAX)
+            self.note_free(1, free_bytes, u64::MAX, 0)
         }
     }
 
@@ -368,7 +403,7 @@ mod tests {
             assert_eq!(quota.note_bytes(free).is_low, is_low, "{free}");
         }
         assert!(quota.note_bytes(0).is_low);
-        assert!(!Quota::new(1000, 0).note_free(1, 0, 0).is_low, "no floor");
+        assert!(!Quota::new(1000, 0).note_free(1, 0, 0, 0).is_low, "no floor");
     }
 
     // G9
@@ -426,7 +461,7 @@ mod tests {
         let (floor, free) = (1000 * StateStore::FILE_BYTES_MIN, u64::MAX);
         let quota = Quota::new(free, floor);
         let floor_inodes = 1000 + INODES_BESIDE;
-        let look = |inodes| quota.note_free(1, free, inodes);
+        let look = |inodes| quota.note_free(1, free, inodes, 0);
         assert!(!look(floor_inodes).is_low);
         let own = look(floor_inodes - 1);
         assert!(own.is_low);
@@ -442,7 +477,7 @@ mod tests {
         assert!(quota.admit_growth(0, || 0).is_ok(), "what does not grow goes on");
         assert!(look(floor_inodes + floor_inodes / 8 - 1).is_low);
         assert!(!look(floor_inodes + floor_inodes / 8).is_low);
-        let both = quota.note_free(1, floor / 2, floor_inodes - 1);
+        let both = quota.note_free(1, floor / 2, floor_inodes - 1, 0);
         assert_eq!(both.no_room(), NoRoom::Disk { node: 1, actual: floor / 2, allowed: floor });
     }
 

@@ -9,15 +9,17 @@
 //! | stores data | half of the floor |
 //! | any other above 4 KiB, such as a transaction of many deletes | 16 MiB |
 //! | the rest: deletes, claims, sessions, leases | nothing; purging the log keeps up with them |
+//!
+//! While a checkpoint waits for space, the log cannot be purged. Then no request may store data, and even the smallest
+//! must leave room for the log's next file.
 
 use super::{Demand, NoRoom, Space};
+use crate::store::space::{LARGE_REQUEST_LEAVES, LOG_LEAVES, SETTLED_TIMES};
 
-/// Number of copies of a request's bytes on disk: one in the log, and two in the state.
-const COPIES: u64 = 3;
+/// Number of copies of a request's bytes on disk: one in the log, and the others in the state.
+const COPIES: u64 = 1 + SETTLED_TIMES;
 /// Maximum size of a small request, in bytes. A namespace and two names of maximum length fit in this size.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
-/// The disk space that only small requests may use. It equals the size of two log files.
-const LAST_BYTES: u64 = 16 << 20;
 /// The disks are measured again once requests may have used 1/`LOOK_SHARE` of the space left for overwrites.
 const LOOK_SHARE: u64 = 8;
 /// Minimum number of bytes admitted between measurements, so that a full disk is not measured after every keep-alive.
@@ -38,17 +40,20 @@ impl Reserve {
     /// Admits a request and returns the disk bytes that it is estimated to take, or returns why there is no space.
     pub(super) fn admit(&mut self, demand: Demand) -> Result<u64, NoRoom> {
         let cost = demand.bytes * COPIES;
-        if let Some(disk) = self.tightest
-            && (demand.stores || demand.bytes > SMALL_BYTES_MAX)
-        {
-            let free = disk.free_bytes.saturating_sub(self.admitted - self.measured);
-            let must_leave = if demand.stores { disk.overwrite_floor() } else { LAST_BYTES };
-            if free < must_leave + cost {
-                return Err(NoRoom::Disk {
-                    node: disk.node,
-                    actual: free,
-                    allowed: disk.floor_bytes,
-                });
+        if let Some(disk) = self.tightest {
+            let (node, actual) =
+                (disk.node, disk.free_bytes.saturating_sub(self.admitted - self.measured));
+            let (waits, is_large) = (disk.needed_bytes > 0, demand.bytes > SMALL_BYTES_MAX);
+            let fits = match (demand.stores, is_large) {
+                (true, _) => !waits && actual >= disk.overwrite_floor() + cost,
+                (false, true) => actual >= LARGE_REQUEST_LEAVES + cost,
+                (false, false) => !waits || actual >= LOG_LEAVES + cost,
+            };
+            if !fits && waits {
+                return Err(NoRoom::Backlog { node, actual, allowed: disk.needed_bytes });
+            }
+            if !fits {
+                return Err(NoRoom::Disk { node, actual, allowed: disk.floor_bytes });
             }
         }
         self.admitted += cost;
@@ -70,11 +75,17 @@ impl Reserve {
     /// includes the leader's disk.
     pub(super) fn note(&mut self, own: Space, voters: &[Space], needed: usize, finished: u64) {
         let mut voters = voters.to_vec();
-        voters.sort_by_key(|disk| std::cmp::Reverse(room(disk)));
+        voters.sort_by_key(|disk| std::cmp::Reverse(rank(disk)));
         let disks = voters.into_iter().take(needed).chain([own]);
-        self.tightest = disks.filter(|disk| disk.floor_bytes > 0).min_by_key(room);
+        self.tightest =
+            disks.filter(|disk| disk.floor_bytes > 0 || disk.needed_bytes > 0).min_by_key(rank);
         self.measured = finished;
     }
+}
+
+/// Orders disks from the tightest to the roomiest.
+fn rank(disk: &Space) -> (bool, u64, u64) {
+    (disk.needed_bytes == 0, room(disk), disk.free_bytes)
 }
 
 /// How many bytes a disk has left for overwrites.
@@ -90,7 +101,15 @@ mod tests {
 
     fn disk(node: u64, free_bytes: u64) -> Space {
         let (free_inodes, floor_inodes, is_low) = (u64::MAX, 0, free_bytes < FLOOR);
-        Space { node, free_bytes, floor_bytes: FLOOR, free_inodes, floor_inodes, is_low }
+        Space {
+            node,
+            free_bytes,
+            floor_bytes: FLOOR,
+            free_inodes,
+            floor_inodes,
+            is_low,
+            needed_bytes: 0,
+        }
     }
 
     fn alone(own: Space) -> Reserve {
@@ -128,10 +147,20 @@ mod tests {
     #[test]
     fn only_small_requests_use_the_last_bytes() {
         let large = SMALL_BYTES_MAX + 1;
-        let enough = LAST_BYTES + large * COPIES;
+        let enough = LARGE_REQUEST_LEAVES + large * COPIES;
         assert!(alone(disk(1, enough)).admit(delete(large)).is_ok());
         assert!(alone(disk(1, enough - 1)).admit(delete(large)).is_err());
         assert!(alone(disk(1, 0)).admit(delete(SMALL_BYTES_MAX)).is_ok());
+    }
+
+    // G9 N14
+    #[test]
+    fn while_a_checkpoint_waits_the_rest_of_the_disk_is_for_deletes() {
+        let waiting = |free| alone(Space { needed_bytes: 3 * FLOOR, ..disk(1, free) });
+        let refused = NoRoom::Backlog { node: 1, actual: 2 * FLOOR, allowed: 3 * FLOOR };
+        assert_eq!(waiting(2 * FLOOR).admit(overwrite(1)), Err(refused));
+        assert!(waiting(LOG_LEAVES + COPIES).admit(delete(1)).is_ok());
+        assert!(waiting(LOG_LEAVES + COPIES - 1).admit(delete(1)).is_err());
     }
 
     // G9

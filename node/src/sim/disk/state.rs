@@ -93,8 +93,8 @@ impl StateStore {
     }
 
     /// A simulated disk is never full.
-    pub(crate) fn check_room(&self, _bytes: u64, _spare_bytes: u64) -> io::Result<()> {
-        Ok(())
+    pub(crate) fn reserve(&self, _bytes: u64) -> io::Result<Reservation> {
+        Ok(Reservation)
     }
 
     /// Starts building a new state; see `store`.
@@ -142,7 +142,12 @@ pub(crate) struct Building {
     hashes: BTreeSet<Hash>,
 }
 
+/// Disk space for a build; see `store`.
+pub(crate) struct Reservation;
+
 impl Building {
+    pub(crate) fn hold(&mut self, _: Reservation) {}
+
     pub(crate) fn put_body(&mut self, bytes: &[u8]) -> io::Result<Hash> {
         let hash = *blake3::hash(bytes).as_bytes();
         self.bodies.insert(hash, bytes.into());

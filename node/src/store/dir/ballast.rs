@@ -1,9 +1,9 @@
-//! Disk space and inodes that a node reserves, so that it can start on a full disk.
+//! Disk space and inodes that a node reserves, so that it can start on a full disk and get out of it.
 //!
 //! The ballast is a directory of empty files with blocks allocated beyond their end (fallocate(2),
 //! `FALLOC_FL_KEEP_SIZE`). Creating the ballast writes no data, and a copy of the data directory omits the blocks. The
 //! ballast is large enough for two starts, because whatever filled the disk may also consume the space released for the
-//! first start.
+//! first start. A running node borrows from it too; see `store::room`.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FallocateFlags;
 
 use super::private;
-use crate::store::sync;
+use crate::store::{space, sync};
 
 const NAME: &str = "ballast";
-const FILES: u64 = 16;
+const FILES: u64 = space::BALLAST_BYTES / FILE_BYTES;
 const FILE_BYTES: u64 = 4 << 20;
 /// Deleting this many ballast files frees enough bytes and inodes for one start of the node. A start needs space for a
 /// log file, a segment or two of the state, the sync check, and the first deletes.
@@ -29,7 +29,25 @@ pub(super) fn keep(dir: &Path) -> io::Result<bool> {
 
 /// Deletes ballast files until the disk has room for the node to start. The caller must hold the directory's lock.
 pub(super) fn make_room(dir: &Path) -> io::Result<()> {
-    let freed = release(dir, START_FILES.saturating_sub(free_files(dir)?))?;
+    free(dir, START_FILES.saturating_sub(free_files(dir)?))
+}
+
+/// Frees at least `bytes`, unless less than `stays_bytes` of the ballast would remain. Returns whether it did.
+pub(crate) fn lend(dir: &Path, bytes: u64, stays_bytes: u64) -> io::Result<bool> {
+    let allocated = paths(dir).filter(|path| is_allocated(path)).count() as u64;
+    let wanted = bytes.div_ceil(FILE_BYTES);
+    if allocated < wanted + stays_bytes / FILE_BYTES {
+        return Ok(false);
+    }
+    free(dir, wanted).map(|()| true)
+}
+
+pub(crate) fn is_complete(dir: &Path) -> bool {
+    paths(dir).all(|path| is_allocated(&path))
+}
+
+fn free(dir: &Path, files: u64) -> io::Result<()> {
+    let freed = release(dir, files)?;
     if freed > 0 {
         tracing::warn!("the disk is full: freed {} MiB of ballast", (freed * FILE_BYTES) >> 20);
         // Sync now, because ext4 reuses freed blocks only after the deletion is durable.
@@ -98,7 +116,9 @@ mod tests {
         assert!(!allocate(dir, FILES - 1).expect("allocate"));
         assert_eq!(allocated(dir), FILES - 1);
         assert!(allocate(dir, 1).expect("allocate"));
-        assert_eq!(release(dir, 3).expect("release"), 3);
+        let stays = (FILES - 3) * FILE_BYTES;
+        assert!(!lend(dir, 3 * FILE_BYTES + 1, stays).expect("lend"));
+        assert!(lend(dir, 3 * FILE_BYTES, stays).expect("lend"));
         assert_eq!(allocated(dir), FILES - 3);
 
         let last = paths(dir).last().expect("there are some");

@@ -1,7 +1,7 @@
 //! The data directory: its lock, and the small files that record which node it belongs to and what it contains.
 
 mod accepted;
-mod ballast;
+pub(super) mod ballast;
 mod boots;
 pub(crate) mod data_dir;
 pub(crate) mod error;

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use holdfast_machine::{State, objects};
 
 use super::dir::layout::{Layout, LogFormat};
+use super::space::{SETTLED_TIMES, WRITTEN_TIMES};
 use super::state::bodies::{Bodies, Hash};
 use super::state::building::Building;
 use super::state::damage;
@@ -87,7 +88,7 @@ fn copy_state(dir: &DataDir, number: u64) -> Result<(Building, u64), StoreError>
         rows().try_for_each(|(key, value)| building.put_row(&key, &value))?;
         named.iter().try_for_each(|hash| match old.bodies.get(hash) {
             Some(bytes) => building.put_body(bytes).map(drop),
-            None => building.copy_body(&bodies, hash),
+            None => building.copy_body(&bodies, hash, || bodies.read(hash)),
         })?;
         building.verify().map(|()| building)
     };
@@ -103,12 +104,12 @@ fn named_bodies(rows: impl Iterator<Item = Row>) -> Result<Vec<Hash>, holdfast_m
 /// Fails if the migrated copy may not fit on the disk. Looks only at file sizes, without opening any database.
 fn check_room(dir: &DataDir) -> Result<(), StoreError> {
     let (state, log) = (dir.state_path(dir.layout().generation), dir.old_log_path());
-    // In sled, rows take up to three times their size. Large bodies are hard-linked, not copied.
+    // Large bodies are hard-linked, not copied.
     let copies = [
-        (state.join("base"), 3),
-        (state.join("changes"), 3),
-        (state.join("db"), 2),
-        (state.join("bodies/db"), 2),
+        (state.join("base"), WRITTEN_TIMES),
+        (state.join("changes"), WRITTEN_TIMES),
+        (state.join("db"), SETTLED_TIMES),
+        (state.join("bodies/db"), SETTLED_TIMES),
         (log.join("db"), 1),
         (log.join("large"), 1),
     ];

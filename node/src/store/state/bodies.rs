@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Bodies are read on demand, never all at once. An unreferenced body that cannot be deleted yet gets a removal mark, a
-//! row that is not replicated. A marked body is deleted, at the latest, when the database is next opened.
+//! row that is not replicated. A marked body is deleted when the database is next opened, if not before.
 //!
 //! Invariants:
 //! - A body is complete if its file or head row exists. Its other rows are written before the head and removed after.
@@ -23,7 +23,7 @@ use super::db::{Changes, Db, Sizes};
 use super::files::Files;
 use super::rows::{self, Head, LARGE_BYTES, ReadError};
 use crate::store::error::Damaged;
-use crate::store::{Fault, StoreError};
+use crate::store::{Fault, StoreError, space};
 
 /// The hash that identifies a body.
 pub type Hash = [u8; 32];
@@ -139,6 +139,22 @@ impl Bodies {
         }
     }
 
+    /// The bytes that the database has of a body. Damaged rows do not count, because no checkpoint touches them.
+    pub(crate) fn stored_bytes(&self, hash: &Hash) -> io::Result<usize> {
+        let rows = self.db.range(&body_key(hash, 0), &body_key(hash, u16::MAX));
+        match rows.map(|row| row.map(|(_, part)| part.len())).sum::<io::Result<usize>>() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(0),
+            bytes => bytes,
+        }
+    }
+
+    /// How many bodies can be removed if the database may grow by `room_bytes`.
+    pub(crate) fn removable(room_bytes: u64) -> usize {
+        let fixed = space::checkpoint(0, 0);
+        let each = space::checkpoint(0, LARGE_BYTES as u64) - fixed;
+        usize::try_from(room_bytes.saturating_sub(fixed) / each).unwrap_or(usize::MAX)
+    }
+
     /// Hard-links a body's file into the store `to`. Returns false if that is not possible.
     pub(crate) fn share_file(&self, hash: &Hash, to: &Self) -> bool {
         self.files.share(&name(hash), &to.files)
@@ -165,11 +181,12 @@ impl Bodies {
         hashes.iter().try_for_each(|hash| self.db.remove(&mark_key(hash)))
     }
 
-    /// Removes all bodies that are marked for removal.
-    pub(crate) fn remove_marked(&self) -> io::Result<()> {
+    /// Removes the bodies that are marked for removal, as far as the database may grow by `room_bytes`. The others stay
+    /// until the next call, or until the state is rewritten.
+    pub(crate) fn remove_marked(&self, room_bytes: u64) -> io::Result<()> {
         let hash_of =
             |key: &[u8]| key[1..].try_into().map_err(|_| io::Error::other("a mark has no hash"));
-        let marks = self.db.range(&[MARKS], &[MARKS + 1]);
+        let marks = self.db.range(&[MARKS], &[MARKS + 1]).take(Self::removable(room_bytes));
         let marked = marks.map(|row| hash_of(&row?.0)).collect::<io::Result<Vec<Hash>>>()?;
         self.remove(&marked)
     }
@@ -284,7 +301,7 @@ pub(super) mod tests {
             assert_eq!(count(&bodies), expected, "{bytes} bytes");
             assert!(bodies.read(&hash).expect("read") == Some(body));
             carry_out(&bodies, &hash, Action::Mark);
-            bodies.remove_marked().expect("remove");
+            bodies.remove_marked(u64::MAX).expect("remove");
             assert_eq!((bodies.read(&hash).expect("read"), count(&bodies)), (None, (0, 0)));
         }
     }
@@ -297,7 +314,7 @@ pub(super) mod tests {
         bodies.put(&hash, &body).expect("put");
         carry_out(&bodies, &hash, Action::Mark);
         carry_out(&bodies, &hash, Action::Keep);
-        bodies.remove_marked().expect("remove");
+        bodies.remove_marked(u64::MAX).expect("remove");
         assert!(bodies.read(&hash).expect("read") == Some(body));
     }
 

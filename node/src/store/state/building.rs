@@ -10,17 +10,34 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use holdfast_machine::grouped;
+
 use super::bodies::{Bodies, Hash};
 use super::db::Changes;
 use super::generation::{Generation, check_row, discard};
 use super::table::Table;
-use crate::store::{DataDir, StoreError};
+use crate::store::room::Reservation;
+use crate::store::{DataDir, StoreError, space};
 
 /// Number of bytes written between two syncs. A larger sync would take long and delay the log's syncs.
 const STEP_BYTES: usize = 512 << 10;
+/// The most disk space that one such step can take.
+const STEP_ROOM_BYTES: u64 = 8 << 20;
 
 /// A callback that can throttle the build. It runs after every `STEP_BYTES` of data, and an error aborts the build.
 pub(crate) type Pause = Box<dyn FnMut() -> io::Result<()> + Send>;
+
+/// Returns a callback that aborts a build before it leaves less than `spare_bytes` free on the disk.
+pub(super) fn leaving(dir: DataDir, spare_bytes: u64) -> Pause {
+    let least = spare_bytes.saturating_add(STEP_ROOM_BYTES);
+    Box::new(move || {
+        if dir.free_bytes()? >= least {
+            return Ok(());
+        }
+        let what = format!("less than {} bytes are left on the disk", grouped(least));
+        Err(io::Error::new(io::ErrorKind::StorageFull, what))
+    })
+}
 
 /// A generation of the state under construction.
 pub struct Building {
@@ -29,6 +46,7 @@ pub struct Building {
     rows: Tally,
     bodies: BTreeSet<Hash>,
     steps: Steps,
+    reservation: Reservation,
 }
 
 struct Steps {
@@ -41,7 +59,18 @@ impl Building {
     pub(crate) fn begin(dir: &DataDir, number: u64, pause: Pause) -> io::Result<Building> {
         let generation = Some(Generation::create(dir, number).map_err(StoreError::into_io)?);
         let steps = Steps { bytes: 0, pause };
-        Ok(Building { generation, rows: Tally::default(), bodies: BTreeSet::new(), steps })
+        Ok(Building {
+            generation,
+            rows: Tally::default(),
+            bodies: BTreeSet::new(),
+            steps,
+            reservation: Reservation::default(),
+        })
+    }
+
+    /// Keeps the space for the rest of the build reserved.
+    pub(crate) fn hold(&mut self, reservation: Reservation) {
+        self.reservation = reservation;
     }
 
     /// Adds a body and returns its hash. Blocks for disk IO.
@@ -60,13 +89,18 @@ impl Building {
         &self.bodies
     }
 
-    /// Copies a body from another generation. Skips the body if it is damaged or missing in that generation.
-    pub(crate) fn copy_body(&mut self, from: &Bodies, hash: &Hash) -> io::Result<()> {
+    /// Links a body's file from another generation, or copies what `read` returns. Skips a damaged or missing body.
+    pub(crate) fn copy_body<B: AsRef<[u8]>>(
+        &mut self,
+        from: &Bodies,
+        hash: &Hash,
+        read: impl FnOnce() -> io::Result<Option<B>>,
+    ) -> io::Result<()> {
         if from.share_file(hash, &self.generation().bodies) {
             return self.wrote(size_of::<Hash>());
         }
-        match from.read(hash) {
-            Ok(Some(bytes)) => self.put_body(&bytes).map(drop),
+        match read() {
+            Ok(Some(bytes)) => self.put_body(bytes.as_ref()).map(drop),
             Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
             Ok(None) | Err(_) => Ok(()),
         }
@@ -115,9 +149,9 @@ impl Building {
         Ok(())
     }
 
-    /// Turns off throttling, so that the rest of the build runs at full speed.
-    pub(crate) fn hurry(&mut self) {
-        self.steps.pause = Box::new(|| Ok(()));
+    /// Replaces the callback for the rest of the build.
+    pub(crate) fn set_pause(&mut self, pause: Pause) {
+        self.steps.pause = pause;
     }
 
     /// Makes the generation durable as the state at `applied_index`.
@@ -127,6 +161,7 @@ impl Building {
     }
 
     fn wrote(&mut self, bytes: usize) -> io::Result<()> {
+        self.reservation.spend(space::WRITTEN_TIMES * bytes as u64);
         let generation = self.generation.as_ref().expect("only `finish` takes it");
         self.steps.count(bytes, || generation.bodies.sync())
     }

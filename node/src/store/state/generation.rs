@@ -12,7 +12,7 @@ use super::bodies::Bodies;
 use super::db::{Changes, Db};
 use super::rows;
 use super::table::{Row, Table};
-use crate::store::{DataDir, StoreError};
+use crate::store::{DataDir, StoreError, space};
 
 /// The key of the applied index, whose value is 8 bytes, big-endian.
 const APPLIED: &[u8] = b"\x00applied";
@@ -47,7 +47,10 @@ impl Generation {
         let table = Table::read(bodies.db(), each).map_err(StoreError::read(&path))?;
         rows.sort_by(|(one, _), (other, _)| one.cmp(other));
         let applied_index = applied_index(bodies.db()).map_err(StoreError::read(&path))?;
-        bodies.remove_marked().map_err(StoreError::read(&path))?;
+        let free_bytes = dir.free_bytes().map_err(StoreError::io("look at", &path))?;
+        bodies
+            .remove_marked(free_bytes.saturating_sub(space::STATE_LEAVES))
+            .map_err(StoreError::read(&path))?;
         Ok((Self { table, bodies, number, applied_index }, rows))
     }
 

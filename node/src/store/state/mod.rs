@@ -12,6 +12,7 @@
 //!   holds every body that those rows refer to.
 //! - [`StateStore::synced_index`] is never ahead of what would survive a power cut.
 //! - Memory is bounded: [`StateStore::write`] blocks while too much is queued.
+//! - A checkpoint that would not fit on the disk is put off before anything of it is written.
 //! - A returned body matches the requested hash. Reading a damaged or missing body fails without affecting anything
 //!   else.
 
@@ -26,18 +27,20 @@ mod readable;
 pub(crate) mod rewrite;
 pub(crate) mod rows;
 pub(crate) mod table;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use holdfast_machine::grouped;
-
 use super::pins::Pins;
 use super::queue::{LOOK_EVERY, Queue, Thread, finish_all};
+use super::room::{Reservation, Room};
+use super::space::Work;
 use super::{DataDir, Done, StoreError, legacy, locked};
 use bodies::{BodyChange, Hash};
 use building::Building;
@@ -76,7 +79,12 @@ struct Shared {
     disk_bytes: AtomicU64,
     /// Callbacks that wait for the checkpoint that is being written.
     in_flight: Mutex<Vec<Done>>,
-    readable: Readable,
+    readable: Arc<Readable>,
+    room: Room,
+    /// See [`StateStore::holds_too_much`].
+    holds_too_much: AtomicBool,
+    /// Set by [`StateStore::stop`].
+    is_stopping: AtomicBool,
     damage: Damage,
     pins: Pins,
     /// The number of the next generation that is built.
@@ -97,6 +105,7 @@ enum Job {
     Mend(Hash, Arc<[u8]>, Done),
     Rewrite {
         state: Box<dyn Contents>,
+        bytes: u64,
         spare_bytes: u64,
     },
 }
@@ -131,7 +140,10 @@ impl StateStore {
             queued_bytes: AtomicU64::new(0),
             disk_bytes: AtomicU64::new(disk_bytes.map_err(StoreError::io("look at", dir.path()))?),
             in_flight: Mutex::new(Vec::new()),
-            readable: Readable::new(generation.bodies.clone()),
+            readable: Arc::new(Readable::new(generation.bodies.clone())),
+            room: Room::new(dir.clone()),
+            holds_too_much: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             damage: Damage::default(),
             pins,
             next_generation: AtomicU64::new(generation.number + 1),
@@ -247,7 +259,8 @@ impl StateStore {
         self.0.shared.synced_index.load(Ordering::Acquire)
     }
 
-    /// Requests a checkpoint of all earlier writes. They are durable when `done` is called with success.
+    /// Requests a checkpoint of all earlier writes. They are durable when `done` is called with success. On a full disk,
+    /// that takes until there is room.
     pub fn sync(&self, done: Done) {
         self.0.shared.submit(Job::Sync(done));
     }
@@ -267,27 +280,37 @@ impl StateStore {
     ///
     /// Does nothing if a rewrite is in progress, or if `state` does not match the last write to this store.
     pub fn rewrite(&self, state: Box<dyn Contents>, spare_bytes: u64) {
-        self.0.shared.submit(Job::Rewrite { state, spare_bytes });
+        self.rewrite_within(state, 0, spare_bytes);
     }
 
-    /// Fails with `StorageFull` if writing `bytes` would leave less than `spare_bytes` free on the disk.
-    pub(crate) fn check_room(&self, bytes: u64, spare_bytes: u64) -> io::Result<()> {
-        let (free, needed) = (self.0.shared.dir.free_bytes()?, bytes.saturating_add(spare_bytes));
-        if free >= needed {
-            return Ok(());
-        }
-        let [needed, free] = [needed, free].map(grouped);
-        let what =
-            format!("a new copy of the state needs {needed} free bytes; the disk has {free}");
-        Err(io::Error::new(io::ErrorKind::StorageFull, what))
+    /// Like [`StateStore::rewrite`], but first reserves `bytes` for the copy, and does nothing if they cannot be had.
+    pub(crate) fn rewrite_within(&self, state: Box<dyn Contents>, bytes: u64, spare_bytes: u64) {
+        self.0.shared.submit(Job::Rewrite { state, bytes, spare_bytes });
+    }
+
+    /// The free space of the store's disk.
+    pub(crate) fn room(&self) -> &Room {
+        &self.0.shared.room
+    }
+
+    /// Reserves space for a snapshot, or fails with `StorageFull`. Blocks for disk IO.
+    pub(crate) fn reserve(&self, bytes: u64) -> io::Result<Reservation> {
+        Ok(self.room().reserve(Work::Snapshot, bytes)??)
+    }
+
+    /// Whether a checkpoint that waits for space holds so much memory that the node must take no more entries.
+    pub(crate) fn holds_too_much(&self) -> bool {
+        self.0.shared.holds_too_much.load(Ordering::Relaxed)
     }
 
     /// Starts building a new state, to be filled and then installed. Blocks for a few syncs.
+    ///
+    /// The build fails with `StorageFull` before it fills the disk.
     pub fn build(&self) -> io::Result<Building> {
         let shared = &self.0.shared;
         shared.dir.fault().check()?;
         let number = shared.next_generation.fetch_add(1, Ordering::Relaxed);
-        Building::begin(&shared.dir, number, Box::new(|| Ok(())))
+        Building::begin(&shared.dir, number, building::leaving(shared.dir.clone(), 0))
     }
 
     /// Replaces the whole stored state with the state as of `applied_index`. The new state consists of `rows` and the
@@ -326,7 +349,13 @@ impl StateStore {
         }
     }
 
-    /// Writes a final checkpoint and ends the thread. Later calls fail. Blocks.
+    /// Like [`StateStore::shutdown`], but drops a backlog of more than one checkpoint. The log has its entries.
+    pub(crate) fn stop(&self) {
+        self.0.shared.is_stopping.store(true, Ordering::Relaxed);
+        self.shutdown();
+    }
+
+    /// Writes a final checkpoint, if it fits, and ends the thread. Later calls fail. Blocks.
     ///
     /// The database is closed when the last clone is dropped.
     pub fn shutdown(&self) {

@@ -2,10 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::io;
 use std::sync::Arc;
 
 use super::bodies::{Action, Hash};
+use super::generation::Generation;
+use super::rewrite::Since;
+use super::rows::LARGE_BYTES;
 use super::table::Row;
+use crate::store::space;
 
 /// A checkpoint is due after this many row changes, including repeated changes of one row. A killed node replays the
 /// log from the last checkpoint, and this limit keeps the replay to a fraction of a second.
@@ -37,6 +42,8 @@ pub(super) struct Pending {
     pub(super) bodies: BTreeMap<Hash, Body>,
     pub(super) bytes: usize,
     changes: usize,
+    /// What the database has of the bodies that go, in bytes, as far as it was looked up.
+    stored: BTreeMap<Hash, usize>,
     pub(super) applied_index: Option<u64>,
 }
 
@@ -46,6 +53,8 @@ pub(super) struct NewRow {
     pub(super) value: Option<Arc<[u8]>>,
     /// Whether the row is absent from the database.
     is_new: bool,
+    /// The size of the row's value in the database, if it was looked up.
+    stored: Option<usize>,
 }
 
 /// The pending change of a body.
@@ -72,6 +81,64 @@ impl Pending {
             || self.changes >= CHECKPOINT_CHANGES
     }
 
+    /// The bytes of the values and bodies that are held in memory.
+    pub(super) fn held_bytes(&self) -> usize {
+        let values = self.rows.values().flat_map(|row| &row.value).map(|value| value.len());
+        let bodies = self.bodies.values().map(|body| match body {
+            Body::Comes(came) | Body::Goes { came: Some(came), .. } => came.bytes(),
+            Body::Goes { came: None, .. } => 0,
+        });
+        values.chain(bodies).sum()
+    }
+
+    /// The disk space for the checkpoint. Assumes the worst about all that [`Pending::look_up`] has not seen.
+    pub(super) fn disk_bytes(&self, generation: &Generation) -> u64 {
+        let (mut written, mut replaced) = (self.held_bytes(), 0);
+        for (key, row) in &self.rows {
+            written += row_weight(key, None);
+            if !row.is_new {
+                replaced += row.stored.unwrap_or_else(|| generation.table.stored_bytes_max(key));
+            }
+        }
+        for (hash, body) in &self.bodies {
+            written += row_weight(hash, None);
+            if matches!(body, Body::Goes { .. }) {
+                replaced += self.stored.get(hash).copied().unwrap_or(LARGE_BYTES);
+            }
+        }
+        space::checkpoint(written as u64, replaced as u64)
+    }
+
+    /// Reads the sizes of the rows and bodies that the checkpoint replaces or removes.
+    pub(super) fn look_up(
+        &mut self,
+        Generation { table, bodies, .. }: &Generation,
+    ) -> io::Result<()> {
+        for (key, row) in &mut self.rows {
+            if !row.is_new && row.stored.is_none() {
+                row.stored = Some(table.stored_bytes(bodies.db(), key)?);
+            }
+        }
+        for (hash, body) in &self.bodies {
+            if let (Body::Goes { .. }, Entry::Vacant(entry)) = (body, self.stored.entry(*hash)) {
+                entry.insert(bodies.stored_bytes(hash)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that a new generation has the pending rows, so that their later removal must not be dropped.
+    pub(super) fn note_copied(&mut self) {
+        self.rows.values_mut().for_each(|row| row.is_new = false);
+    }
+
+    /// Adds the changes to those that a new generation lacks.
+    pub(super) fn add_to(&self, since: &mut Since) {
+        since.rows.extend(self.rows.iter().map(|(key, row)| (key.clone(), row.value.clone())));
+        let bodies = self.bodies.iter();
+        since.bodies.extend(bodies.map(|(hash, body)| (*hash, matches!(body, Body::Comes(_)))));
+    }
+
     pub(super) fn add(
         &mut self,
         rows: Vec<RowChange>,
@@ -83,7 +150,7 @@ impl Pending {
         for row in rows {
             self.add_row(row);
         }
-        self.rows.insert(header.0, NewRow { value: Some(header.1), is_new: false });
+        self.rows.insert(header.0, NewRow { value: Some(header.1), is_new: false, stored: None });
         for (hash, came) in bodies {
             self.bytes += came.as_ref().map_or(0, Came::bytes);
             let body = match came {
@@ -110,7 +177,7 @@ impl Pending {
         self.bytes += row_weight(&key, value.as_deref());
         match self.rows.entry(key) {
             Entry::Vacant(entry) => {
-                entry.insert(NewRow { value, is_new });
+                entry.insert(NewRow { value, is_new, stored: None });
             }
             Entry::Occupied(mut entry) => {
                 self.bytes -= row_weight(entry.key(), entry.get().value.as_deref());

@@ -15,11 +15,17 @@ struct Inner {
     waiting: HashMap<Hash, (Arc<[u8]>, u64)>,
     /// The current generation first, followed by older ones that may still have readers.
     stores: Vec<Arc<Bodies>>,
+    /// Bodies that were still waiting when their generation was replaced. They stay until it has no readers.
+    unwritten: HashMap<Hash, Arc<[u8]>>,
 }
 
 impl Readable {
     pub(super) fn new(bodies: Arc<Bodies>) -> Readable {
-        Readable(Mutex::new(Inner { waiting: HashMap::new(), stores: vec![bodies] }))
+        Readable(Mutex::new(Inner {
+            waiting: HashMap::new(),
+            stores: vec![bodies],
+            unwritten: HashMap::new(),
+        }))
     }
 
     /// Keeps newly added bodies in memory, so that they can be read before a checkpoint has written them.
@@ -45,21 +51,30 @@ impl Readable {
         }
     }
 
-    /// Adds the body store of a new generation. Reads try it before the older stores.
-    pub(super) fn prefer(&self, bodies: Arc<Bodies>) {
-        locked(&self.0).stores.insert(0, bodies);
+    /// Adds the body store of a new generation, which has the state at `applied_index`. Reads try it before the older
+    /// stores.
+    pub(super) fn prefer(&self, bodies: Arc<Bodies>, applied_index: u64) {
+        let Inner { waiting, stores, unwritten } = &mut *locked(&self.0);
+        stores.insert(0, bodies);
+        let superseded = waiting.extract_if(|_, (_, index)| *index <= applied_index);
+        unwritten.extend(superseded.map(|(hash, (bytes, _))| (hash, bytes)));
     }
 
     /// Stops reading from a generation that is no longer needed.
     pub(super) fn forget(&self, bodies: &Arc<Bodies>) {
-        locked(&self.0).stores.retain(|readable| !Arc::ptr_eq(readable, bodies));
+        let mut inner = locked(&self.0);
+        inner.stores.retain(|readable| !Arc::ptr_eq(readable, bodies));
+        if inner.stores.len() == 1 {
+            inner.unwritten.clear();
+        }
     }
 
     /// Reads a body and verifies its hash; `None` if no source has it.
     pub(super) fn read(&self, hash: &Hash) -> io::Result<Option<Arc<[u8]>>> {
         let stores = {
             let inner = locked(&self.0);
-            if let Some((bytes, _)) = inner.waiting.get(hash) {
+            let waiting = inner.waiting.get(hash).map(|(bytes, _)| bytes);
+            if let Some(bytes) = waiting.or_else(|| inner.unwritten.get(hash)) {
                 return Ok(Some(bytes.clone()));
             }
             inner.stores.clone()
@@ -98,7 +113,7 @@ mod tests {
         old.put(&hash, &bytes).expect("put");
         new.put(&hash, b"damaged").expect("put");
         let readable = Readable::new(old.clone());
-        readable.prefer(new);
+        readable.prefer(new, 0);
         assert_eq!(readable.read(&hash).expect("read").as_deref(), Some(&*bytes));
         readable.forget(&old);
         assert_eq!(readable.read(&hash).expect_err("damaged").kind(), io::ErrorKind::InvalidData);

@@ -5,7 +5,8 @@
 //! checkpoints.
 //!
 //! Invariants:
-//! - The copy starts from the state at a checkpoint. All later checkpoints are recorded, to be added to the copy.
+//! - The copy starts from the state at a write. All later changes are added to it, whether or not a checkpoint of
+//!   the old generation had room for them.
 //! - The new generation has only the bodies that its rows refer to. Readers of an earlier state use the old generation.
 //! - The copy is aborted before the free disk space falls below the given minimum.
 
@@ -17,14 +18,14 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::bodies::{Bodies, Hash};
-use super::building::{Building, Pause};
+use super::building::{Building, Pause, leaving};
 use super::generation::Generation;
+use super::readable::Readable;
+use crate::store::room::Reservation;
 use crate::store::{DataDir, locked};
 
 /// The longest pause that throttles the copying thread. Cancelling a rewrite may wait this long.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The most disk space that the copy can use up between two checks of the free space.
-const STEP_ROOM_BYTES: u64 = 8 << 20;
 /// Maximum rounds in which the copying thread catches up with new checkpoints. The writer thread copies what remains.
 const ROUNDS_MAX: usize = 8;
 /// Number of changes that the writer thread can add in the time that one checkpoint takes.
@@ -48,6 +49,16 @@ pub(crate) struct Rewrite {
     thread: JoinHandle<io::Result<Building>>,
     since: Arc<Mutex<Since>>,
     is_given_up: Arc<AtomicBool>,
+    old: Old,
+    /// Checks the free space during the last changes, without throttling them.
+    unthrottled: Pause,
+}
+
+/// Where the copy gets its bodies: the old generation, and memory for those that no checkpoint has written.
+#[derive(Clone)]
+pub(super) struct Old {
+    pub(super) bodies: Arc<Bodies>,
+    pub(super) readable: Arc<Readable>,
 }
 
 /// Changes from checkpoints that the new generation does not have yet.
@@ -60,36 +71,39 @@ pub(crate) struct Since {
 
 impl Rewrite {
     /// Starts copying a state whose bodies are in `old`. The copy leaves `spare_bytes` free on the disk.
-    pub(crate) fn begin(
+    pub(super) fn begin(
         dir: DataDir,
         number: u64,
         state: Box<dyn Contents>,
-        old: Arc<Bodies>,
+        old: Old,
         spare_bytes: u64,
+        reservation: Reservation,
     ) -> io::Result<Self> {
         let (since, is_given_up) = (Arc::<Mutex<Since>>::default(), Arc::<AtomicBool>::default());
         let (noted, mut pause) =
             (since.clone(), pause(dir.clone(), spare_bytes, is_given_up.clone()));
+        let (unthrottled, from) = (leaving(dir.clone(), spare_bytes), old.clone());
         let build = move || {
             pause()?;
             let mut building = Building::begin(&dir, number, pause)?;
+            building.hold(reservation);
             state.rows(&mut |key, value| building.put_row(key, value))?;
-            state.bodies(&mut |hash| building.copy_body(&old, hash))?;
+            state.bodies(&mut |hash| from.copy(hash, &mut building))?;
             drop(state);
             building.verify()?;
             for _ in 0..ROUNDS_MAX {
                 let since = std::mem::take(&mut *locked(&noted));
-                if since.add_to(&mut building, &old)? < FEW_CHANGES {
+                if since.add_to(&mut building, &from)? < FEW_CHANGES {
                     break;
                 }
             }
             Ok(building)
         };
         let thread = thread::Builder::new().name("store-rewrite".to_owned()).spawn(build)?;
-        Ok(Self { thread, since, is_given_up })
+        Ok(Self { thread, since, is_given_up, old, unthrottled })
     }
 
-    /// Calls `change` to record the changes of a durable checkpoint. They are later added to the new generation.
+    /// Calls `change` to record changes that follow the copied state. They are later added to the new generation.
     pub(crate) fn note(&self, change: impl FnOnce(&mut Since)) {
         change(&mut locked(&self.since));
     }
@@ -99,13 +113,13 @@ impl Rewrite {
         self.thread.is_finished()
     }
 
-    /// Waits for the copying thread, adds the last changes from `old`, and returns the finished new generation.
-    pub(crate) fn finish(self, old: &Generation) -> io::Result<Generation> {
+    /// Waits for the copying thread, adds the last changes, and returns the new generation as of `applied_index`.
+    pub(crate) fn finish(self, applied_index: u64) -> io::Result<Generation> {
         let mut building =
             self.thread.join().map_err(|_| io::Error::other("its thread has panicked"))??;
-        building.hurry();
-        locked(&self.since).add_to(&mut building, &old.bodies)?;
-        building.finish(old.applied_index)
+        building.set_pause(self.unthrottled);
+        locked(&self.since).add_to(&mut building, &self.old)?;
+        building.finish(applied_index)
     }
 
     /// Cancels the rewrite and removes the copy.
@@ -116,14 +130,20 @@ impl Rewrite {
     }
 }
 
+impl Old {
+    fn copy(&self, hash: &Hash, building: &mut Building) -> io::Result<()> {
+        building.copy_body(&self.bodies, hash, || self.readable.read(hash))
+    }
+}
+
 impl Since {
     /// Applies these changes to `building`, and returns how many there were.
-    fn add_to(&self, building: &mut Building, old: &Bodies) -> io::Result<usize> {
+    fn add_to(&self, building: &mut Building, old: &Old) -> io::Result<usize> {
         for (key, value) in &self.rows {
             building.change_row(key, value.as_deref())?;
         }
         for (hash, is_named) in &self.bodies {
-            if *is_named { building.copy_body(old, hash)? } else { building.remove_body(hash)? }
+            if *is_named { old.copy(hash, building)? } else { building.remove_body(hash)? }
         }
         Ok(self.rows.len() + self.bodies.len())
     }
@@ -132,18 +152,14 @@ impl Since {
 /// Returns a callback that throttles the copy, so that other work can run. Each call sleeps for the time that the last
 /// step of the copy took, at most `PAUSE_MAX`. It fails if the copy must stop.
 fn pause(dir: DataDir, spare_bytes: u64, is_given_up: Arc<AtomicBool>) -> Pause {
-    let mut began = Instant::now();
+    let (mut began, mut check_room) = (Instant::now(), leaving(dir, spare_bytes));
     Box::new(move || {
         thread::sleep(began.elapsed().min(PAUSE_MAX));
         began = Instant::now();
         if is_given_up.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::Interrupted.into());
         }
-        if dir.free_bytes()? < spare_bytes.saturating_add(STEP_ROOM_BYTES) {
-            let what = format!("it would leave less than {spare_bytes} bytes free on the disk");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, what));
-        }
-        Ok(())
+        check_room()
     })
 }
 
@@ -217,9 +233,10 @@ mod tests {
     fn a_copy_that_would_use_the_spare_space_ends_and_leaves_nothing() {
         let temp = tempfile::tempdir().expect("a directory");
         let dir = DataDir::open(temp.path(), Arc::new(|fault| panic!("{fault}"))).expect("open");
-        let old = Generation::create(&dir, 1).expect("create");
-        let rewrite = Rewrite::begin(dir, 2, left(), old.bodies.clone(), u64::MAX).expect("begin");
-        let error = rewrite.finish(&old).err().expect("refused");
+        let bodies = Generation::create(&dir, 1).expect("create").bodies;
+        let old = Old { readable: Arc::new(Readable::new(bodies.clone())), bodies };
+        let rewrite = Rewrite::begin(dir, 2, left(), old, u64::MAX, Reservation::default());
+        let error = rewrite.expect("begin").finish(2).err().expect("refused");
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         assert!(!temp.path().join("state-2").exists());
     }

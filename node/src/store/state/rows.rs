@@ -16,7 +16,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::store::StoreError;
+use crate::store::{StoreError, space};
 
 /// Maximum row size. A row of this size, plus the counter that sled puts in front, exactly fills an allocator size
 /// class. One more byte would take a fifth more memory.
@@ -24,7 +24,7 @@ pub(crate) const ROW_BYTES_MAX: usize = (16 << 10) - 8;
 /// Maximum value size: 60 MiB, far above any limit of the upper layers.
 pub(crate) const VALUE_BYTES_MAX: usize = 60 << 20;
 /// A value above this size is either split into 1 KiB rows (not 16 KiB) or stored in a file. A file costs two syncs.
-pub(crate) const LARGE_BYTES: usize = 128 << 10;
+pub(crate) const LARGE_BYTES: usize = space::LARGE_BODY_BYTES;
 /// The row size for large values, also chosen to fill an allocator size class.
 const SMALL_ROW_BYTES: usize = (1 << 10) - 8;
 /// The only format version so far, introduced in November 2026.

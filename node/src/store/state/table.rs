@@ -70,6 +70,19 @@ impl Table {
         self.parts.get(key).map_or(0, |parts| usize::from(*parts) * PART_BYTES)
     }
 
+    /// An upper limit for [`Table::stored_bytes`] that needs no read.
+    pub(super) fn stored_bytes_max(&self, key: &[u8]) -> usize {
+        self.parts_bytes(key).max(PART_BYTES)
+    }
+
+    /// The size of the value that `db` has for row `key`.
+    pub(super) fn stored_bytes(&self, db: &Db, key: &[u8]) -> io::Result<usize> {
+        match self.parts_bytes(key) {
+            0 => Ok(db.get(&[&[WHOLE], key].concat())?.map_or(0, |value| value.len())),
+            bytes => Ok(bytes),
+        }
+    }
+
     /// Adds to `changes` the writes that set row `key` to `value`, or remove it if `None`. The caller must apply them.
     pub(super) fn stage(&mut self, changes: &mut Changes, key: &[u8], value: Option<&[u8]>) {
         let had = if self.parts.is_empty() { 0 } else { self.parts.remove(key).unwrap_or(0) };

@@ -6,6 +6,8 @@
 //!   One checkpoint both removes the last reference and writes the mark, so a crash cannot leak the body.
 //! - A large body is written to its file before the checkpoint that refers to the body starts. After a crash in
 //!   between, no row refers to the file. The log also has the body, so replaying the log restores the reference.
+//! - Nothing is written that may not fit. A checkpoint that is put off keeps collecting changes, until there is room
+//!   for it or a new generation makes it needless.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -17,8 +19,10 @@ use super::bodies::{Action, Bodies, BodyChange, Hash};
 use super::db::Changes;
 use super::generation::{Generation, discard};
 use super::pending::{Body, Came, Pending, RowChange};
-use super::rewrite::{Contents, Rewrite};
+use super::rewrite::{Contents, Old, Rewrite};
 use super::{Job, Shared};
+use crate::store::room::Reservation;
+use crate::store::space::Work;
 use crate::store::{Done, locked};
 
 /// How often the writer drains the queue and checks for bodies that have no readers left.
@@ -30,13 +34,19 @@ const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
 const REWRITE_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// Maximum number of bodies removed between two checks of the queue.
 const REMOVALS_MAX: usize = 256;
+/// The most bytes of values and bodies that a checkpoint collects while it is put off: twice the writer's queue.
+pub(super) const HELD_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Writer {
     shared: Arc<Shared>,
     generation: Generation,
     pending: Pending,
     last_checkpoint: Instant,
+    /// When the pending checkpoint last did not fit.
+    put_off: Option<Instant>,
     marked: Marked,
+    /// Whether the last removal of marked bodies had no room.
+    removals_wait: bool,
     /// Replaced generations that are kept because readers may still use them, oldest first.
     retired: VecDeque<Retired>,
     rewrite: Option<Rewrite>,
@@ -65,7 +75,9 @@ impl Writer {
             generation,
             pending: Pending::default(),
             last_checkpoint: Instant::now(),
+            put_off: None,
             marked: Marked::default(),
+            removals_wait: false,
             retired: VecDeque::new(),
             rewrite: None,
             rewrite_failed: None,
@@ -75,29 +87,40 @@ impl Writer {
     pub(super) fn run(mut self) {
         loop {
             let mut taken = self.shared.queue.take(self.due());
-            let outcome = self.work(&mut taken.jobs);
-            let outcome = outcome
-                .and_then(|()| self.checkpoint_if_due(taken.closed))
-                .and_then(|()| self.remove_unread())
-                .and_then(|()| self.finish_rewrite());
-            if let Err(error) = outcome {
+            let goes_on = self.step(&mut taken.jobs, taken.closed).unwrap_or_else(|error| {
                 self.shared.dir.fault().fail("write the state", &error);
+                false
+            });
+            if !goes_on {
                 self.shared.fail_all();
                 for job in taken.jobs {
                     job.finish(Err(self.shared.closed()));
                 }
                 return;
             }
-            if taken.closed {
-                self.end_rewrite();
-                return;
-            }
         }
+    }
+
+    /// Does the jobs and whatever else is due. Returns false if the thread must end.
+    fn step(&mut self, jobs: &mut VecDeque<Job>, is_closed: bool) -> io::Result<bool> {
+        let has_worked = self.work(jobs)?;
+        if has_worked {
+            self.checkpoint_if_due(is_closed)?;
+            self.remove_unread()?;
+            self.finish_rewrite()?;
+        }
+        let goes_on = has_worked && !is_closed;
+        if !goes_on {
+            self.end_rewrite();
+        }
+        Ok(goes_on)
     }
 
     /// How long the writer may sleep if no job arrives; `None` if nothing is pending.
     fn due(&self) -> Option<Duration> {
-        if self.marked.order.front().is_some_and(|(at, _)| self.shared.pins.are_behind(*at)) {
+        if !self.removals_wait
+            && self.marked.order.front().is_some_and(|(at, _)| self.shared.pins.are_behind(*at))
+        {
             return Some(Duration::ZERO);
         }
         let is_waiting = self.pending.applied_index.is_some()
@@ -107,8 +130,8 @@ impl Writer {
         is_waiting.then_some(LOOK_EVERY)
     }
 
-    /// Processes the jobs in order. After an error, the unprocessed ones remain in `jobs`.
-    fn work(&mut self, jobs: &mut VecDeque<Job>) -> io::Result<()> {
+    /// Processes the jobs in order. Returns false if the store stops with a backlog. Unprocessed jobs remain in `jobs`.
+    fn work(&mut self, jobs: &mut VecDeque<Job>) -> io::Result<bool> {
         while let Some(job) = jobs.pop_front() {
             match job {
                 Job::Write { rows, bodies, header, applied_index, bytes, weight } => {
@@ -124,6 +147,9 @@ impl Writer {
                     self.pending.bytes += rows.iter().map(parts).sum::<usize>();
                     self.pending.add(rows, bodies, header, applied_index);
                     if self.pending.is_large() {
+                        if self.shared.is_stopping.load(Ordering::Relaxed) {
+                            return Ok(false);
+                        }
                         self.checkpoint()?;
                     }
                     self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -132,13 +158,16 @@ impl Writer {
                 Job::Sync(done) => locked(&self.shared.in_flight).push(done),
                 Job::Swap(generation, done) => self.swap_in(*generation, done)?,
                 Job::Mend(hash, bytes, done) => done(self.mend(&hash, &bytes)),
-                Job::Rewrite { state, spare_bytes } => self.begin_rewrite(state, spare_bytes)?,
+                Job::Rewrite { state, bytes, spare_bytes } => {
+                    self.begin_rewrite(state, bytes, spare_bytes)?
+                }
             }
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Writes large bodies to their files, so that their in-memory copies can be freed.
+    /// Writes large bodies to their files, so that their in-memory copies can be freed. A body that does not fit waits
+    /// for the checkpoint.
     fn put_files(
         &mut self,
         bodies: Vec<BodyChange>,
@@ -146,7 +175,10 @@ impl Writer {
     ) -> io::Result<Vec<(Hash, Option<Came>)>> {
         let put = |(hash, bytes): BodyChange| {
             let came = match bytes {
-                Some(bytes) if Bodies::is_for_file(&bytes) => {
+                Some(bytes)
+                    if Bodies::is_for_file(&bytes)
+                        && self.shared.room.for_state()? >= bytes.len() as u64 =>
+                {
                     self.generation.bodies.put(&hash, &bytes)?;
                     self.marked.forget(&hash);
                     self.shared.readable.is_in_file(&hash, applied_index);
@@ -176,15 +208,40 @@ impl Writer {
 
     fn checkpoint_if_due(&mut self, closing: bool) -> io::Result<()> {
         let is_awaited = !locked(&self.shared.in_flight).is_empty();
-        let is_due = self.last_checkpoint.elapsed() >= CHECKPOINT_EVERY;
+        let is_due = self.put_off.is_some() || self.last_checkpoint.elapsed() >= CHECKPOINT_EVERY;
         if is_awaited || closing || is_due { self.checkpoint() } else { Ok(()) }
     }
 
-    /// Writes and syncs the pending changes, and then calls the waiting callbacks.
+    /// Writes and syncs the pending changes, and then calls the waiting callbacks. Does neither if they do not fit.
     fn checkpoint(&mut self) -> io::Result<()> {
+        let Some(_reservation) = self.reserve()? else { return Ok(()) };
         let outcome = self.write_pending();
         self.shared.finish(&outcome);
         outcome
+    }
+
+    /// Reserves the space for the pending checkpoint, or puts it off.
+    fn reserve(&mut self) -> io::Result<Option<Reservation>> {
+        if self.pending.applied_index.is_none() {
+            return Ok(Some(Reservation::default()));
+        }
+        if self.put_off.is_some_and(|at| at.elapsed() < LOOK_EVERY) {
+            return Ok(None);
+        }
+        let mut bytes = self.pending.disk_bytes(&self.generation);
+        if bytes > self.shared.room.for_state()? {
+            self.pending.look_up(&self.generation)?;
+            bytes = self.pending.disk_bytes(&self.generation);
+        }
+        let reservation = self.shared.room.reserve(Work::Checkpoint, bytes)?.ok();
+        self.set_put_off(reservation.is_none().then(Instant::now));
+        Ok(reservation)
+    }
+
+    fn set_put_off(&mut self, at: Option<Instant>) {
+        self.put_off = at;
+        let holds_too_much = at.is_some() && self.pending.held_bytes() > HELD_BYTES_MAX;
+        self.shared.holds_too_much.store(holds_too_much, Ordering::Relaxed);
     }
 
     fn write_pending(&mut self) -> io::Result<()> {
@@ -210,11 +267,7 @@ impl Writer {
         }
         generation.commit(changes, applied_index)?;
         if let Some(rewrite) = &self.rewrite {
-            let is_named = |(hash, body)| (hash, matches!(body, Body::Comes(_)));
-            rewrite.note(|since| {
-                since.rows.extend(pending.rows.into_iter().map(|(key, row)| (key, row.value)));
-                since.bodies.extend(pending.bodies.into_iter().map(is_named));
-            });
+            rewrite.note(|since| pending.add_to(since));
         }
         self.note_disk_bytes()?;
         self.shared.readable.written(applied_index);
@@ -226,8 +279,13 @@ impl Writer {
     /// Removes marked bodies and retired generations that have no readers left.
     fn remove_unread(&mut self) -> io::Result<()> {
         let pins = &self.shared.pins;
+        let most = match self.marked.order.is_empty() {
+            true => 0,
+            false => Bodies::removable(self.shared.room.for_state()?).min(REMOVALS_MAX),
+        };
+        self.removals_wait = most == 0 && !self.marked.order.is_empty();
         let marked = std::iter::from_fn(|| self.marked.next(|at| pins.are_behind(at)));
-        let unread: Vec<Hash> = marked.take(REMOVALS_MAX).collect();
+        let unread: Vec<Hash> = marked.take(most).collect();
         if !unread.is_empty() {
             self.generation.bodies.remove(&unread)?;
         }
@@ -256,15 +314,25 @@ impl Writer {
         Ok(())
     }
 
-    fn begin_rewrite(&mut self, state: Box<dyn Contents>, spare_bytes: u64) -> io::Result<()> {
+    fn begin_rewrite(
+        &mut self,
+        state: Box<dyn Contents>,
+        bytes: u64,
+        spare_bytes: u64,
+    ) -> io::Result<()> {
         let has_failed = self.rewrite_failed.is_some_and(|at| at.elapsed() < REWRITE_AGAIN_AFTER);
         if self.rewrite.is_some() || has_failed || state.applied_index() != self.last_index() {
             return Ok(());
         }
-        self.checkpoint()?;
+        let Ok(reservation) = self.shared.room.reserve(Work::Rewrite, bytes)? else {
+            return Ok(());
+        };
+        self.pending.note_copied();
         let number = self.shared.next_generation.fetch_add(1, Ordering::Relaxed);
-        let (dir, old) = (self.shared.dir.clone(), self.generation.bodies.clone());
-        match Rewrite::begin(dir, number, state, old, spare_bytes) {
+        let old =
+            Old { bodies: self.generation.bodies.clone(), readable: self.shared.readable.clone() };
+        match Rewrite::begin(self.shared.dir.clone(), number, state, old, spare_bytes, reservation)
+        {
             Ok(rewrite) => self.rewrite = Some(rewrite),
             Err(error) => self.note_failed_rewrite(&error)?,
         }
@@ -273,12 +341,12 @@ impl Writer {
 
     /// Switches to the rewritten generation if it is ready.
     fn finish_rewrite(&mut self) -> io::Result<()> {
-        if !self.rewrite.as_ref().is_some_and(Rewrite::is_ready) {
+        let Some(rewrite) = self.rewrite.take_if(|rewrite| rewrite.is_ready()) else {
             return Ok(());
-        }
-        self.checkpoint()?;
-        match self.rewrite.take().map(|rewrite| rewrite.finish(&self.generation)).transpose() {
-            Ok(generation) => generation.map_or(Ok(()), |generation| self.swap(generation)),
+        };
+        rewrite.note(|since| self.pending.add_to(since));
+        match rewrite.finish(self.last_index()) {
+            Ok(generation) => self.swap(generation),
             Err(error) => self.note_failed_rewrite(&error),
         }
     }
@@ -313,16 +381,14 @@ impl Writer {
     /// of its states.
     fn swap(&mut self, generation: Generation) -> io::Result<()> {
         self.end_rewrite();
-        if !self.pending.bodies.is_empty() {
-            // The new state includes or supersedes the pending writes. But readers of the old state still need the
-            // bodies from those writes.
-            self.checkpoint()?;
-        }
         let index = generation.applied_index;
         self.name_generation(generation.number)?;
+        // The new state includes or supersedes the pending writes.
         self.pending = Pending::default();
+        self.set_put_off(None);
+        self.shared.room.end_wait(Work::Checkpoint);
         self.marked = Marked::default();
-        self.shared.readable.prefer(generation.bodies.clone());
+        self.shared.readable.prefer(generation.bodies.clone(), index);
         self.shared.synced_index.store(index, Ordering::Release);
         let Generation { bodies, .. } = std::mem::replace(&mut self.generation, generation);
         self.retired.push_back(Retired { bodies, unread_from: index });

@@ -16,7 +16,7 @@ use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::request::quota::{NoRoom, QuotaLevel, Space};
 use crate::runtime;
-use crate::store::DataDir;
+use crate::store::{StateStore, space};
 
 /// Interval between disk checks. Even writes at 100 MB/s fill far less than the default reserve in one interval.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -27,15 +27,13 @@ const ANSWER_MAX: Duration = Duration::from_millis(300);
 const LOOK_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a leadership transfer between nearby nodes.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
-/// Factor from the size of the state's unwritten changes to the disk space that they will take.
-const STATE_COPIES: u64 = 2;
 
 /// Checks the free disk space periodically. Also checks at once when the leader changes, or when this node has accepted
 /// a large volume of writes since the last check.
 pub(crate) async fn watch(node: Arc<Node>) {
     node.tasks.spawn(stall::watch(Arc::clone(&node)));
-    node.tasks.spawn(keep_ballast(node.dir.clone()));
     warn_of_small_disk(&node).await;
+    node.tasks.spawn(keep_ballast(node.store.clone()));
     let mut lead = node.lead.clone();
     let mut quota = QuotaLevel::default();
     let mut refused = 0;
@@ -51,13 +49,16 @@ pub(crate) async fn watch(node: Arc<Node>) {
     }
 }
 
-/// Allocates the ballast (disk space set aside for a restart) as soon as there is space for it.
-async fn keep_ballast(dir: DataDir) {
+/// Allocates the ballast (disk space set aside for a full disk) whenever it is incomplete and there is space for it.
+async fn keep_ballast(store: StateStore) {
     loop {
-        let dir = dir.clone();
-        match runtime::blocking(move || dir.keep_ballast()).await {
-            Ok(true) => return,
-            Ok(false) => {}
+        let store = store.clone();
+        let kept = match store.room().has_ballast() {
+            true => Ok(()),
+            false => runtime::blocking(move || store.room().keep_ballast()).await,
+        };
+        match kept {
+            Ok(()) => {}
             // Another process took the space first.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
             Err(error) => {
@@ -69,13 +70,12 @@ async fn keep_ballast(dir: DataDir) {
     }
 }
 
-/// Warns if the disk cannot hold twice the quota. A rewrite of the state needs that much space.
+/// Warns if the disk is smaller than a full quota needs.
 async fn warn_of_small_disk(node: &Node) {
     // Ignore a disk that does not respond: the periodic disk check raises an alarm for that.
     let Ok(own) = node.look_at_disk().await else { return };
     let quota = node.quota.quota_bytes();
-    let growth = quota.saturating_mul(2).saturating_sub(node.applied.state().bytes());
-    let needed = growth.saturating_add(own.floor_bytes);
+    let needed = space::for_quota(quota, own.floor_bytes).saturating_sub(node.disk_used_bytes());
     if own.free_bytes < needed {
         let [free, needed, quota] = [own.free_bytes, needed, quota].map(grouped);
         tracing::warn!(
@@ -86,6 +86,13 @@ async fn warn_of_small_disk(node: &Node) {
 }
 
 impl Node {
+    /// Roughly the disk space that the data directory takes. Large bodies count only if they outweigh sled's waste.
+    pub(crate) fn disk_used_bytes(&self) -> u64 {
+        let ballast = if self.store.room().has_ballast() { space::BALLAST_BYTES } else { 0 };
+        let state = self.store.disk_bytes().max(self.applied.state().bytes());
+        state + self.log.bytes_in(0..u64::MAX) + ballast
+    }
+
     /// Measures the space on the data directory's disk. Fails if the disk does not respond in time.
     pub(crate) async fn look_at_disk(&self) -> io::Result<Space> {
         let deadline = runtime::now() + LOOK_MAX;
@@ -95,10 +102,10 @@ impl Node {
         let looking = runtime::until(deadline, looking).await.ok_or_else(silent)?;
         let looking = looking.map_err(io::Error::other)?;
         // Read the unwritten size first. Bytes written before `statvfs` runs are then counted twice instead of missed.
-        let unwritten = self.store.unsynced_bytes() * STATE_COPIES;
-        let path = self.dir.path().to_owned();
+        let unwritten = self.store.unsynced_bytes() * space::SETTLED_TIMES;
+        let (path, store) = (self.dir.path().to_owned(), self.store.clone());
         let look = runtime::blocking(move || {
-            let found = rustix::fs::statvfs(&path);
+            let found = store.room().lend_to_log().and_then(|()| Ok(rustix::fs::statvfs(&path)?));
             drop(looking);
             found
         });
@@ -106,7 +113,8 @@ impl Node {
         let free_bytes = found.f_bavail.saturating_mul(found.f_frsize).saturating_sub(unwritten);
         // Some file systems, such as btrfs, have no inode table and report zero inodes.
         let free_inodes = if found.f_files == 0 { u64::MAX } else { found.f_favail };
-        Ok(self.quota.note_free(self.peers.own().node_id, free_bytes, free_inodes))
+        let needed_bytes = self.store.room().shortage().map_or(0, |it| it.needed_bytes);
+        Ok(self.quota.note_free(self.peers.own().node_id, free_bytes, free_inodes, needed_bytes))
     }
 
     /// Answers the RPC `Peer.Space`, with which another node asks about this node's disk.
@@ -116,6 +124,7 @@ impl Node {
             free_bytes: space.free_bytes,
             floor_bytes: space.floor_bytes,
             low: space.is_low,
+            needed_bytes: space.needed_bytes,
             free_inodes: space.free_inodes,
             floor_inodes: space.floor_inodes,
             disk_waits_ms: u64::try_from(self.waits_for_disk().hangs.as_millis())
@@ -135,13 +144,15 @@ async fn look_at_disks(node: &Arc<Node>) {
             return;
         }
     };
-    if own.is_low {
+    if let Some(shortage) = node.store.room().shortage() {
+        node.alarms.raise(alarm::DISK_LOW, shortage.to_string());
+    } else if own.is_low {
         let text = match own.no_room() {
             NoRoom::Inodes { actual, allowed, .. } => {
                 let (free, floor) = (grouped(actual), grouped(allowed));
                 format!("{free} inodes are free on the disk; the floor is {floor}")
             }
-            NoRoom::Disk { .. } | NoRoom::Quota { .. } => {
+            NoRoom::Disk { .. } | NoRoom::Backlog { .. } | NoRoom::Quota { .. } => {
                 let (free, floor) = (grouped(own.free_bytes), grouped(own.floor_bytes));
                 format!("{free} bytes are free on the disk; the floor is {floor}")
             }
@@ -150,7 +161,7 @@ async fn look_at_disks(node: &Arc<Node>) {
     } else {
         node.alarms.clear(alarm::DISK_LOW);
     }
-    waste::look(node, &own);
+    waste::look(node, &own).await;
     if !node.is_leader() {
         return node.quota.note_voters(None, finished);
     }
@@ -183,6 +194,7 @@ fn space(node: u64, answer: &peer::SpaceResponse) -> Space {
         free_inodes: answer.free_inodes,
         floor_inodes: answer.floor_inodes,
         is_low: answer.low,
+        needed_bytes: answer.needed_bytes,
     }
 }
 

@@ -4,25 +4,30 @@ use std::io;
 
 use holdfast_machine::{State, objects};
 
-use crate::raft::storage::image::fresh_bytes;
 use crate::raft::storage::machine::applied_index;
 use crate::request::node::Node;
 use crate::request::quota::Space;
+use crate::runtime;
+use crate::store::space::{self, Footprint};
 use crate::store::{Contents, EachRow, Hash};
 
-/// Minimum wasted disk space, in bytes, that justifies a rewrite.
-const WASTE_MIN: u64 = 32 << 20;
-
-/// Starts a rewrite if the state uses much more space than it needs and the disk has space for the rewrite.
-pub(super) fn look(node: &Node, own: &Space) {
+/// Starts a rewrite if the state uses much more space than it needs, or any more while work waits for space.
+pub(super) async fn look(node: &Node, own: &Space) {
     let state = node.applied.state();
-    // Estimate the size after a rewrite. This counts large bodies too, although their files are not copied.
-    let fresh = fresh_bytes(state.bytes(), state.len());
-    let spare_bytes = own.spare_bytes();
-    if node.store.disk_bytes() > fresh + fresh / 3 + WASTE_MIN
-        && own.free_bytes > spare_bytes + fresh
-    {
-        node.store.rewrite(Box::new(state), spare_bytes);
+    let mut fresh = space::generation(state.bytes(), state.len());
+    // That counts large bodies, which are only linked. On a low disk, the difference is worth a look at each body.
+    if own.is_low && state.body_bytes() > 0 {
+        match runtime::blocking(move || Footprint::of(&state)).await {
+            Ok(footprint) => fresh = footprint.database,
+            Err(error) => tracing::warn!(%error, "cannot compute the size of the state"),
+        }
+    }
+    let used = node.store.disk_bytes();
+    let is_wanted = used > space::wasteful(fresh) || (used > fresh && own.needed_bytes > 0);
+    // Only a rewrite shrinks the state's files. So on a low disk, it may use the space below the floor.
+    if is_wanted && (own.is_low || own.free_bytes > own.floor_bytes + fresh) {
+        let spare_bytes = if own.is_low { space::LOG_LEAVES } else { own.floor_bytes };
+        node.store.rewrite_within(Box::new(node.applied.state()), fresh, spare_bytes);
     }
 }
 

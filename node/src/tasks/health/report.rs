@@ -43,6 +43,7 @@ impl Node {
             sync_us: self.log.sync_time().map(micros),
             disk_free_bytes: self.quota.space().map(|space| space.free_bytes),
             disk_floor_bytes: self.config.disk_floor_bytes,
+            disk_used_bytes: self.disk_used_bytes(),
             state_bytes: self.applied.state().bytes(),
             quota_bytes: self.config.quota_bytes,
             settings: shared_settings(&self.config),

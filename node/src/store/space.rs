@@ -1,0 +1,144 @@
+//! The model of disk space. Admission, checkpoints, rewrites, snapshots, migrations and `doctor` all use it.
+//!
+//! sled appends every change, and writes a whole page again when the page splits or has changed ten times. So even a
+//! delete makes its file grow. The file shrinks only when the node writes the state into a new generation.
+//!
+//! As a disk fills up, work stops in this order:
+//!
+//! | free space | what stops |
+//! |---|---|
+//! | the configured floor | new data |
+//! | half of the floor | overwrites |
+//! | [`STATE_LEAVES`] | checkpoints and new generations; the log keeps their entries |
+//! | [`LARGE_REQUEST_LEAVES`] | large requests that store nothing, such as a transaction of many deletes |
+//! | [`LOG_LEAVES`] | all other entries |
+
+use std::{fmt, io};
+
+use holdfast_machine::{State, grouped, objects};
+
+const MIB: u64 = 1 << 20;
+/// The log and sled allocate their files in steps of these sizes.
+const LOG_FILE_BYTES: u64 = 8 * MIB;
+const SEGMENT_BYTES: u64 = 2 * MIB;
+/// A body above this size is a file of its own, which generations share.
+pub(crate) const LARGE_BODY_BYTES: usize = 128 << 10;
+/// The space that a node sets aside for a full disk.
+pub(crate) const BALLAST_BYTES: u64 = 64 * MIB;
+/// The limit for each of the log's two parts, before and after the newest snapshot.
+pub(crate) const LOG_BYTES_MAX: u64 = 128 * MIB;
+/// Room for the log's next file, and for the entries that are already on their way.
+pub(crate) const LOG_LEAVES: u64 = LOG_FILE_BYTES + 4 * MIB;
+pub(crate) const LARGE_REQUEST_LEAVES: u64 = LOG_LEAVES + 4 * MIB;
+/// One more log file, for the deletes that end the shortage.
+pub(crate) const STATE_LEAVES: u64 = LOG_LEAVES + LOG_FILE_BYTES;
+
+/// sled's overhead for each row, in bytes.
+const ROW_BYTES: u64 = 16;
+/// sled grows by up to this multiple of the bytes that it is given at once.
+pub(crate) const WRITTEN_TIMES: u64 = 3;
+/// It also grows by up to this multiple of the bytes that they replace or remove.
+const REPLACED_TIMES: u64 = 2;
+/// Over several checkpoints it grows only by this multiple, because it reuses space in between.
+pub(crate) const SETTLED_TIMES: u64 = 2;
+/// The least waste that justifies a new generation.
+const WASTE_MIN: u64 = 32 * MIB;
+
+/// The space for a checkpoint that writes some bytes, and replaces or removes others.
+pub(crate) fn checkpoint(written: u64, replaced: u64) -> u64 {
+    WRITTEN_TIMES * written + REPLACED_TIMES * replaced + SEGMENT_BYTES
+}
+
+/// The space for a new database of this many rows and bytes.
+pub(crate) fn generation(bytes: u64, rows: usize) -> u64 {
+    checkpoint(bytes + rows as u64 * ROW_BYTES, 0)
+}
+
+/// The size above which a database is written anew, given the space for its new generation.
+pub(crate) fn wasteful(generation: u64) -> u64 {
+    generation + generation / 3 + WASTE_MIN
+}
+
+/// The space that a node needs for a quota: a wasteful database, its new generation, the log, the ballast and the floor.
+pub(crate) fn for_quota(quota_bytes: u64, floor_bytes: u64) -> u64 {
+    // No disk is that large, and the sums below cannot overflow.
+    let new = generation(quota_bytes.min(u64::MAX >> 4), 0);
+    let log = 2 * (LOG_BYTES_MAX + LOG_FILE_BYTES);
+    (wasteful(new) + new + log + BALLAST_BYTES).saturating_add(floor_bytes.max(STATE_LEAVES))
+}
+
+/// The space for a new generation of a state, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Footprint {
+    pub(crate) database: u64,
+    /// The large bodies. A rewrite links them, but a snapshot's receiver must store them.
+    pub(crate) files: u64,
+}
+
+impl Footprint {
+    /// Visits every body's row, so do not call it on a runtime thread.
+    pub(crate) fn of(state: &State) -> io::Result<Footprint> {
+        let mut files = 0;
+        for chunk in objects::chunks(state) {
+            let (_, bytes) = chunk.map_err(io::Error::other)?;
+            files += if bytes > LARGE_BODY_BYTES as u64 { bytes } else { 0 };
+        }
+        Ok(Footprint { database: generation(state.bytes() - files, state.len()), files })
+    }
+}
+
+/// Work that asks for space before it writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Work {
+    Checkpoint,
+    Rewrite,
+    Snapshot,
+    Log,
+}
+
+impl fmt::Display for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Work::Checkpoint => "a checkpoint of the state",
+            Work::Rewrite => "a new copy of the state",
+            Work::Snapshot => "the leader's snapshot",
+            Work::Log => "the log",
+        })
+    }
+}
+
+/// Why work waits for disk space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{work} needs {} more bytes of disk space; {} are free",
+    grouped(self.needed_bytes - self.free_bytes), grouped(*.free_bytes)
+)]
+pub(crate) struct Shortage {
+    pub(crate) work: Work,
+    /// More than `free_bytes`.
+    pub(crate) needed_bytes: u64,
+    pub(crate) free_bytes: u64,
+}
+
+impl From<Shortage> for io::Error {
+    fn from(shortage: Shortage) -> io::Error {
+        io::Error::new(io::ErrorKind::StorageFull, shortage)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // N14
+    #[test]
+    fn the_manual_gives_the_sizes_of_the_model() {
+        let page = include_str!("../../../docs/disks.md");
+        for quota in [128, 512, 2048] {
+            let needed = for_quota(quota * MIB, 256 * MIB).div_ceil(MIB);
+            let row = format!("| {} MiB | {} MiB |", grouped(quota), grouped(needed));
+            assert!(page.contains(&row), "docs/disks.md lacks {row}");
+        }
+        assert_eq!(for_quota(u64::MAX, u64::MAX), u64::MAX);
+    }
+}
