@@ -11,3 +11,4 @@ mod sessions_limit;
 mod stm_limits;
 mod support;
 mod trust;
+mod withheld;

@@ -163,6 +163,12 @@ impl Client {
         &self.namespace
     }
 
+    /// The id of the cluster that this client uses now; `None` until a node has answered. Makes no call.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<String> {
+        self.shared.pool.cluster().as_deref().map(str::to_owned)
+    }
+
     /// Addresses of all known nodes: the configured ones, then those learned from answers.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {

@@ -90,8 +90,12 @@ async fn a_backup_is_restored_twice_and_no_number_comes_again() -> anyhow::Resul
         ensure!(cluster.json("stm get alice")?["value"] == "100");
         ensure!(store_at(client.endpoints()).load(id).await?.root().body == body);
         // This client was connected before the restore, and switches to the restored cluster by itself.
-        ensure!(client.locks().list().await?.is_empty());
+        ensure!(client.locks().list().await?.len() == 1);
         let now = numbers(&client).await?;
+        let _new = client.locks().hold("new", &options).await?;
+        ensure!(restored["new_cluster"]["withheld"]["locks"] == 1, "{restored}");
+        ensure!(cluster.json("lock release --withheld")?["released"] == 1);
+        cluster.refused("lock show nightly", 1, "absent", "")?;
         let have_risen = now.0.iter().zip(before.0).all(|(now, before)| *now > before);
         ensure!(have_risen && now.1 > before.1, "{now:?} after {before:?}");
         before = now;

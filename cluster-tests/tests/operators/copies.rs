@@ -24,7 +24,7 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     cluster.start_node(0)?;
     cluster.settled().await?;
     let id = store_at(client.endpoints()).save(&Object::new("Job", vec![7; 200 << 10])).await?;
-    let _held =
+    let held =
         client.locks().hold("held", &LockOptions { ttl: LONG_TTL, ..Default::default() }).await?;
     cluster.kill_all();
     for index in [1, 2] {
@@ -50,6 +50,16 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     cluster.start_node(0)?;
     cluster.settled().await?;
     let before = numbers(&client, "before").await?;
+
+    // The originals' leader finds a copy outdated. No further start gets it in, but it still takes part in the fork.
+    cluster.stop(0).await?;
+    cluster.written_everywhere().await?;
+    for _ in 0..2 {
+        copies.nodes[0].start()?;
+        ensure!(copies.nodes[0].wait_end(HANG)?.code() == Some(8));
+        let said = copies.nodes[0].tail(5);
+        ensure!(said.contains("error[outdated-directory]"), "{said}");
+    }
     cluster.kill_all();
 
     copies.nodes.iter_mut().try_for_each(NodeProcess::start)?;
@@ -61,7 +71,7 @@ async fn copies_of_all_nodes_wait_without_harm_and_then_serve_beside_the_origina
     .await?;
     ensure!(new.cluster().status(&copies.endpoints[0]).await?.header.cluster_id != old);
     ensure!(store_at(new.endpoints()).load(id).await?.root().body == vec![7; 200 << 10]);
-    ensure!(new.locks().list().await?.is_empty(), "a lease has outlived the fork");
+    ensure!(new.locks().list().await?[0].holders[0].grant.token > held.grant().token);
     have_risen(numbers(&new, "before").await?, before)?;
 
     // Neither cluster stops the other cluster or sees the other cluster's writes.

@@ -9,3 +9,4 @@ mod identity;
 mod owners;
 mod permissions;
 mod seeded;
+mod successors;

@@ -8,12 +8,14 @@
 //! - Values, variables, stored objects, masters and change sources keep their ids and revisions.
 //! - Everything with a deadline has ended: sessions, idempotency keys, rights to create, uncommitted uploads, and
 //!   leases (with their claims, locks and queues). Ordinary clock ticks end them, so no connector needs special code.
+//! - Placeholders hold what the old leases held, for their whole ttl (`ownership/withheld.rs`).
 //! - The CA, the credentials and the seed are kept. Invitations are revoked.
 //! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
 
 use crate::apply::connectors::{Command, Reply};
 use crate::apply::entry::{Entry, Request, sessions_from};
 use crate::apply::machine::{Applied, Payload};
+use crate::connectors::ownership::{leases, withheld};
 use crate::connectors::trust;
 use crate::ground::fault::Fault;
 use crate::ground::header::LogPosition;
@@ -44,6 +46,7 @@ impl State {
     /// state referred to.
     pub fn into_successor(mut self, succession: Succession<'_>) -> Result<State, Fault> {
         let Succession { floor, random, wall_ms, members } = succession;
+        let old = self.clone();
         let above = |number: u64| if number < floor { floor } else { number.saturating_add(floor) };
         let first_revision = above(self.header.revision);
         self.header.revision = first_revision;
@@ -64,8 +67,14 @@ impl State {
             Counter::FirstRevision.set(txn, first_revision)?;
             Counter::SessionsFrom.set(txn, sessions_from(random))
         })?;
+        withheld::withhold(old.view(), &mut self, wall_ms)?;
         self.apply_next(Payload::Membership(members))?;
         Ok(self)
+    }
+
+    /// The remaining time of the lease that expires last, in milliseconds; 0 without leases.
+    pub fn longest_lease_ms(&self) -> Result<u64, Fault> {
+        leases::longest_remaining_ms(self.view())
     }
 
     /// The revision at which this cluster took over from an earlier cluster. Lower revisions belong to the earlier

@@ -1,6 +1,8 @@
-//! N6: checks the first state of a restored cluster. A restore keeps the data, but drops expiring items such as leases.
+//! N6: checks the first state of a restored cluster. A restore keeps the data, and replaces leases by placeholders.
 
-use holdfast_machine::{Bytes, State, Succession, level, masters, objects, sessions};
+use holdfast_machine::{
+    Bytes, Fault, State, Succession, changesources, level, locks, masters, objects, sessions,
+};
 
 const FLOOR: u64 = 1 << 50;
 /// The prefixes of tables that a restore keeps: objects, values, variables, and names of masters and change sources.
@@ -12,12 +14,44 @@ pub(crate) fn check(old: &State) {
     assert_eq!(new.audit(), Ok(Vec::new()));
     assert_eq!(kept(&new), kept(old));
     let open = [sessions::count(&new), masters::alive_count(&new), objects::upload_count(&new)];
-    assert_eq!(open, [Ok(0), Ok(0), Ok(0)]);
-    assert!(!new.has_lease());
+    assert_eq!(open, [Ok(0), masters::alive_count(old), Ok(0)]);
+    check_locks(old, &new).expect("no fault");
+    check_claims(old, &new).expect("no fault");
     assert_eq!(new.first_revision(), Ok(FLOOR));
     assert!(new.header().revision >= FLOOR && new.header().level == level::KNOWN);
     let bodies: Vec<_> = objects::chunks(old).collect();
     assert!(objects::chunks(&new).all(|body| bodies.contains(&body)));
+}
+
+fn check_locks(old: &State, new: &State) -> Result<(), Fault> {
+    assert_eq!(locks::counts(new).places, 0);
+    for namespace in locks::namespaces(old, usize::MAX)? {
+        for lock in locks::list(old, &namespace, "")?.0 {
+            for was in lock.holders {
+                let holders = locks::get(new, &namespace, &lock.name)?.expect("withheld").holders;
+                let is = holders.iter().find(|it| it.slot == was.slot).expect("a placeholder");
+                assert_eq!(is.party.weight, was.party.weight);
+                assert!(is.lease.min(is.token) > FLOOR && is.remaining_ms >= was.remaining_ms);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_claims(old: &State, new: &State) -> Result<(), Fault> {
+    for namespace in changesources::namespaces(old, usize::MAX)? {
+        for source in changesources::list(old, &namespace, None, None)? {
+            let is = changesources::get(new, &namespace, source.id)?.expect("kept").claimant;
+            match (source.claimant, is) {
+                (Some(was), Some(is)) if was.lease.is_some() => {
+                    assert!(is.master == was.master && is.remaining_ms >= was.remaining_ms);
+                    assert!(is.lease > Some(FLOOR) && is.token > FLOOR);
+                }
+                (was, is) => assert_eq!(is, was),
+            }
+        }
+    }
+    Ok(())
 }
 
 fn kept(state: &State) -> Vec<(&Bytes, &Bytes)> {

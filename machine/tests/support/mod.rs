@@ -1,7 +1,8 @@
 //! Helpers that several tests share.
 
 use holdfast_machine::{
-    Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, sessions,
+    Command, Entry, LogPosition, Origin, Payload, Refusal, Reply, Request, State, Succession,
+    sessions,
 };
 
 pub(crate) const NAMESPACE: &str = "default";
@@ -12,13 +13,14 @@ pub(crate) struct Cluster {
     /// The time with which the next log entry is stamped.
     pub(crate) clock_ms: u64,
     index: u64,
+    session: u64,
     seq: u64,
 }
 
 impl Cluster {
     /// A state to which no entry has been applied, so it has no session yet.
     pub(crate) fn empty() -> Cluster {
-        Cluster { state: State::new(), clock_ms: 0, index: 0, seq: 0 }
+        Cluster { state: State::new(), clock_ms: 0, index: 0, session: 1, seq: 0 }
     }
 
     pub(crate) fn new() -> Cluster {
@@ -26,6 +28,21 @@ impl Cluster {
         let open = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
         cluster.apply(vec![Request { origin: None, command: open }]);
         cluster
+    }
+
+    /// A cluster that continues this one, with a new session.
+    pub(crate) fn successor(&self) -> Cluster {
+        let succession = Succession { floor: 1 << 50, random: 7, wall_ms: 0, members: b"" };
+        let state = self.state.clone().into_successor(succession).expect("no fault");
+        let (clock_ms, at) = (state.header().clock_ms, state.header().applied.expect("an entry"));
+        let mut cluster = Cluster { state, clock_ms, index: at.index + 1, session: 0, seq: 0 };
+        let command = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
+        match cluster.apply(vec![Request { origin: None, command }]).remove(0) {
+            Ok(Reply::Session(sessions::Reply::Opened { session, .. })) => {
+                Cluster { session, ..cluster }
+            }
+            other => panic!("{other:?}"),
+        }
     }
 
     pub(crate) fn apply(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Refusal>> {
@@ -39,7 +56,8 @@ impl Cluster {
     pub(crate) fn run(&mut self, command: Command) -> Result<Reply, Refusal> {
         self.seq += 1;
         let seq = self.seq;
-        let origin = Some(Origin { session: 1, seq, first_incomplete: seq, resent: false });
+        let origin =
+            Some(Origin { session: self.session, seq, first_incomplete: seq, resent: false });
         self.apply(vec![Request { origin, command }]).remove(0)
     }
 

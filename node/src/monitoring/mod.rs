@@ -6,4 +6,6 @@ pub mod diagnosis;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod events;
 pub mod plugin;
+#[cfg(not(feature = "sim"))]
+pub(crate) mod withheld;
 pub mod words;

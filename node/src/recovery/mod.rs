@@ -16,11 +16,13 @@ use std::io;
 use std::path::Path;
 
 use holdfast_machine::State;
+pub use holdfast_machine::locks::WITHHELD;
 
 pub use losses::{Losses, LostEntries, LostObject, Salvage};
 pub use offline::{Survey, Survivor};
 pub use successor::{Clock, Founded};
 
+pub use crate::monitoring::withheld::Withheld;
 use crate::serve::ServeError;
 use crate::store::backup::{self, Head, Reader, damaged};
 use owner::Owner;

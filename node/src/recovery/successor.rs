@@ -16,6 +16,7 @@ use holdfast_machine::{State, Succession, objects, trust};
 use uuid::{Builder, Uuid};
 
 use super::owner::Owner;
+use crate::monitoring::withheld::Withheld;
 use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::{Security, certificates};
@@ -43,6 +44,8 @@ pub struct Founded {
     pub credentials: Vec<String>,
     /// The id of the user who owns the node's files.
     pub user: u32,
+    /// What the new cluster withholds for the old cluster's holders.
+    pub withheld: Withheld,
 }
 
 /// What to do if the data's timestamp is later than this machine's clock.
@@ -123,6 +126,7 @@ impl Target {
             return Err(inconsistent(broken));
         }
         let credentials = trust::credentials(&state).map_err(|fault| inconsistent(&fault))?;
+        let withheld = Withheld::of(&state).map_err(|fault| inconsistent(&fault))?;
         let (store, _) = StateStore::open(dir)?;
         let mut building = store.build().map_err(failed)?;
         self.take_bodies(&state, &mut building, bodies)?;
@@ -137,6 +141,7 @@ impl Target {
             is_secured,
             credentials: credentials.into_iter().map(|credential| credential.name).collect(),
             user: rustix::process::geteuid().as_raw(),
+            withheld,
         })
     }
 

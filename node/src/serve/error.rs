@@ -177,8 +177,9 @@ impl ServeError {
         }
         let what = "this data directory lacks data that its node has acknowledged";
         let help = "remove the node (holdfast members remove), then join a new one with an empty \
-                    data directory; never start this directory again. If the other nodes are no \
-                    majority: holdfast help no-quorum";
+                    data directory. If the other nodes are no majority: holdfast help no-quorum. \
+                    If you are moving the whole cluster, remove nothing: holdfast help \
+                    outdated-directory";
         ServeError::new("outdated-directory", what, lost, help)
     }
 

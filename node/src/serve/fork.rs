@@ -3,6 +3,7 @@
 //! A running node that decides to join the fork only writes that decision to the file LIFE, and restarts. The next
 //! start performs the following steps before Raft runs. They are repeated after a crash:
 //! 1. The node forgets what it has heard from other nodes, because those records may describe the original directories.
+//!    It also drops the mark of an outdated copy, which concerns only the old cluster.
 //! 2. If the node is a guest (a member present at the fork), its directory is no longer treated as a copy. Every node
 //!    writes the new cluster id to IDENTITY, and after that write the fork cannot be undone.
 //! 3. The founder applies its whole log, and derives the first state of the new cluster from the result. The other
@@ -16,7 +17,8 @@ use std::io;
 use holdfast_machine::{LogPosition, State, Succession, objects};
 use uuid::Uuid;
 
-use super::ServeError;
+use super::{RECOVERED_AS, ServeError};
+use crate::monitoring::withheld::Withheld;
 use crate::raft::codec;
 use crate::raft::storage::machine::{install_state, load_state, snapshot_meta};
 use crate::raft::storage::replay::Replayed;
@@ -27,6 +29,19 @@ use crate::store::backup::damaged;
 use crate::store::boot_count::Fork;
 use crate::store::{DataDir, Identity, LogStart, LogStore, Row, StateStore, durable};
 use crate::tasks::rejoin;
+
+/// Refuses a directory that has lost data, unless it is a copy that is started with `--moved`. Such a copy can never
+/// rejoin its cluster, but a fork needs it: it may only have been tried while the originals ran.
+pub(super) fn check_outdated(dir: &DataDir, moved: bool) -> Result<(), ServeError> {
+    let Some(lost) = dir.forgot() else { return Ok(()) };
+    let is_copy = || dir.check_place(false).is_err_and(|error| error.code() == "copied-directory");
+    if !moved || lost.starts_with(RECOVERED_AS) || !is_copy() {
+        return Err(ServeError::outdated(&lost));
+    }
+    tracing::warn!("this copy is outdated, and can continue only as part of a new cluster: {lost}");
+    dir.defer_forgot();
+    Ok(())
+}
 
 /// Waits until this node decides to join a fork, saves that decision, and returns an error that asks for a restart.
 pub(super) async fn run(node: &Node) -> ServeError {
@@ -63,6 +78,7 @@ pub(super) fn complete(dir: &DataDir, mut identity: Identity) -> Result<Identity
             return Ok(identity);
         }
         dir.forget_others()?;
+        dir.clear_forgot()?;
         if !founds {
             dir.set_first_term(fork.term)?;
         }
@@ -110,12 +126,14 @@ fn found(
         let vote = codec::encode(&Vote::new(fork.term, fork.founder));
         durable(|done| log.save_vote(vote.to_vec(), done))?;
         install_state(store, building, &state)?;
+        let withheld = Withheld::of(&state).map_err(damaged)?.lines().join(" ");
+        tracing::warn!("this node has founded cluster {}. {withheld}", fork.to);
     }
     let last = snapshot_meta(&state)?.last_log_id.expect("a successor has applied its membership");
     durable(|done| log.purge_to(last.index, codec::encode(&last).to_vec(), done))
 }
 
-/// Returns the fork's first state, with new counters, no leases, and the same members at their current addresses.
+/// Returns the fork's first state, with new counters, and the same members at their current addresses.
 fn successor(mut state: State, fork: &Fork) -> io::Result<State> {
     let old = snapshot_meta(&state)?.last_membership;
     let mut members: BTreeMap<_, _> = old.nodes().map(|(id, it)| (*id, it.clone())).collect();

@@ -163,9 +163,7 @@ fn open(config: &Config, on_fault: watch::Sender<Option<String>>) -> Result<Data
         }),
     )?;
     dir.make_private();
-    if let Some(lost) = dir.forgot() {
-        return Err(ServeError::outdated(&lost));
-    }
+    fork::check_outdated(&dir, config.moved)?;
     Ok(dir)
 }
 
@@ -183,7 +181,8 @@ impl Running {
         gate: &Gate,
         stop_reason: watch::Sender<Option<String>>,
     ) -> Result<Running, ServeError> {
-        let roster = Roster::new(identity.own.clone(), dir.clone());
+        let mut roster = Roster::new(identity.own.clone(), dir.clone());
+        roster.outdated = dir.deferred_forgot();
         if identity.is_moved {
             roster.set_trust(Trust::None);
         }
@@ -202,6 +201,12 @@ impl Running {
         });
         let members =
             members.await.map_err(|error| ServeError::stopped(&node, &error.to_string()))?;
+        // The only voter never forks, and would lead at once.
+        if let Some(lost) = &node.peers.roster().outdated
+            && node.raft.voter_ids().eq([identity.own.node_id])
+        {
+            return Err(ServeError::outdated(lost));
+        }
         trust::begin(&node, &members)?;
         reach::check_member(&node.config, identity, members).await?;
         let timeline = Timeline::start(&node).await;

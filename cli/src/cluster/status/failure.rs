@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_node::diagnosis::are_forked;
+
 use super::{Assessment, Verdict};
 use crate::output::{Code, Failure};
 use crate::words::{listed, node_name};
@@ -43,12 +45,16 @@ impl Assessment {
             format!("{} {verb} to cluster {cluster}", listed(endpoints, "and"))
         });
         let causes: Vec<String> = causes.collect();
+        let help = if self.strangers.iter().any(|(_, theirs)| are_forked(ours, theirs)) {
+            "one cluster continues copies of the other. During a move, the nodes change over one by \
+             one: wait, and keep every data directory. If this lasts: holdfast help foreign-cluster"
+        } else {
+            "name endpoints of one cluster only. If a node was meant to be in the other cluster, start \
+             it with an empty --data-dir and --join HOST:PORT of a member"
+        };
         Failure::new(Code::ForeignCluster, "nodes of different clusters answer")
             .cause(causes.join("; "))
-            .help(
-                "name endpoints of one cluster only. If a node was meant to be in the other cluster, start \
-                 it with an empty --data-dir and --join HOST:PORT of a member",
-            )
+            .help(help)
     }
 
     /// The error for nodes that answer but have an empty member list.

@@ -213,6 +213,28 @@ fn a_node_of_another_cluster_is_no_member() {
     assert_eq!(json["other_clusters"], other);
 }
 
+// N12
+#[test]
+fn no_directory_is_given_up_during_a_fork() {
+    let old = "0192f0c0-2c5e-7000-8000-000012345678";
+    let forked = "0192f0c1-2c5e-7000-8123-45ff12345678";
+    let recovered = "0192f0c1-2c5e-7000-8000-000012345678";
+    for (first, others, waits) in
+        [(forked, old, true), (old, forked, true), (old, recovered, false)]
+    {
+        let mut answers = Scene::healthy().answers();
+        for (id, cluster) in [(1, first), (2, others), (3, others)] {
+            status_of(&mut answers, id).header.cluster_id = cluster.to_owned();
+        }
+        let said = plain(&assess(&answers));
+        assert_eq!(
+            (said.contains("wait, and keep"), said.contains("empty")),
+            (waits, !waits),
+            "{said}"
+        );
+    }
+}
+
 #[test]
 fn a_node_that_has_heard_from_nobody_says_what_to_do() {
     let seen = [(endpoint(2), Ok(node_status(2, 0, &[])))].into();

@@ -104,12 +104,16 @@ pub(crate) enum LockVerb {
         lock: LockName,
     },
     /// Release a lock by force; its holder stops at its next lease renewal
+    #[command(mut_arg("name", |name| name.required_unless_present("withheld")))]
     Release {
         #[command(flatten)]
         lock: LockName,
         /// Release only the holder with this fence [default: all holders]
         #[arg(long, value_name = "N")]
         fence: Option<u64>,
+        /// Release only what is withheld after a restore, a recovery or a move; without NAME, in the whole namespace
+        #[arg(long, conflicts_with = "fence")]
+        withheld: bool,
     },
 }
 
@@ -166,8 +170,13 @@ impl LockArgs {
 }
 
 impl LockName {
+    /// The name, unless it was left out.
+    pub(crate) fn given(&self) -> Option<&str> {
+        self.name.as_deref().or(self.lock.as_deref())
+    }
+
     pub(crate) fn name(&self) -> &str {
-        self.name.as_deref().or(self.lock.as_deref()).unwrap_or_default()
+        self.given().unwrap_or_default()
     }
 }
 

@@ -15,7 +15,7 @@ use super::args::LockArgs;
 use super::command::{Ended, Job, can_start};
 use super::once::{Period, Record, Run};
 use super::signals::{self, Caught, Signals};
-use super::{processes, show_line};
+use super::{processes, show_line, withheld};
 use crate::cluster::{Connection, connect};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output};
 
@@ -61,7 +61,7 @@ impl Holder<'_> {
         let mut signals = Signals::catch().map_err(processes::failure)?;
         let exit = match self.acquire(&mut signals).await {
             Ok(held) => self.run_command(held, &mut signals).await?,
-            Err(skip) => self.report(skip)?,
+            Err(skip) => self.report(skip).await?,
         };
         let interrupt = Signal::INT.as_raw();
         if exit.number() == signals::exit_code(interrupt) && signals.has_seen_ctrl_c() {
@@ -122,7 +122,11 @@ impl Holder<'_> {
             }
             Ok::<_, Error>(None)
         });
-        match signals.unless(&mut holding).await {
+        let ended = tokio::select! {
+            ended = signals.unless(&mut holding) => ended,
+            never = withheld::tell(self.connection, self.name, self.output), if !self.args.quiet => match never {},
+        };
+        match ended {
             Ok(held) => Ok(self.connection.ok(held).await?),
             Err(caught) => {
                 interrupted.notify_one();
@@ -214,7 +218,7 @@ impl Holder<'_> {
     }
 
     /// Says why the command was not started.
-    fn report(&self, skip: Skip) -> Outcome<Exit> {
+    async fn report(&self, skip: Skip) -> Outcome<Exit> {
         let (name, period) = (self.name, self.period.as_ref().map(|period| period.key.as_str()));
         let busy = format!("lock {name} is held by others");
         let (text, reason, run, code) = match (skip, self.args.busy_exit) {
@@ -225,7 +229,11 @@ impl Holder<'_> {
             (Skip::Busy, None) if !self.args.quiet => {
                 let help =
                     format!("wait longer with --wait, or see its holders: {}", show_line(name));
-                return Err(Failure::new(Code::LockTaken, busy).help(help));
+                let (failure, why) = (
+                    Failure::new(Code::LockTaken, busy).help(help),
+                    withheld::explain(self.connection, name).await,
+                );
+                return Err(why.into_iter().fold(failure, Failure::cause));
             }
             (Skip::Busy, code) => (busy, "busy", None, code.unwrap_or(Exit::No.number())),
             (Skip::AlreadyRun(run), _) => {

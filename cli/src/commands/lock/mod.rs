@@ -10,6 +10,7 @@ mod processes;
 mod program;
 mod show;
 mod signals;
+mod withheld;
 
 use std::collections::BTreeSet;
 
@@ -44,7 +45,10 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
         }
         Some(LockVerb::List { local }) => show::list(&connection.reading(*local), output).await,
         Some(LockVerb::Show { lock }) => show::show(&connection, lock.name(), output).await,
-        Some(LockVerb::Release { lock, fence }) => {
+        Some(LockVerb::Release { lock, withheld: true, .. }) => {
+            withheld::release(&connection, lock.given(), output).await
+        }
+        Some(LockVerb::Release { lock, fence, withheld: false }) => {
             release(&connection, lock.name(), *fence, output).await
         }
     };
@@ -54,10 +58,13 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
 
 /// Returns the `holdfast lock show` command line for this lock, to suggest to the user.
 pub(crate) fn show_line(name: &str) -> String {
+    format!("holdfast lock show {}", operand(name))
+}
+
+/// A lock's name as one word of a command line.
+fn operand(name: &str) -> String {
     // A name that starts with `-` needs `--lock`. After the usual `--`, the name would be taken for the command to run.
-    let name =
-        if name.starts_with('-') { shell::option("--lock", name) } else { shell::word(name) };
-    format!("holdfast lock show {name}")
+    if name.starts_with('-') { shell::option("--lock", name) } else { shell::word(name) }
 }
 
 /// Releases a lock by ending its holders' leases, so that the holders notice the release. A lease that is also used for

@@ -89,7 +89,7 @@ pub(crate) async fn run(args: &MembersArgs, output: Output) -> Outcome<Exit> {
         Some(MembersVerb::Invitations) => invite::list(&connection, output).await?,
         Some(MembersVerb::Revoke { id }) => invite::revoke(&connection, *id, output).await?,
         Some(MembersVerb::Remove { node }) => {
-            let removed = remove(&connection, *node).await?;
+            let removed = remove(&connection, *node, output).await?;
             removed.print(retire(args, &removed).await?, output);
         }
         Some(MembersVerb::Replace { node }) => replace(&connection, args, *node, output).await?,
@@ -194,16 +194,32 @@ impl Removed {
     }
 }
 
-async fn remove(connection: &Connection, node: NodeRef) -> Outcome<Removed> {
+async fn remove(connection: &Connection, node: NodeRef, output: Output) -> Outcome<Removed> {
     let members = connection.call(connection.client.cluster().members()).await?;
     let member = find(&members, node)?;
     let id = member.node_id;
+    if is_last_old(&look(&Probe::new(&connection.endpoints)).await, id) {
+        output.note(&format!(
+            "warning: {} is the last member known to hold back the upgrade. Without it the feature level \
+             rises, and the only way back to the older release is a backup which that release took.",
+            node_name(id)
+        ));
+    }
     connection.call(connection.client.cluster().remove(id)).await?;
     Ok(Removed {
         name: node_name(id),
         endpoint: member.client_endpoint.clone(),
         voters_left: members.members.iter().filter(|m| m.voter && m.node_id != id).count(),
     })
+}
+
+/// Whether an upgrade is under way, and node `id` may be the only member that keeps the feature level down.
+fn is_last_old(seen: &Assessment, id: u64) -> bool {
+    let is_new = |node: &NodeView| node.report.as_ref().is_some_and(|it| it.upgrade_pending);
+    let others = || seen.nodes.iter().filter(|node| node.id != Some(id));
+    !seen.node(id).is_some_and(is_new)
+        && others().any(is_new)
+        && others().all(|node| is_new(node) || node.status.is_none())
 }
 
 /// Stops a removed node of a local cluster; returns where its data is kept.
@@ -230,7 +246,7 @@ async fn replace(
         )));
     }
     let is_seeded = seed::stored(connection).await?.valid;
-    let removed = remove(connection, NodeRef::Id(dead.node_id)).await?;
+    let removed = remove(connection, NodeRef::Id(dead.node_id), output).await?;
     if is_seeded {
         return readmit(connection, &removed, output).await;
     }
@@ -340,10 +356,23 @@ async fn lead(connection: &Connection, node: Option<NodeRef>, output: Output) ->
 
 #[cfg(test)]
 mod tests {
-    //! Tests of the JSON rows.
+    //! Tests of the JSON rows, and of the warning before a removal.
 
     use super::*;
     use crate::cluster::status::testing::Scene;
+
+    #[test]
+    fn only_the_last_old_node_ends_the_way_back() {
+        let last = |scene: &Scene| [1, 2, 3].map(|id| is_last_old(&scene.assess(), id));
+        let mut scene = Scene::healthy();
+        for id in [1, 2] {
+            assert_eq!(last(&scene), [false; 3]);
+            scene.report(id).upgrade_pending = true;
+        }
+        assert_eq!(last(&scene), [false, false, true]);
+        scene.kill(3);
+        assert_eq!(last(&scene), [false, false, true]);
+    }
 
     #[test]
     fn rows_have_node_role_voter_address_and_applied() {

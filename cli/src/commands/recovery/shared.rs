@@ -60,9 +60,10 @@ pub(super) fn next_steps(founded: &Founded) -> String {
         }
         _ => String::new(),
     };
+    let withheld = founded.withheld.lines().join("\n");
     format!(
-        "The new cluster is {}, with n1 as its only node. All sessions, leases and locks have ended.\n\
-         {trust}\n{owner}\n  \
+        "The new cluster is {}, with n1 as its only node. All sessions and leases have ended.\n\
+         {withheld}\n{trust}\n{owner}\n  \
          Start   holdfast serve --data-dir {} --client-addr IP:7480\n  \
          Others  {others}    (with empty directories)",
         founded.cluster_id,
@@ -76,6 +77,11 @@ pub(super) fn founded_json(founded: &Founded) -> Value {
         "revision": founded.revision.to_string(),
         "data_dir": founded.data_dir.to_string_lossy(),
         "credentials": founded.credentials,
+        "withheld": {
+            "locks": founded.withheld.locks,
+            "masters": founded.withheld.masters,
+            "longest_ms": founded.withheld.longest_ms,
+        },
     })
 }
 

@@ -131,7 +131,7 @@ impl Operator<'_> {
                     false => self.ask_doctor().await,
                 }
             }
-            Some(8) if has_lasted && said.contains("empty") => self.choose_cluster(&said),
+            Some(8) if has_lasted && self.names_empty(&said)? => self.choose_cluster(&said),
             Some(0 | 3 | 4 | 6 | 8) => Ok(()),
             _ => bail!("status has failed: {status:?}"),
         }
@@ -198,6 +198,13 @@ impl Operator<'_> {
             self.condemned.insert(index, said.to_owned());
         }
         Ok(())
+    }
+
+    /// Whether the output `said`, or the help that it points to, recommends an empty directory.
+    fn names_empty(&self, said: &str) -> anyhow::Result<bool> {
+        Ok(said.contains("empty")
+            || (said.contains("holdfast help foreign-cluster")
+                && self.site.run(&["help", "foreign-cluster"])?.stdout.contains("empty")))
     }
 
     /// Whether the output `said`, or the text of `holdfast help <section>`, recommends `holdfast recover`.

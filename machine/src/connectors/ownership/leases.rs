@@ -202,6 +202,24 @@ pub(crate) fn live_count(view: View<'_>) -> Result<u64, Fault> {
     Ok(live)
 }
 
+/// The live leases of masters with their ids, in all namespaces.
+pub(crate) fn of_masters(view: View<'_>) -> Result<Vec<(u64, Lease)>, Fault> {
+    let mut all: Vec<(u64, Lease)> = LEASES.scan_all(view).collect::<Result<_, _>>()?;
+    all.retain(|(_, lease)| lease.master != NO_MASTER && !lease.has_lapsed(view.clock_ms));
+    Ok(all)
+}
+
+/// How long a lease's holder may rely on one renewal. A renewal over HTTP can ask for more than the lease's ttl.
+pub(crate) fn whole_ttl_ms(view: View<'_>, id: u64) -> Result<u64, Fault> {
+    named(view, id).map(|lease| lease.ttl_ms.max(lease.remaining_ms(view.clock_ms)))
+}
+
+/// The remaining time of the lease that expires last; 0 without leases.
+pub(crate) fn longest_remaining_ms(view: View<'_>) -> Result<u64, Fault> {
+    let last = DEADLINES.scan_all(view).last().transpose()?;
+    Ok(last.map_or(0, |((deadline_ms, _), ())| deadline_ms.saturating_sub(view.clock_ms)))
+}
+
 /// The number of leases without a master.
 pub(crate) fn without_master(view: View<'_>) -> Result<usize, Fault> {
     let mut count = 0;

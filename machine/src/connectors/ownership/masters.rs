@@ -354,11 +354,23 @@ fn open_lease(
         let (name, remaining_ms) = (name.to_owned(), holder.remaining_ms(txn.clock_ms));
         return Ok(Reply::HeldBy { master, name, lease, remaining_ms });
     }
+    let lease = activate(txn, namespace, master, instance, times)?;
+    Ok(Reply::Lease { lease, master, ttl_ms: times.0 })
+}
+
+/// Gives a master a new lease without claims, and returns its id.
+pub(super) fn activate(
+    txn: &mut Txn<'_>,
+    namespace: &str,
+    master: i64,
+    instance: Instance,
+    times: (u64, u64),
+) -> Result<u64, Fault> {
     let (record, _) = end_all(txn, namespace, master)?;
     let lease = leases::open(txn, namespace, master, instance, times)?;
     let record = Record { active: true, lease: Some(lease), ..record };
     MASTERS.put(txn, (namespace, master), &record)?;
-    Ok(Reply::Lease { lease, master, ttl_ms: times.0 })
+    Ok(lease)
 }
 
 fn shrink_lease(txn: &mut Txn<'_>, namespace: &str, id: u64, renewal: u64) -> Result<Reply, Stop> {

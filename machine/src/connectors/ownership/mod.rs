@@ -7,3 +7,4 @@ pub(crate) mod leases;
 pub mod locks;
 pub mod masters;
 pub(crate) mod queues;
+pub(crate) mod withheld;

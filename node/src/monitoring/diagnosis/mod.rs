@@ -9,9 +9,11 @@ mod verdict;
 
 use std::time::Duration;
 
+use holdfast_proto::succeeds;
 use holdfast_proto::v1::{ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Verdict};
 
 use super::words::node_name;
+use crate::store::boot_count::Fork;
 pub use checks::findings;
 pub use verdict::Outage;
 
@@ -197,6 +199,11 @@ impl Level {
             Self::Note => "note",
         }
     }
+}
+
+/// Whether two different cluster ids have a fork between them, so that neither cluster replaces the other.
+pub fn are_forked(one: &str, other: &str) -> bool {
+    Fork::are_kin(one, other) && !succeeds(one, other) && !succeeds(other, one)
 }
 
 /// The round-trip time of a working link.

@@ -13,7 +13,8 @@ pub(super) const SPARE: &str = "join nodes until there are three: see holdfast h
 pub(super) const TOO_FAR: &str =
     "check the network and the load of both machines, or replace one node by a nearer one";
 pub(super) const VERSIONS: &str = "finish the upgrade, one node at a time; before each, wait until \
-     holdfast status says that one more node can fail";
+     holdfast status says that one more node can fail. Upgrading or removing the last old node can end \
+     the way back to its release";
 
 /// The remedy for a running node that another node cannot reach.
 pub(super) fn link(to: &Member) -> String {

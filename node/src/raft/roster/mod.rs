@@ -84,6 +84,8 @@ pub(crate) struct Roster {
     pub(crate) distances: Distances,
     pub(crate) candidacy: Candidacy,
     pub(crate) forks: forks::Forks,
+    /// What an earlier start found this copy to lack. If set, only a fork can end this node's doubt.
+    pub(crate) outdated: Option<String>,
 }
 
 /// How far this node trusts its own data directory; `tasks::rejoin` explains why.
@@ -130,6 +132,7 @@ impl Roster {
             distances: Distances::default(),
             candidacy: Candidacy::default(),
             forks: forks::Forks::default(),
+            outdated: None,
         }
     }
 

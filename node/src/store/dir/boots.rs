@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::data_dir::DataDir;
 use super::error::{DirError, bad, unwritable};
@@ -32,6 +33,8 @@ pub(super) struct Boots {
     own: Mutex<Own>,
     /// The contents of the file HEARD; `None` until that file exists.
     heard: Mutex<Option<Heard>>,
+    /// See [`DataDir::defer_forgot`]. Not stored.
+    is_forgot_deferred: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -104,17 +107,35 @@ impl DataDir {
     }
 
     /// Permanently records that this directory has lost data that it promised to keep, and why. The directory's node
-    /// may never vote or acknowledge again. Only the first reason is kept. Blocks for two syncs.
+    /// may never vote or acknowledge in its cluster again. Only the first reason is kept. Blocks for two syncs.
     ///
     /// # Errors
     /// If the record cannot be written.
     pub fn set_forgot(&self, why: &str) -> Result<(), DirError> {
+        self.boots().is_forgot_deferred.store(false, Ordering::SeqCst);
         self.boots().change(self.path(), |boot| boot.forget(why))
     }
 
     /// Returns why this node may never vote or acknowledge again (lost data, or a recovery); `None` if not barred.
     pub fn forgot(&self) -> Option<String> {
-        locked(&self.boots().own).boot.forgot.clone()
+        let is_deferred = self.boots().is_forgot_deferred.load(Ordering::SeqCst);
+        locked(&self.boots().own).boot.forgot.clone().filter(|_| !is_deferred)
+    }
+
+    /// Hides the recorded loss from [`DataDir::forgot`] in this process, until a loss is recorded again.
+    pub(crate) fn defer_forgot(&self) {
+        self.boots().is_forgot_deferred.store(true, Ordering::SeqCst);
+    }
+
+    /// The loss that [`DataDir::defer_forgot`] hides.
+    pub(crate) fn deferred_forgot(&self) -> Option<String> {
+        let is_deferred = self.boots().is_forgot_deferred.load(Ordering::SeqCst);
+        locked(&self.boots().own).boot.forgot.clone().filter(|_| is_deferred)
+    }
+
+    /// Drops the record of a loss, for a node that leaves the cluster to which it owed the data.
+    pub(crate) fn clear_forgot(&self) -> Result<(), DirError> {
+        self.boots().change(self.path(), |boot| boot.forgot = None)
     }
 
     /// Returns the latest boot and the last log position that are recorded for the peer `node`, if any.
@@ -148,7 +169,12 @@ impl Boots {
         let file = dir.join(HEARD);
         let heard = Record::read_up_to(&file, "heard", FORMAT)?;
         let heard = heard.as_ref().map(parse_heard).transpose().map_err(bad(&file))?;
-        Ok(Boots { writing: Mutex::new(()), own: Mutex::new(own), heard: Mutex::new(heard) })
+        Ok(Boots {
+            writing: Mutex::new(()),
+            own: Mutex::new(own),
+            heard: Mutex::new(heard),
+            is_forgot_deferred: AtomicBool::new(false),
+        })
     }
 
     /// Whether the file LIFE was copied into `dir`, or is still marked as a copy. `accept` clears both conditions.

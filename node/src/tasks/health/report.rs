@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_machine::level;
 use holdfast_proto::{peer, v1};
 
 use crate::config::Config;
@@ -47,6 +48,7 @@ impl Node {
             state_bytes: self.applied.state().bytes(),
             quota_bytes: self.config.quota_bytes,
             settings: shared_settings(&self.config),
+            upgrade_pending: self.applied.state().header().level < level::KNOWN,
         }
     }
 

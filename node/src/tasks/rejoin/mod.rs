@@ -9,6 +9,7 @@
 //!   was committed by that time. That quorum overlaps every earlier quorum that included the node, so those entries
 //!   cover all the node's earlier promises.
 //! - If so many voters are in doubt that the rest cannot form a quorum, the voters continue as a new cluster (`fork`).
+//!   That is also the only way on for a copy that was found to lack data.
 //!
 //! A disk that was rolled back in place goes undetected if all nodes that had heard from its node are down.
 
@@ -201,6 +202,9 @@ async fn resolve_doubt(node: &Node) {
         }
         runtime::sleep(ASK_EVERY).await;
     };
+    if let Some(lost) = &roster.outdated {
+        return node.has_forgotten(lost.clone());
+    }
     // Forget the members that other nodes reported, because the leader now sends the real membership.
     let membership = Arc::clone(&node.raft.server_metrics().borrow_watched().membership_config);
     roster.set_members(membership.nodes());

@@ -129,8 +129,19 @@ fn check_weight(view: View<'_>, lease: u64, name: &String, want: &Want) -> Resul
 
 /// Grants the first free slot to a lease.
 fn grant(txn: &mut Txn<'_>, key: Key<'_>, lock: Lock, lease: u64) -> Result<Outcome, Fault> {
-    let (namespace, name) = key;
     let slot = first_free_slot(txn.view(), key, lock.held)?;
+    grant_slot(txn, key, lock, lease, slot)
+}
+
+/// Grants a slot, which must be free, to a lease.
+pub(super) fn grant_slot(
+    txn: &mut Txn<'_>,
+    key: Key<'_>,
+    lock: Lock,
+    lease: u64,
+    slot: u64,
+) -> Result<Outcome, Fault> {
+    let (namespace, name) = key;
     let token = txn.revision;
     #[cfg(feature = "plant")]
     let token = plant::token(token);

@@ -18,6 +18,7 @@
 //! | `queue_length.rs` | the length of a queue |
 //! | `parties.rs` | the weight and the description of each holder and waiter, and the capacity |
 //! | `read.rs` | queries |
+//! | `withheld.rs` | placeholders for the holders of an earlier cluster |
 //!
 //! # Invariants
 //!
@@ -42,6 +43,7 @@ mod queue_length;
 mod read;
 mod rows;
 mod want;
+mod withheld;
 
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +66,8 @@ pub use want::{
     CAPACITY_MAX, HOST_BYTES_MAX, LABEL_BYTES_MAX, Requester, SLOTS_BYTES_MAX, SLOTS_MAX, Slots,
     Want,
 };
+pub use withheld::WITHHELD;
+pub(crate) use withheld::placeholders;
 
 /// A command on locks and their leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -150,7 +150,12 @@ pub fn counts(state: &State) -> Counts {
     Counts { locks: LOCKS.rows(view), held: GRANTS.rows(view), places: QUEUES.places(view) }
 }
 
-fn read(view: View<'_>, namespace: &str, name: String, lock: Lock) -> Result<Held, Fault> {
+pub(super) fn read(
+    view: View<'_>,
+    namespace: &str,
+    name: String,
+    lock: Lock,
+) -> Result<Held, Fault> {
     let party = |lease: u64| PARTIES.get(view, (lease, &name)).map(Option::unwrap_or_default);
     let (mut holders, mut waiters) = (Vec::new(), Vec::new());
     for row in GRANTS.scan(view, (namespace, &name)) {

@@ -1,0 +1,50 @@
+//! What operators do to a cluster that is only partly upgraded. // N6, N7
+
+use anyhow::ensure;
+use holdfast_client::LockOptions;
+use holdfast_cluster_tests::{Cluster, LONG_TTL, Options, copy_dir, holdfast, released};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removing_the_last_old_node_warns() -> anyhow::Result<()> {
+    let program @ Some(_) = released("1cde42b")? else { return Ok(()) };
+    let cluster = Cluster::start(3, Options { program, ..Options::electing() }).await?;
+    for index in [1, 2] {
+        cluster.kill(index);
+        cluster.set_program(index, holdfast()?);
+        cluster.start_node(index)?;
+        cluster.settled().await?;
+    }
+    cluster.kill(0);
+    cluster.written_everywhere().await?;
+    let said = cluster.succeed(&["members", "remove", "n1"])?.stderr;
+    ensure!(said.contains("n1 is the last member known to hold back the upgrade"), "{said}");
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_of_aafc371_withholds_what_the_founder_of_a_fork_withholds() -> anyhow::Result<()> {
+    let program @ Some(_) = released("aafc371")? else { return Ok(()) };
+    let cluster = Cluster::start(2, Options { program, ..Options::electing() }).await?;
+    let copy = |index: usize| cluster.dir().join(format!("copy-{index}"));
+    // The copy of n2 is the older one, so n1 founds the fork.
+    cluster.kill(1);
+    copy_dir(&cluster.data_dir(1), &copy(1))?;
+    cluster.start_node(1)?;
+    let (client, options) = (cluster.client(), LockOptions { ttl: LONG_TTL, ..Default::default() });
+    let _held = client.locks().hold("deploy", &options).await?;
+    cluster.kill_all();
+    copy_dir(&cluster.data_dir(0), &copy(0))?;
+    cluster.set_program(0, holdfast()?);
+    for index in [0, 1] {
+        std::fs::rename(cluster.data_dir(index), copy(index).with_extension("original"))?;
+        std::fs::rename(copy(index), cluster.data_dir(index))?;
+        cluster.start_node_with(index, &["--moved".to_owned()])?;
+    }
+    cluster.logged(0, "withholds 1 lock").await?;
+    cluster.wait("the old node leads", async || cluster.ok("members lead n2").ok()).await?;
+    cluster.refused("lock deploy --nonblock -- true", 1, "lock-taken", "")?;
+    cluster.ok("lock release --withheld")?;
+    cluster.ok("lock deploy --nonblock -- true")?;
+    cluster.same_state().await?;
+    cluster.finish().await
+}
