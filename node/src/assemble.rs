@@ -25,6 +25,7 @@ use crate::raft::storage::machine::{Applied, StateMachine, applied_index, snapsh
 use crate::raft::storage::repair::open_log;
 use crate::raft::types::Member;
 use crate::raft::{Raft, convert};
+use crate::request::budget::Budget;
 use crate::request::counters::Counters;
 use crate::request::forward::Forwarder;
 use crate::request::leadership;
@@ -46,6 +47,7 @@ const ENTRIES_PER_MESSAGE_MAX: u64 = 1024;
 /// The inputs for building a node.
 pub(crate) struct Parts {
     pub(crate) config: Config,
+    pub(crate) budget: Budget,
     pub(crate) dir: DataDir,
     pub(crate) peers: Peers,
     /// If set, the node forms a cluster with only this member, unless the cluster is already formed.
@@ -80,7 +82,7 @@ impl From<StoreError> for Unusable {
 }
 
 pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
-    let Parts { config, dir, peers, forms, first_term, stop_reason } = parts;
+    let Parts { config, budget, dir, peers, forms, first_term, stop_reason } = parts;
     let Opened { log, raft_log, store, machine } = open(&dir).await?;
     let applied = machine.applied();
     applied.fit_history(config.quota_bytes);
@@ -112,7 +114,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
     let reads =
         Reads::start(raft.clone(), Arc::clone(&applied), lead.clone(), peers.clone(), &tasks);
     let quota = Arc::new(Quota::new(config.quota_bytes, config.disk_floor_bytes));
-    let proposer = Proposer::start(&raft, &applied, &lead, &reads, &quota, &tasks);
+    let proposer = Proposer::start(&raft, &applied, &lead, &reads, &quota, &budget, &tasks);
     let forwarder = Forwarder::start(peers.clone(), &tasks);
     let node = Arc::new(Node {
         config,
@@ -129,6 +131,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         log,
         store,
         held: Node::held_calls(),
+        budget,
         quota,
         attachable: Node::attachable_leases(),
         closing: watch::channel(false).0,

@@ -1,7 +1,10 @@
 //! `holdfast master`: shows which masters are alive and what they own. `expire` ends a master's lease and its claims.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use holdfast_client::{ChangeSource, Master};
+use holdfast_node::schema;
 use serde_json::{Value, json};
 
 use super::changesource::claim::{claim_text, source_json};
@@ -9,6 +12,9 @@ use crate::cluster::plugin::{self, MasterReport};
 use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Table, one_line, or_dash};
 use crate::words::{clock_time, counted, human, millis};
+
+/// How long the table lists an inactive master. A master in a container leaves a name behind at each start.
+const INACTIVE_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct MasterArgs {
@@ -23,6 +29,9 @@ pub(crate) enum MasterVerb {
     /// List the masters; for Buildbot masters, also show the layout, schedulers and last take-over
     #[command(visible_alias = "ls")]
     List {
+        /// Also show masters that have been inactive for more than a day; JSON always has them
+        #[arg(long)]
+        all: bool,
         #[command(flatten)]
         read: ReadArgs,
     },
@@ -45,7 +54,10 @@ pub(crate) enum MasterVerb {
 pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
     let connection = Connection::open(&args.call, output).await?;
     let done = match &args.verb {
-        MasterVerb::List { read } => list(&connection.reading(read.local), output).await,
+        MasterVerb::List { all, read } => {
+            let inactive_max = if *all { Duration::MAX } else { INACTIVE_SHOWN };
+            list(&connection.reading(read.local), inactive_max, output).await
+        }
         MasterVerb::Show { name, read } => {
             show(&connection.reading(read.local), name, output).await
         }
@@ -55,7 +67,7 @@ pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
     done.map(|()| Exit::Done)
 }
 
-async fn list(connection: &Connection, output: Output) -> Outcome<()> {
+async fn list(connection: &Connection, inactive_max: Duration, output: Output) -> Outcome<()> {
     let masters = connection.call(connection.client.masters().list()).await?;
     let reports = connection.call(plugin::read::masters(&connection.client, &masters)).await?;
     let has_status = reports.iter().any(MasterReport::has_status);
@@ -65,7 +77,10 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
     }
     header.push("IDLE BECAUSE");
     let now = plugin::text::now();
-    let rows = masters.iter().zip(&reports).map(|(master, report)| {
+    let since = now.saturating_sub(inactive_max);
+    let (hidden, shown): (Vec<_>, Vec<_>) =
+        masters.iter().zip(&reports).partition(|(it, report)| left_before(it, report, since));
+    let rows = shown.into_iter().map(|(master, report)| {
         let mut cells = vec![
             master.name.clone(),
             state(master).to_owned(),
@@ -79,8 +94,19 @@ async fn list(connection: &Connection, output: Output) -> Outcome<()> {
         cells.into_iter().chain([report.idle.clone().unwrap_or_default()])
     });
     let items = masters.iter().zip(&reports).map(|(it, report)| master_json(it, report)).collect();
-    output.list("holdfast.masters/v1", "masters", &Table::new(&header, rows), items);
+    output.list(schema::MASTERS, "masters", &Table::new(&header, rows), items);
+    if !hidden.is_empty() {
+        let hidden = counted(hidden.len(), "master");
+        output.note(&format!("not shown: {hidden}, inactive for more than a day; add --all"));
+    }
     Ok(())
+}
+
+/// Whether a master was last active before `time`, which counts from 1970. An idle master runs without a lease.
+fn left_before(master: &Master, report: &MasterReport, time: Duration) -> bool {
+    let is_in_use =
+        master.active || master.lease.is_some() || master.claims > 0 || report.idle.is_some();
+    !is_in_use && Duration::from_millis(master.last_active_unix_ms) < time
 }
 
 async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<()> {
@@ -143,13 +169,8 @@ async fn find(connection: &Connection, name: &str) -> Outcome<Master> {
     })
 }
 
-/// `alive` if the master has a lease, `active` if it was marked active by hand without a lease, else `inactive`.
 fn state(master: &Master) -> &'static str {
-    match (master.lease, master.active) {
-        (Some(_), _) => "alive",
-        (None, true) => "active",
-        (None, false) => "inactive",
-    }
+    schema::owners::master_state(master.lease, master.active)
 }
 
 fn last_active(master: &Master) -> Option<String> {
@@ -157,25 +178,15 @@ fn last_active(master: &Master) -> Option<String> {
 }
 
 fn master_json(master: &Master, report: &MasterReport) -> Value {
-    let mut object = json!({
-        "master": master.name,
-        "id": master.id.to_string(),
-        "state": state(master),
-        "lease": master.lease.map(|lease| lease.to_string()),
-        "lease_remaining_ms": master.lease.map(|_| millis(master.lease_remaining)),
-        "last_active_unix_ms": master.last_active_unix_ms.to_string(),
-        "claims": master.claims,
-        "idle": report.idle,
-    });
-    plugin::json::add_to_master(&mut object, report);
-    object
+    let &Master { id, ref name, active, lease, last_active_unix_ms, claims, .. } = master;
+    let remaining_ms = millis(master.lease_remaining);
+    schema::owners::Master { name, id, active, lease, remaining_ms, last_active_unix_ms, claims }
+        .json(report)
 }
 
 #[cfg(test)]
 mod tests {
     //! Tests of how a master's state and details are printed.
-
-    use std::time::Duration;
 
     use super::*;
 
@@ -200,6 +211,20 @@ mod tests {
         assert_eq!(state(&master(Some(9), true)), "alive");
         assert_eq!(state(&master(None, true)), "active");
         assert_eq!(state(&master(None, false)), "inactive");
+    }
+
+    #[test]
+    fn only_long_dead_masters_are_hidden() {
+        let dead = || Master { claims: 0, last_active_unix_ms: 5, ..master(None, false) };
+        let (then, later) = (Duration::from_millis(5), Duration::from_millis(6));
+        assert!(!left_before(&dead(), &no_records(), then));
+        assert!(left_before(&dead(), &no_records(), later));
+        for in_use in [Master { active: true, ..dead() }, Master { claims: 1, ..dead() }] {
+            assert!(!left_before(&in_use, &no_records(), later));
+        }
+        let mut idle = no_records();
+        idle.idle = Some("its database has not answered".to_owned());
+        assert!(!left_before(&dead(), &idle, later));
     }
 
     #[test]

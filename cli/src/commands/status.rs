@@ -6,8 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use holdfast_client::Error;
 use holdfast_network::Rules;
+use holdfast_node::schema::cluster::{add_backup, add_security};
 use holdfast_proto::v1::Security;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cluster::plugin::{self, Report};
 use crate::cluster::status::json::json;
@@ -69,10 +70,10 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
             lines.extend(condition.map(|c| format!("network  {c}")));
             lines.extend(plugin_lines(report.as_ref()));
             output.answer_lines(lines.join("\n").lines(), || {
-                let mut json =
-                    with_network(with_security(json(&assessment), security), rules.as_ref());
+                let mut json = with_network(json(&assessment), rules.as_ref());
+                add_security(&mut json, security);
                 plugin::json::add_to_status(&mut json, report.as_ref());
-                json["last_backup_unix_ms"] = json!(backup.map(|ms| ms.to_string()));
+                add_backup(&mut json, backup);
                 json
             });
             Ok(assessment.exit())
@@ -94,16 +95,6 @@ pub(super) async fn security(probe: &Probe, assessment: &Assessment) -> Security
 fn security_line(security: Security) -> Option<String> {
     let warning = "insecure network: no TLS and no credentials; see holdfast help trust secure";
     (security == Security::Insecure).then(|| warning.to_owned())
-}
-
-fn with_security(mut json: Value, security: Security) -> Value {
-    json["security"] = match security {
-        Security::Unspecified => Value::Null,
-        Security::Secured => json!("secured"),
-        Security::Loopback => json!("loopback"),
-        Security::Insecure => json!("insecure"),
-    };
-    json
 }
 
 /// Reads the Buildbot masters' reports; `None` on an error or timeout. They never affect the verdict or exit code.
@@ -175,7 +166,8 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
             }
             // `--watch` prints one JSON object per line, with `--output json` as well as `jsonl`.
             Format::Json | Format::Jsonl => {
-                let mut json = with_security(json(&assessment), security);
+                let mut json = json(&assessment);
+                add_security(&mut json, security);
                 plugin::json::add_to_status(&mut json, report.as_ref());
                 print_json(&json);
             }

@@ -17,7 +17,8 @@ use std::path::Path;
 use std::{fmt, io};
 
 use holdfast_node::ServeError;
-use serde_json::{Map, Value, json};
+use holdfast_node::schema;
+use serde_json::{Value, json};
 use tokio::task::JoinError;
 
 use super::codes::Code;
@@ -129,18 +130,15 @@ impl Failure {
 
     /// The object that `-o json` prints on stderr.
     pub(crate) fn to_json(&self) -> Value {
-        let mut object = Map::new();
-        object.insert("schema".into(), json!("holdfast.error/v1"));
-        object.insert("code".into(), json!(self.code.name()));
-        object.insert("exit".into(), json!(self.code.exit().number()));
-        object.insert("what".into(), json!(self.what));
-        for (label, lines) in self.parts() {
-            object.insert(label.into(), json!((!lines.is_empty()).then(|| lines.join("\n"))));
-        }
+        let [cause, help] =
+            self.parts().map(|(_, lines)| (!lines.is_empty()).then(|| lines.join("\n")));
+        let mut object = schema::error(self.code.name(), cause.as_deref(), help.as_deref());
+        object["exit"] = json!(self.code.exit().number());
+        object["what"] = json!(self.what);
         for (name, value) in &self.fields {
-            object.insert((*name).into(), json!(value));
+            object[*name] = json!(value);
         }
-        Value::Object(object)
+        object
     }
 
     /// Parses the last error that a Holdfast process printed as text, for example into a node's log. Returns `None` if

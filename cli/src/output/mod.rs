@@ -22,13 +22,13 @@ use std::io::{self, Write};
 use std::process;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base64::Engine as _;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
 pub(crate) use codes::{Code, Exit};
 pub(crate) use errors::{Failure, Outcome};
 pub(crate) use escape::{Audience, one_line};
+pub(crate) use holdfast_node::schema::bytes as bytes_json;
 pub(crate) use progress::Progress;
 pub(crate) use table::{Table, or_dash};
 
@@ -161,14 +161,6 @@ impl Output {
             Format::Json => audience.json(format!("{:#}", json())),
             Format::Jsonl => audience.json(json().to_string()),
         }
-    }
-}
-
-/// Bytes as JSON: a string if they are UTF-8, otherwise `{"base64": …}`.
-pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({ "base64": base64::engine::general_purpose::STANDARD.encode(bytes) }),
     }
 }
 

@@ -9,11 +9,18 @@ const BESIDE_BYTES: u64 = 128 << 20;
 const BYTES_PER_STATE_BYTE: u64 = 8;
 /// Minimum quota in bytes, large enough for the state of a Buildbot site.
 const QUOTA_BYTES_MIN: u64 = 4 << 20;
+/// cgroups v1 shows a missing limit as a number above this one.
+const LIMIT_BYTES_MAX: u64 = 1 << 62;
+
+/// The memory limit of this process, if it has one.
+pub(crate) fn limit_bytes() -> Option<u64> {
+    let own = fs::read_to_string("/proc/self/cgroup").ok()?;
+    limit(Path::new("/sys/fs/cgroup"), &own).filter(|limit| *limit <= LIMIT_BYTES_MAX)
+}
 
 /// The largest quota that fits the memory limit of this process; `None` if it has no limit.
 pub(crate) fn quota_bytes() -> Option<u64> {
-    let own = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let limit = limit(Path::new("/sys/fs/cgroup"), &own)?;
+    let limit = limit_bytes()?;
     Some((limit.saturating_sub(BESIDE_BYTES) / BYTES_PER_STATE_BYTE).max(QUOTA_BYTES_MIN))
 }
 

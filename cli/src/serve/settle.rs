@@ -50,6 +50,7 @@ pub(crate) fn settle(args: &ServeArgs, file: ConfigFile) -> Outcome<Config> {
         file.snapshot_every_entries,
     );
     set(&mut config.log_keep_entries, args.log_keep_entries, file.log_keep_entries);
+    config.memory_limit_bytes = cgroup::limit_bytes();
     config.quota_bytes = config.quota_bytes.min(cgroup::quota_bytes().unwrap_or(u64::MAX));
     set(&mut config.quota_bytes, args.quota_bytes, file.quota_bytes);
     set(&mut config.disk_floor_bytes, args.disk_floor_bytes, file.disk_floor_bytes);

@@ -151,10 +151,18 @@ impl Call {
         Err(self.node.upgrade_pending())
     }
 
-    /// Refuses a response that is too large for a pipeline. A short request can ask for many large values, so the
-    /// service checks the size before it copies the values.
+    /// Refuses a read whose response is too large for a pipeline or for the budget. A short request can ask for many
+    /// large values, so the service checks the size before it copies the values. The port counts the encoded response.
     pub(super) fn check_response(&self, bytes: usize) -> Result<()> {
-        if self.is_piped { check_piped_response(bytes) } else { Ok(()) }
+        if self.is_piped {
+            check_piped_response(bytes)?;
+        }
+        self.node.share(bytes).map(drop)
+    }
+
+    /// Returns the response of a read if it passes [`Call::check_response`].
+    pub(super) fn sized<A: prost::Message>(&self, response: A) -> Result<A> {
+        self.check_response(response.encoded_len()).map(|()| response)
     }
 
     fn typed<R: ConnectorReply>(&self, (reply, revision): (Reply, u64)) -> Result<(R, Header)> {
@@ -185,6 +193,8 @@ pub(super) async fn submit(
     request: Request,
     deadline: Instant,
 ) -> Result<(Reply, u64)> {
+    // A request beyond the whole budget is invalid, and gets the refusal that says why.
+    let _share = node.share(request.encoded_len_hint().min(node.budget.bytes_max()))?;
     let written = node.write(request, deadline).await;
     let Response { revision, outcome } = written.map_err(|failed| node.write_failed(failed))?;
     Ok((outcome.map_err(|refusal| node.refused(&refusal, revision))?, revision))

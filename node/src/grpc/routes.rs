@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use holdfast_proto::v1;
+use http_body_util::BodyExt as _;
 use tonic::service::Routes;
 
 use super::access::own_cluster;
 use super::services::{Services, health, reflection};
 use super::{lists, screen};
+use crate::request::budget::Budget;
 use crate::request::node::Node;
 
 /// The routes of all client services.
@@ -39,8 +42,19 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
 /// Middleware that runs for all services, before a request is read.
 async fn check(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
     let own = own_cluster::check(&node, request.headers());
+    let budget = node.budget.clone();
     match own.and_then(|()| screen::client_call(node, request)) {
-        Ok(request) => next.run(request).await,
+        Ok(request) => next.run(request).await.map(|body| charged(body, budget)),
         Err(status) => status.into_http(),
     }
+}
+
+/// Counts each part of a response towards the budget until the connection has sent it.
+fn charged(body: Body, budget: Budget) -> Body {
+    if !budget.is_limited() {
+        return body;
+    }
+    Body::new(
+        body.map_frame(move |frame| frame.map_data(|it| budget.overdraw(it.len()).tie_to(it))),
+    )
 }

@@ -8,10 +8,11 @@
 use std::collections::HashMap;
 
 use holdfast_machine::trust::Denial;
-use holdfast_machine::{Fault, Reach, Refusal, RefusalKind};
+use holdfast_machine::{Fault, Reach, Refusal, RefusalKind, grouped};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+use crate::request::budget::{OverBudget, Share};
 use crate::request::node::Node;
 use crate::request::propose::{NotProposed, WriteFailed};
 use crate::request::quota::NoRoom;
@@ -194,6 +195,27 @@ impl Node {
             ReadFailed::Overloaded => overloaded("overloaded: too many reads are already waiting"),
             ReadFailed::Stopping => unavailable("STOPPING", "this node is stopping"),
         })
+    }
+
+    /// Takes a share of the budget for a request or an answer, or refuses the call.
+    pub(crate) fn share(&self, bytes: usize) -> Result<Share, Status> {
+        self.budget.take(bytes).map_err(|over| self.over_budget(&over))
+    }
+
+    fn over_budget(&self, over: &OverBudget) -> Status {
+        let (actual, allowed) = (over.asked, over.allowed);
+        if actual <= allowed {
+            return self.status_here(overloaded(over.to_string()));
+        }
+        // Only an answer can exceed the whole budget, and a retry would not help it.
+        let message = format!(
+            "the answer is {} bytes; the node's memory limit allows {}, so ask for less at a time",
+            grouped(actual),
+            grouped(allowed)
+        );
+        let failure = Failure::new(Code::ResourceExhausted, "ANSWER_TOO_LARGE", message);
+        let fields = vec![("actual", actual.to_string()), ("allowed", allowed.to_string())];
+        self.status_here(Failure { fields, ..failure })
     }
 
     pub(crate) fn change_refused(&self, refused: &members::Refused) -> Status {

@@ -7,5 +7,7 @@ pub mod diagnosis;
 pub(crate) mod events;
 pub mod plugin;
 #[cfg(not(feature = "sim"))]
+pub mod schema;
+#[cfg(not(feature = "sim"))]
 pub(crate) mod withheld;
 pub mod words;

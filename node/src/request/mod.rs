@@ -1,6 +1,7 @@
 //! The path of a request through a node. [`node::Node`] serves reads, and proposes writes or forwards them.
 
 pub(crate) mod admission;
+pub(crate) mod budget;
 mod contention;
 pub(crate) mod counters;
 pub(crate) mod forward;

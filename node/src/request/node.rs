@@ -13,6 +13,7 @@ use holdfast_proto::peer;
 use tokio::sync::Semaphore;
 
 use super::admission::{AdmissionQueue, Limits};
+use super::budget::Budget;
 use super::counters::Counters;
 use super::forward::{self, Forwarder};
 use super::leadership::{Lead, Leader};
@@ -57,6 +58,7 @@ pub(crate) struct Node {
     /// The store that holds the bodies of stored objects.
     pub(crate) store: StateStore,
     pub(crate) held: AdmissionQueue,
+    pub(crate) budget: Budget,
     pub(crate) quota: Arc<Quota>,
     /// Limits the number of leases attached to client connections at this node. Each attached lease takes one permit.
     pub(crate) attachable: Arc<Semaphore>,

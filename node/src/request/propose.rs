@@ -22,6 +22,7 @@ use openraft::impls::ProgressResponder;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::admission::{AdmissionQueue, Limits, Place};
+use super::budget::Budget;
 use super::contention::Contention;
 use super::leadership::{Epoch, Lead, Leader};
 use super::quota::{Admitted, Demand, NoRoom, Quota};
@@ -111,6 +112,7 @@ impl Proposer {
         lead: &watch::Receiver<Lead>,
         reads: &Reads,
         quota: &Arc<Quota>,
+        budget: &Budget,
         tasks: &runtime::Tasks,
     ) -> Proposer {
         let (queue, waiting) = mpsc::channel(QUEUE.calls_max);
@@ -127,9 +129,11 @@ impl Proposer {
             counters: Arc::clone(&counters),
         };
         tasks.spawn(worker.run(waiting));
+        // The queue also has writes that this node's budget does not count: forwarded ones, and those of callers who left.
+        let bytes_max = QUEUE.bytes_max.min(budget.bytes_max().saturating_mul(2));
         Proposer {
             queue,
-            admission: AdmissionQueue::new(QUEUE),
+            admission: AdmissionQueue::new(Limits { bytes_max, ..QUEUE }),
             counters,
             contention: Contention::default(),
         }

@@ -4,10 +4,13 @@
 //! resumes the clock from the last entry, and the time since then is lost. While any deadline exists, the gap between
 //! entries is at most an eighth of the time recorded in this leader's term, or 50 ms if that is more. While a lease
 //! exists, the gap never exceeds a second. So ticks are frequent after an election and rare later, and deadlines expire
-//! no matter how often the leader changes.
+//! no matter how often the leader changes. The exception are the stored outcomes of HTTP writes: keeping them longer
+//! does no harm, so they get a tick only every few minutes.
 
 use std::sync::Arc;
 use std::time::Duration;
+
+use holdfast_machine::{State, objects, sessions};
 
 use super::leadership::{Epoch, Lead, Leader};
 use super::propose::Proposer;
@@ -20,6 +23,8 @@ const UNSTAMPED_MS_MAX: u64 = 1000;
 /// Maximum time without an entry right after an election. The value is one heartbeat interval, which is longer than
 /// most disks need to store an entry.
 const UNSTAMPED_MS_MIN: u64 = 50;
+/// Time between two entries while only the outcomes of HTTP writes wait to expire, which takes an hour.
+const UNSTAMPED_OUTCOMES_MS: u64 = 600_000;
 /// Once a leader has advanced the clock by t, its next entry is due in t / `STAMPED_PARTS`, within the limits above.
 const STAMPED_PARTS: u64 = 8;
 /// Minimum pause between two ticks. Several ticks are needed if more deadlines are due than one entry can handle.
@@ -74,8 +79,16 @@ fn time_to_tick(applied: &Applied, epoch: &Epoch, began_ms: u64) -> Option<Durat
     let state = applied.state();
     let deadline_ms = state.next_deadline_ms()?;
     let stamped_ms = state.header().clock_ms;
-    let unstamped_ms = unstamped_ms_max(stamped_ms.saturating_sub(began_ms), state.has_lease());
+    let unstamped_ms = match has_only_outcomes(&state) {
+        true => UNSTAMPED_OUTCOMES_MS,
+        false => unstamped_ms_max(stamped_ms.saturating_sub(began_ms), state.has_lease()),
+    };
     Some(epoch.until(deadline_ms.min(stamped_ms + unstamped_ms)))
+}
+
+/// Whether nothing has a deadline, apart from the stored outcomes of HTTP writes.
+fn has_only_outcomes(state: &State) -> bool {
+    sessions::count(state) == Ok(0) && objects::upload_count(state) == Ok(0) && !state.has_lease()
 }
 
 /// Returns how long a leader may go without a log entry, once its entries have advanced the clock by `stamped_ms`.

@@ -9,6 +9,8 @@ use std::future::Future;
 use std::sync::{Mutex, MutexGuard};
 
 #[cfg(not(feature = "sim"))]
+mod clients;
+#[cfg(not(feature = "sim"))]
 pub(crate) mod lanes;
 mod pace;
 pub mod process;
@@ -17,6 +19,8 @@ mod real;
 
 #[cfg(feature = "sim")]
 pub(crate) use crate::sim::runtime::*;
+#[cfg(not(feature = "sim"))]
+pub(crate) use clients::{ClientThreads, beside_consensus};
 pub(crate) use pace::{Aside, LATE_VOTE_MAX, Pace};
 #[cfg(not(feature = "sim"))]
 pub(crate) use real::*;

@@ -8,25 +8,29 @@
 //! - A connection that does not use HTTP/2 is closed after [`OPENING_MAX`], whatever it sends or reads. This covers
 //!   clients that send nothing, send part of the HTTP/2 preface, or never read a web page. Only a request to `/v1` sets
 //!   another deadline ([`Link::stay_until`]). HTTP/2 connections are closed when they stop answering pings.
+//! - A client connection is closed 25 s after the other machine last answered, even while its request waits.
 //! - When no descriptor is free, accepting pauses instead of spinning.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use holdfast_proto::tls::Transport;
+use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::coop;
 use tonic::transport::server::Connected;
 
 use super::handshake::{Handshakes, Port};
-use crate::grpc::access::link::Link;
+use crate::grpc::access::link::{Link, READ_BYTES_MAX};
 use crate::runtime::{self, Instant};
 
 /// Number of file descriptors that clients never get. An idle node uses 20 of them. The rest are for an incoming
@@ -38,6 +42,11 @@ const PEERS_MAX: usize = 128;
 /// How long a client may take to send the HTTP/2 preface, or to read one web page. Clients send the preface as soon as
 /// they connect, and scrapers give up after 10 s.
 const OPENING_MAX: Duration = Duration::from_secs(10);
+/// TCP keep-alive (tcp(7)): the silence before the first probe, the pause between probes, and their number. HTTP/1 has
+/// no pings, so nothing else shows that the machine of a lock's waiter is off.
+const PROBE_AFTER: Duration = Duration::from_secs(10);
+const PROBE_EVERY: Duration = Duration::from_secs(3);
+const PROBES_MAX: u32 = 5;
 /// Pause after accepting failed, usually because no descriptor was free.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Problems are logged at most once per interval.
@@ -104,7 +113,8 @@ impl Limit {
     async fn next(&mut self, listener: &TcpListener) -> (TcpStream, OwnedSemaphorePermit) {
         let (who, max, help) = (self.who, self.max, self.help);
         loop {
-            match listener.accept().await {
+            // tokio would yield after 128 connections, and the rest of a burst would wait behind all running uploads.
+            match coop::unconstrained(listener.accept()).await {
                 Ok((stream, _)) => match Arc::clone(&self.free).try_acquire_owned() {
                     Ok(place) => return (stream, place),
                     Err(_) => self.log(|| {
@@ -120,6 +130,7 @@ impl Limit {
                     runtime::sleep(RETRY_PAUSE).await;
                 }
             }
+            coop::consume_budget().await;
         }
     }
 
@@ -178,6 +189,13 @@ fn timer(deadline: Instant) -> BoxFuture<'static, ()> {
     )
 }
 
+fn keep_alive(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, PROBE_AFTER)?;
+    sockopt::set_tcp_keepintvl(stream, PROBE_EVERY)?;
+    sockopt::set_tcp_keepcnt(stream, PROBES_MAX)?;
+    sockopt::set_socket_keepalive(stream, true)
+}
+
 impl Connection {
     async fn open(
         stream: TcpStream,
@@ -187,6 +205,11 @@ impl Connection {
     ) -> Option<Connection> {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "a connection collects small packets");
+        }
+        if port == Port::Client
+            && let Err(error) = keep_alive(&stream)
+        {
+            tracing::debug!(%error, "a connection will not notice that its client has vanished");
         }
         let opening = Opening::new();
         let (stream, link) =
@@ -220,13 +243,20 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        let read = self.poll(cx, |stream, cx| stream.poll_read(cx, buf));
-        let bytes = &buf.filled()[before..];
+        if self.opening.is_none() {
+            return self.poll(cx, |stream, cx| stream.poll_read(cx, buf));
+        }
+        let mut space = [MaybeUninit::uninit(); READ_BYTES_MAX];
+        let length = self.link.heads.next_read_bytes().min(buf.remaining());
+        let mut part = ReadBuf::uninit(&mut space[..length]);
+        ready!(self.poll(cx, |stream, cx| stream.poll_read(cx, &mut part)))?;
+        let bytes = part.filled();
+        self.link.heads.count(bytes.len()).map_err(io::Error::other)?;
+        buf.put_slice(bytes);
         if self.opening.as_mut().is_some_and(|opening| opening.ends_with(bytes)) {
             self.opening = None;
         }
-        read
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -101,6 +101,12 @@ impl ServeError {
         ServeError::new("cannot-listen", what, error.to_string(), help)
     }
 
+    pub(super) fn threads(error: std::io::Error) -> ServeError {
+        let (what, help) =
+            ("cannot start the threads of the client port", "raise the limit of open files");
+        ServeError::new("cannot-listen", what, error.to_string(), help)
+    }
+
     pub(super) fn socket(error: std::io::Error) -> ServeError {
         let help = "start the node again";
         ServeError::new("cannot-listen", "a listening socket failed", error.to_string(), help)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use holdfast_proto::tls::Transport;
 use tokio::net::TcpStream;
+use tokio::task::coop;
 use tokio_rustls::TlsAcceptor;
 
 use crate::grpc::access::link::{Link, Links, Proof};
@@ -49,7 +50,8 @@ impl Handshakes {
         if port == Port::Peer {
             self.gate.knock();
         }
-        stream.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
+        // This runs on the task that accepts, which must not yield in the middle of a burst.
+        coop::unconstrained(stream.peek(&mut first)).await.ok().filter(|bytes| *bytes > 0)?;
         if port == Port::Client && !HTTP_1.iter().any(|method| first.starts_with(method)) {
             self.is_serving.clone().wait_for(|is_serving| *is_serving).await.ok()?;
         }

@@ -47,6 +47,7 @@ use crate::config::Config;
 use crate::grpc::peer::gate::Gate;
 use crate::raft::network::{Dialer, Peers};
 use crate::raft::roster::{Roster, Trust};
+use crate::request::budget::Budget;
 use crate::request::node::Node;
 use crate::runtime;
 use crate::runtime::watch;
@@ -96,8 +97,8 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     // From here on, callers can learn this node's identity. Other requests must wait until the node runs.
     let gate = Gate::new(security);
     let waiting = seed::waiting(seed.as_ref(), &config, &dir, &gate)?;
-    let mut servers =
-        Servers::start(&gate, &dir, &config, waiting.as_ref(), sockets.client, sockets.peer);
+    let budget = Budget::new(config.memory_limit_bytes);
+    let mut servers = Servers::start(&gate, &dir, &config, waiting.as_ref(), sockets, &budget)?;
     let entry = Entry {
         config: &config,
         access: &access,
@@ -124,7 +125,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
         tracing::warn!("syncs are switched off: a power cut loses acknowledged writes");
     }
     let running = tokio::select! {
-        running = Running::start(config, dir, &identity, &gate, stop_reason) => running?,
+        running = Running::start(config, budget, dir, &identity, &gate, stop_reason) => running?,
         () = &mut stop => return Ok(()),
     };
     let (node, Endpoints { client, peer }) = (&running.node, &endpoints);
@@ -176,6 +177,7 @@ struct Running {
 impl Running {
     async fn start(
         config: Config,
+        budget: Budget,
         dir: DataDir,
         identity: &identity::Established,
         gate: &Gate,
@@ -191,7 +193,8 @@ impl Running {
         let peers = Peers::new(roster, Dialer { security, source: config.peer_source_addr });
         gate.belongs(peers.clone());
         let (forms, first_term) = (identity.forms.clone(), dir.first_term());
-        let parts = Parts { config, dir: dir.clone(), peers, forms, first_term, stop_reason };
+        let parts =
+            Parts { config, budget, dir: dir.clone(), peers, forms, first_term, stop_reason };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
         // The roster and the applied state may not have the latest membership yet. So ask Raft for the one in its log.
@@ -220,7 +223,7 @@ impl Running {
         Ok(Running { node, timeline })
     }
 
-    async fn stop(self, servers: Servers) {
+    async fn stop(self, mut servers: Servers) {
         let node = &self.node;
         hand_over(node).await;
         node.applied.end_watches();

@@ -7,26 +7,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
 use super::accept::{self, Incoming};
 use super::handshake::Handshakes;
-use super::{front, http};
+use super::sockets::Sockets;
+use super::{ServeError, front, http};
 use crate::config::Config;
 use crate::grpc;
 use crate::grpc::access::link::{CALLS_MAX, Links};
 use crate::grpc::peer::gate::Gate;
 use crate::grpc::services::waiting::Waiting;
+use crate::request::budget::Budget;
 use crate::request::node::Node;
-use crate::runtime::{self, watch};
+use crate::runtime::{self, ClientThreads, watch};
 use crate::store::DataDir;
 use crate::web::guard::Guard;
 
 /// Maximum number of streams per client connection. The limit covers the connection's calls, 1,024 watches, and the
-/// 4,096 leases that can be attached to a node. Clients queue any further streams.
+/// 4,096 leases that can be attached to a node, or as many waiting HTTP requests. Clients queue any further streams.
 const STREAMS_MAX: u32 = CALLS_MAX + 1024 + 4096;
 /// The flow-control window of a client connection. Each stream gets 1 MiB, so an upload that waits for the log does not
 /// block the other calls.
@@ -48,6 +49,7 @@ pub(super) struct Servers {
     stop: watch::Sender<bool>,
     client: runtime::JoinHandle<()>,
     peer: runtime::JoinHandle<()>,
+    _threads: ClientThreads,
 }
 
 impl Servers {
@@ -57,10 +59,11 @@ impl Servers {
         dir: &DataDir,
         config: &Config,
         waiting: Option<&Arc<Waiting>>,
-        client: TcpListener,
-        peer: TcpListener,
-    ) -> Servers {
-        let (links, (serves, is_serving)) = (Links::default(), watch::channel(waiting.is_some()));
+        Sockets { client, peer }: Sockets,
+        budget: &Budget,
+    ) -> Result<Servers, ServeError> {
+        let threads = ClientThreads::start().map_err(ServeError::threads)?;
+        let (links, (serves, is_serving)) = (Links::new(budget), watch::channel(waiting.is_some()));
         let handshakes = Handshakes { gate: gate.clone(), links: links.clone(), is_serving };
         let guard = Guard::new(config, gate.security());
         let peers = server()
@@ -77,7 +80,7 @@ impl Servers {
         let ((routes, started), (stop, mut stopping)) = (oneshot::channel(), watch::channel(false));
         let (mut incoming, probes) =
             (accept::clients(client, handshakes), http::probe_routes(dir, waiting, guard));
-        let client = runtime::spawn(async move {
+        let client = threads.spawn(async move {
             let Some(routes) = answer_probes(probes, &mut incoming, started).await else { return };
             serves.send_replace(true);
             let clients = server()
@@ -88,7 +91,7 @@ impl Servers {
             let stop = Box::pin(async move { drop(stopping.wait_for(|stop| *stop).await) });
             serve(clients, routes, incoming, stop).await;
         });
-        Servers { links, routes: Some(routes), stop, client, peer }
+        Ok(Servers { links, routes: Some(routes), stop, client, peer, _threads: threads })
     }
 
     pub(super) fn serve_clients(&mut self, node: &Arc<Node>) {
@@ -104,17 +107,22 @@ impl Servers {
     }
 
     /// Stops accepting client calls, waits up to `drain` for the calls in flight, and then closes both ports.
-    pub(super) async fn stop(mut self, drain: Duration) {
+    pub(super) async fn stop(&mut self, drain: Duration) {
         self.stop.send_replace(true);
         // Calls that are not done by the deadline are cut off.
         let _ = runtime::until(runtime::now() + drain, &mut self.client).await;
+        self.close();
+    }
+
+    fn close(&self) {
+        self.client.abort();
+        self.peer.abort();
     }
 }
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        self.client.abort();
-        self.peer.abort();
+        self.close();
     }
 }
 

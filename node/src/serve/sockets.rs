@@ -8,6 +8,10 @@ use tokio::net::TcpListener;
 use super::ServeError;
 use crate::config::Config;
 
+/// How many connections may wait to be accepted; Linux allows this many by default. With tokio's 128, a burst makes the
+/// kernel drop connections, and their callers try again only after a second.
+const BACKLOG: i32 = 4096;
+
 pub(super) struct Sockets {
     pub(super) client: TcpListener,
     pub(super) peer: TcpListener,
@@ -47,5 +51,7 @@ impl Endpoints {
 }
 
 async fn bind(addr: SocketAddr) -> Result<TcpListener, ServeError> {
-    TcpListener::bind(addr).await.map_err(|error| ServeError::bind(addr, &error))
+    let listener = TcpListener::bind(addr).await.map_err(|error| ServeError::bind(addr, &error))?;
+    rustix::net::listen(&listener, BACKLOG).map_err(|error| ServeError::socket(error.into()))?;
+    Ok(listener)
 }

@@ -18,6 +18,7 @@ use crate::raft::network::Peers;
 use crate::raft::peer::Own;
 use crate::raft::roster::{Roster, Trust};
 use crate::raft::types::Member;
+use crate::request::budget::Budget;
 use crate::runtime::{self, Host, locked, watch};
 use crate::tasks::rejoin::Unfit;
 
@@ -285,7 +286,15 @@ impl Boot {
             machine.process = Some(Process { host, gate: gate.clone(), service });
         }
         let (stop_reason, mut stop) = watch::channel(None);
-        let parts = Parts { config, dir: dir.clone(), peers, forms, first_term: 0, stop_reason };
+        let parts = Parts {
+            budget: Budget::new(None),
+            config,
+            dir: dir.clone(),
+            peers,
+            forms,
+            first_term: 0,
+            stop_reason,
+        };
         let node = match assemble(parts).await {
             Ok(node) => node,
             Err(Unusable::Unfit(Unfit::Removed | Unfit::Replaced(_))) => {

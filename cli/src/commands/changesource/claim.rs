@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use holdfast_client::{ChangeSource, Claimant, Claimed, Instance, OpenedLease};
+use holdfast_node::schema::owners::{self, Owner};
 use serde_json::{Value, json};
 
 use crate::cluster::Connection;
@@ -147,22 +148,14 @@ pub(crate) fn owner_cells(owner: Option<&Claimant>) -> [String; 3] {
 
 /// A change source as JSON, for scripts.
 pub(crate) fn source_json(source: &ChangeSource) -> Value {
-    json!({
-        "changesource": source.name,
-        "id": source.id.to_string(),
-        "owner": source.claimant.as_ref().map(claimant_json),
-        "group": source.group,
-    })
+    let owner = source.claimant.as_ref().map(claimant_json);
+    owners::source(&source.name, source.id, owner, source.group.as_deref())
 }
 
 pub(crate) fn claimant_json(claimant: &Claimant) -> Value {
-    json!({
-        "master": claimant.master_name,
-        "master_id": claimant.master.to_string(),
-        "fence": claimant.token.to_string(),
-        "lease": claimant.lease.map(|lease| lease.to_string()),
-        "lease_remaining_ms": claimant.lease.map(|_| millis(claimant.lease_remaining)),
-    })
+    let &Claimant { master: master_id, token: fence, lease, .. } = claimant;
+    let remaining_ms = millis(claimant.lease_remaining);
+    Owner { master: &claimant.master_name, master_id, fence, lease, remaining_ms }.json()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use holdfast_client::ChangeSource;
+use holdfast_node::schema;
 use serde_json::{Value, json};
 
 use crate::cluster::plugin::{self, SourceReport};
@@ -143,12 +144,12 @@ async fn list(connection: &Connection, filter: Filter<'_>, output: Output) -> Ou
     let (rows, warnings) = list_text(&found, &shared);
     let with_poll = |(source, report): &Recorded<'_>| {
         let mut object = source_json(source);
-        object["poll"] = report.map_or(Value::Null, plugin::json::poll);
+        plugin::json::add_to_source(&mut object, *report);
         object
     };
     let found: Vec<Value> = found.iter().map(with_poll).collect();
     let shared: Vec<Value> = shared.into_iter().map(plugin::json::source).collect();
-    let schema = "holdfast.changesources/v1";
+    let schema = schema::CHANGESOURCES;
     if filter.is_shared_only {
         output.list("holdfast.changesources.shared/v1", SHARED_MEMBER, &rows, shared);
     } else if output.format == Format::Jsonl {

@@ -10,6 +10,7 @@ mod tests;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use holdfast_node::diagnosis::{Backup, Finding, Level};
+use holdfast_node::schema;
 use holdfast_node::words::size;
 use holdfast_proto::v1::Security;
 use serde_json::{Value, json};
@@ -126,7 +127,7 @@ fn json(facts: &Facts, findings: &[Finding], took: Duration) -> Value {
         "leader": cluster.leader.map(node_name),
         "findings": findings.iter().map(finding).collect::<Vec<_>>(),
         "nodes": cluster.nodes.iter().map(node).collect::<Vec<_>>(),
-        "links": status::json::links(cluster),
+        "links": schema::cluster::links(&cluster.cluster()),
         "backup_age_ms": match facts.backup {
             Backup::Age(age) => Some(millis(age)),
             Backup::Never | Backup::Unknown => None,

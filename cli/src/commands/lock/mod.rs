@@ -15,12 +15,12 @@ mod withheld;
 use std::collections::BTreeSet;
 
 use holdfast_client::LockHolder;
+use holdfast_node::schema;
 use jiff::Timestamp;
-use serde_json::json;
 use tokio::time::Instant;
 
 use crate::cluster::Connection;
-use crate::output::{Code, Exit, Failure, Outcome, Output, shell};
+use crate::output::{Code, Exit, Failure, Outcome, Output, shell, with_schema};
 use args::LockVerb;
 use holder::Holder;
 use once::Period;
@@ -102,10 +102,9 @@ async fn release(
         return Err(Failure::new(Code::NotOwner, format!("lock {name} has no such holder"))
             .help(format!("see its holders: {}", show_line(name))));
     }
-    output.answer(
-        &format!("released  {released}"),
-        || json!({ "schema": "holdfast.lock-release/v1", "lock": name, "released": released }),
-    );
+    output.answer(&format!("released  {released}"), || {
+        with_schema(schema::LOCK_RELEASE, schema::locks::released(name, released))
+    });
     Ok(Exit::Done)
 }
 

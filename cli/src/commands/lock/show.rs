@@ -3,7 +3,9 @@
 use std::time::UNIX_EPOCH;
 
 use holdfast_client::{LockHolder, LockUse, LockUser, Slots, UNLIMITED};
-use serde_json::{Value, json};
+use holdfast_node::schema;
+use holdfast_node::schema::locks::{Holder, Lock, Party};
+use serde_json::Value;
 
 use super::free;
 use crate::cluster::Connection;
@@ -12,14 +14,14 @@ use crate::words::{clock_time, human, millis};
 
 pub(super) async fn list(connection: &Connection, output: Output) -> Outcome<Exit> {
     let locks = connection.call(connection.client.locks().describe_all()).await?;
-    output.list("holdfast.locks/v1", "locks", &rows(&locks), locks.iter().map(lock_json).collect());
+    output.list(schema::LOCKS, "locks", &rows(&locks), locks.iter().map(lock_json).collect());
     Ok(Exit::Done)
 }
 
 pub(super) async fn show(connection: &Connection, name: &str, output: Output) -> Outcome<Exit> {
     let found = connection.call(connection.client.locks().describe(name)).await?;
     let lock = found.ok_or_else(|| free(name))?;
-    output.answer_lines(lines(&lock), || with_schema("holdfast.lock/v1", lock_json(&lock)));
+    output.answer_lines(lines(&lock), || with_schema(schema::LOCK, lock_json(&lock)));
     Ok(Exit::Done)
 }
 
@@ -104,37 +106,23 @@ fn slot_name(lock: &LockUse, slot: u32) -> String {
 }
 
 fn lock_json(lock: &LockUse) -> Value {
-    let holder = |(LockHolder { grant, remaining, .. }, user): &(LockHolder, LockUser)| {
-        let mut json = user_json(user);
-        json["slot"] = slot_name(lock, grant.slot).into();
-        json["fence"] = grant.token.to_string().into();
-        json["lease_remaining_ms"] = millis(*remaining).into();
-        json
-    };
+    let holders = lock.holders.iter().map(|(LockHolder { grant, remaining, .. }, user)| Holder {
+        party: party(user),
+        slot: slot_name(lock, grant.slot),
+        fence: grant.token,
+        remaining_ms: millis(*remaining),
+    });
     let slots = match &lock.slots {
-        Slots::Count(count) => *count,
-        Slots::Named(names) => u32::try_from(names.len()).unwrap_or(u32::MAX),
+        Slots::Count(count) => u64::from(*count),
+        Slots::Named(names) => names.len() as u64,
     };
-    json!({
-        "lock": lock.name,
-        "slots": slots,
-        "capacity": lock.capacity.map(|capacity| capacity.to_string()),
-        "holders": lock.holders.iter().map(holder).collect::<Vec<_>>(),
-        "waiting": lock.waiting.len(),
-        "waiters": lock.waiting.iter().map(user_json).collect::<Vec<_>>(),
-    })
+    let (holders, waiters) = (holders.collect(), lock.waiting.iter().map(party).collect());
+    Lock { name: &lock.name, slots, capacity: lock.capacity, holders, waiters }.json()
 }
 
-fn user_json(user: &LockUser) -> Value {
-    let who = user.requester.as_ref();
-    json!({
-        "lease": user.lease.to_string(),
-        "weight": user.weight.map(|weight| weight.to_string()),
-        "host": who.map(|who| &who.host),
-        "pid": who.map(|who| who.pid),
-        "label": who.map(|who| &who.label),
-        "since_unix_ms": since_unix_ms(user).map(|ms| ms.to_string()),
-    })
+fn party(user: &LockUser) -> Party<'_> {
+    let requester = user.requester.as_ref().map(|who| (&*who.host, who.pid, &*who.label));
+    Party { lease: user.lease, weight: user.weight, requester, since_unix_ms: since_unix_ms(user) }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use holdfast_client::{Member, Members};
+use holdfast_node::schema;
 use serde_json::{Value, json};
 
 use super::trust::seed;
@@ -123,14 +124,17 @@ async fn list(connection: &Connection, local: bool, output: Output) -> Outcome<(
     });
     let rows = Table::new(&["NODE", "ROLE", "VOTER", "ADDRESS", "APPLIED", "SILENT"], rows);
     let json = members.members.iter().map(|m| row(&members, m, &seen)).collect();
-    output.list("holdfast.members/v1", "members", &rows, json);
+    output.list(schema::MEMBERS, "members", &rows, json);
     Ok(())
 }
 
 /// Returns a member's Raft role, as seen by the node that sent the member list.
 fn role(members: &Members, member: &Member) -> &'static str {
-    let leads = member.leader || member.node_id == members.header.leader_id;
-    member_role(leads, member.voter)
+    member_role(leads(members, member), member.voter)
+}
+
+fn leads(members: &Members, member: &Member) -> bool {
+    member.leader || member.node_id == members.header.leader_id
 }
 
 /// The applied index that a node reported to the caller or to another node. `None` if no index was reported.
@@ -141,21 +145,21 @@ fn applied(node: &NodeView) -> Option<u64> {
 
 fn row(members: &Members, member: &Member, seen: &Assessment) -> Value {
     let node = seen.node(member.node_id);
-    let applied = node.and_then(applied);
-    // Scripts expect a number. If the applied index is unknown, use the index that the leader has replicated, or 0.
     let known = seen.reference.iter().flat_map(|status| &status.members);
     let matched = known.filter(|m| m.node_id == member.node_id).map(|m| m.matched_index).max();
-    json!({
-        "node": node_name(member.node_id),
-        "role": role(members, member),
-        "voter": member.voter,
-        "address": member.client_endpoint,
-        "peer_address": member.peer_endpoint,
-        "applied": applied.or(matched).unwrap_or(0).to_string(),
-        "applied_known": applied.is_some(),
-        "answers": node.is_some_and(|node| node.status.is_some()),
-        "state": node.map_or(State::Silent, |node| node.state).name(),
-    })
+    let shared = schema::cluster::Member {
+        id: member.node_id,
+        is_leader: leads(members, member),
+        voter: member.voter,
+        address: &member.client_endpoint,
+        peer_address: &member.peer_endpoint,
+        applied: node.and_then(applied),
+        matched: matched.unwrap_or(0),
+        state: Some(node.map_or(State::Silent, |node| node.state)),
+    };
+    let mut json = shared.json();
+    json["answers"] = node.is_some_and(|node| node.status.is_some()).into();
+    json
 }
 
 struct Removed {

@@ -9,6 +9,7 @@ pub(super) mod value;
 use std::path::Path;
 
 use holdfast_client::{AnyFence, Created, Fence, LockFence, State, Written};
+use holdfast_node::schema;
 use serde_json::{Value, json};
 
 use super::changesource::claim;
@@ -112,9 +113,9 @@ impl ObjectKey<'_> {
         let value = self.connection.call(state.get(id, self.key)).await?;
         let value = value.ok_or_else(|| self.absent())?;
         self.output.answer_verbatim(&value.bytes, || {
-            let mut row = item(self.object, self.key, &value.bytes, value.mod_revision);
+            let mut row = shared(self.object).item(self.key, &value.bytes, value.mod_revision);
             row["revision"] = json!(value.revision.to_string());
-            with_schema("holdfast.state/v1", row)
+            with_schema(schema::STATE, row)
         });
         Ok(Exit::Done)
     }
@@ -127,12 +128,13 @@ impl ObjectKey<'_> {
             Condition::Revision(at) => connection.call(state.set_if(id, key, value, at)).await?,
             Condition::Fence(by) => connection.call(state.set_fenced(id, key, value, by)).await?,
         };
-        let json = json!({
-            "written": written.written,
-            "mod_revision": written.mod_revision.to_string(),
-            "value": written.value.as_deref().map(bytes_json),
-        });
-        self.answer(&set_text(&written), "holdfast.state.set/v1", json);
+        let json = shared(self.object).set(
+            key,
+            written.written,
+            written.mod_revision,
+            written.value.as_deref(),
+        );
+        self.output.answer_verbatim(set_text(&written), || with_schema(schema::STATE_SET, json));
         Ok(if written.written { Exit::Done } else { Exit::No })
     }
 
@@ -174,7 +176,8 @@ impl ObjectKey<'_> {
         if !self.connection.call(state.delete(id, self.key)).await? {
             return Err(self.absent());
         }
-        self.answer("deleted", "holdfast.state.del/v1", json!({ "deleted": true }));
+        let json = shared(self.object).deleted(self.key);
+        self.output.answer_verbatim("deleted", || with_schema(schema::STATE_DEL, json));
         Ok(Exit::Done)
     }
 
@@ -203,18 +206,22 @@ async fn list(connection: &Connection, object: &ObjectName, output: Output) -> O
     let rows =
         items.iter().map(|it| [it.name.clone(), it.mod_revision.to_string(), shown(&it.bytes)]);
     let table = Table::new(&["KEY", "REVISION", "VALUE"], rows);
-    let json = items.iter().map(|it| item(object, &it.name, &it.bytes, it.mod_revision)).collect();
-    output.list("holdfast.state/v1", "items", &table, json);
+    let json =
+        items.iter().map(|it| shared(object).item(&it.name, &it.bytes, it.mod_revision)).collect();
+    output.list(schema::STATE, "items", &table, json);
     Ok(Exit::Done)
 }
 
 async fn list_objects(connection: &Connection, output: Output) -> Outcome<Exit> {
     let objects = connection.call(connection.client.state().list_objects()).await?;
+    let json = objects
+        .iter()
+        .map(|it| schema::state::Object { class: &it.class_name, name: &it.name }.listed(it.id))
+        .collect();
     let rows = Vec::from_iter(objects.into_iter().map(|it| {
         [ObjectName { class: it.class_name, name: it.name }.to_string(), it.id.to_string()]
     }));
-    let json = rows.iter().map(|[name, id]| json!({ "object": name, "id": id })).collect();
-    output.list("holdfast.objects/v1", "objects", &Table::new(&["OBJECT", "ID"], rows), json);
+    output.list(schema::OBJECTS, "objects", &Table::new(&["OBJECT", "ID"], rows), json);
     Ok(Exit::Done)
 }
 
@@ -245,13 +252,8 @@ fn create_text(created: &Created) -> String {
     }
 }
 
-fn item(object: &ObjectName, key: &str, bytes: &[u8], mod_revision: u64) -> Value {
-    json!({
-        "object": object.to_string(),
-        "key": key,
-        "value": bytes_json(bytes),
-        "mod_revision": mod_revision.to_string(),
-    })
+fn shared(ObjectName { class, name }: &ObjectName) -> schema::state::Object<'_> {
+    schema::state::Object { class, name }
 }
 
 #[cfg(test)]
@@ -288,10 +290,13 @@ mod tests {
     fn an_item_keeps_the_text_of_its_value() {
         let object: ObjectName = "demo".parse().unwrap();
         assert_eq!(
-            item(&object, "greeting", b"\"hello\"", 9_007_199_254_740_993).to_string(),
-            "{\"key\":\"greeting\",\"mod_revision\":\"9007199254740993\",\"object\":\"cli/demo\",\
-             \"value\":\"\\\"hello\\\"\"}"
+            shared(&object).item("greeting", b"\"hello\"", 9_007_199_254_740_993).to_string(),
+            "{\"class\":\"cli\",\"key\":\"greeting\",\"mod_revision\":\"9007199254740993\",\
+             \"name\":\"demo\",\"object\":\"cli/demo\",\"value\":\"\\\"hello\\\"\"}"
         );
-        assert_eq!(item(&object, "k", &[0xff], 1)["value"].to_string(), r#"{"base64":"/w=="}"#);
+        assert_eq!(
+            shared(&object).item("k", &[0xff], 1)["value"].to_string(),
+            r#"{"base64":"/w=="}"#
+        );
     }
 }

@@ -3,6 +3,8 @@
 //! A message consists of a compression flag, a four-byte length, and the content (gRPC over HTTP/2,
 //! "Length-Prefixed-Message"). Nodes do not accept compression, and tonic refuses a message with that flag.
 
+use std::sync::Arc;
+
 use axum::BoxError;
 use axum::body::{Body, BodyDataStream};
 use bytes::{Bytes, BytesMut};
@@ -11,20 +13,24 @@ use tonic::Status;
 
 use super::Screen;
 use super::count::Excess;
+use crate::request::node::Node;
 
 const PREFIX_BYTES: usize = 5;
 /// Maximum size of a buffer that a stream reuses, in bytes. Large enough for an upload message.
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
-/// Wraps a request body so that reading it fails at the first message that exceeds a limit.
+/// Wraps a request body so that reading it fails at the first message that exceeds a limit. While a message
+/// arrives, it counts towards the budget of `payer`.
 pub(super) fn counted(
     body: Body,
     screen: &'static Screen,
+    payer: Option<Arc<Node>>,
     refuse: impl Fn(&Excess) -> Status + Send + Sync + 'static,
 ) -> Body {
     let messages = Messages {
         frames: body.into_data_stream(),
         bytes_max: screen.bytes_max,
+        payer,
         arrived: Bytes::new(),
         begun: BytesMut::new(),
     };
@@ -41,6 +47,7 @@ pub(super) fn counted(
 struct Messages {
     frames: BodyDataStream,
     bytes_max: usize,
+    payer: Option<Arc<Node>>,
     /// The unprocessed bytes of the most recent frame.
     arrived: Bytes,
     /// Buffers a partly received message that spans several HTTP/2 frames.
@@ -50,6 +57,7 @@ struct Messages {
 impl Messages {
     /// Reads the next message, including its five-byte prefix. A message within a single frame is not copied.
     async fn next(&mut self) -> Result<Option<Bytes>, BoxError> {
+        let mut share = None;
         loop {
             if self.begun.is_empty() {
                 let bytes = self.wanted(&self.arrived)?;
@@ -64,6 +72,9 @@ impl Messages {
                     self.begun = BytesMut::new();
                 }
                 return Ok(Some(message));
+            }
+            if let (Some(payer), None, PREFIX_BYTES) = (&self.payer, &share, self.begun.len()) {
+                share = Some(payer.share(missing)?);
             }
             if !self.arrived.is_empty() {
                 let part = self.arrived.split_to(missing.min(self.arrived.len()));
@@ -115,7 +126,7 @@ mod tests {
             body.chunks(frame_bytes).map(|frame| Ok(frame.to_vec())).collect();
         let screen = &SCREENS["/holdfast.v1.State/GetStateMany"];
         let body =
-            counted(Body::from_stream(stream::iter(frames)), screen, |_| Status::aborted(""));
+            counted(Body::from_stream(stream::iter(frames)), screen, None, |_| Status::aborted(""));
         let code = |error: axum::Error| Status::from_error(error.into()).code();
         block_on(body.into_data_stream().map(|it| it.map(Vec::from).map_err(code)).collect())
     }

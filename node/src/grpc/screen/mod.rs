@@ -60,17 +60,26 @@ pub(super) fn prepare() {
     LazyLock::force(&SCREENS);
 }
 
-/// Checks the caller's role on the client port, and sets up the list-length check for each message.
+/// Checks the caller's role on the client port, and sets up the budget and the list-length check for each message.
 pub(super) fn client_call(node: Arc<Node>, request: Request) -> Result<Request, Status> {
     let Some(screen) = SCREENS.get(request.uri().path()) else { return Ok(request) };
     screen.check_role(&node, request.extensions().get())?;
-    Ok(screen.counted(request, move |excess| limits::refusal(&node, excess)))
+    if !screen.looks_at(screen.bytes_max) && !node.budget.is_limited() {
+        return Ok(request);
+    }
+    let payer = Some(Arc::clone(&node));
+    let refuse = move |excess: &Excess| limits::refusal(&node, excess);
+    Ok(request.map(|body| messages::counted(body, screen, payer, refuse)))
 }
 
 /// Sets up the list-length check for each message of a call on the peer port.
 pub(super) fn peer_call(request: Request) -> Request {
     let Some(screen) = SCREENS.get(request.uri().path()) else { return request };
-    screen.counted(request, |excess| Status::invalid_argument(excess.to_string()))
+    if !screen.looks_at(screen.bytes_max) {
+        return request;
+    }
+    let refuse = |excess: &Excess| Status::invalid_argument(excess.to_string());
+    request.map(|body| messages::counted(body, screen, None, refuse))
 }
 
 /// Checks the caller's role and the list lengths for one call that arrived in a `Pipeline` stream.
@@ -92,17 +101,6 @@ impl Screen {
     /// heartbeat.
     fn looks_at(&self, bytes: usize) -> bool {
         self.shape.has_lists() || bytes > REQUEST_BYTES_MAX
-    }
-
-    fn counted(
-        &'static self,
-        request: Request,
-        refuse: impl Fn(&Excess) -> Status + Send + Sync + 'static,
-    ) -> Request {
-        if !self.looks_at(self.bytes_max) {
-            return request;
-        }
-        request.map(|body| messages::counted(body, self, refuse))
     }
 
     async fn count(

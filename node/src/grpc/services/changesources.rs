@@ -67,7 +67,7 @@ pub(super) async fn list_change_sources(
     let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
     let found = changesources::list(&state, &namespace, request.active, request.master_id);
     let changesources = call.node.checked(found)?.into_iter().map(changesource).collect();
-    Ok(v1::ListChangeSourcesResponse { header: call.header(&state), changesources })
+    call.sized(v1::ListChangeSourcesResponse { header: call.header(&state), changesources })
 }
 
 pub(super) async fn claim(call: Call, request: v1::ClaimRequest) -> Result<v1::ClaimResponse> {

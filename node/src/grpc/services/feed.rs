@@ -6,14 +6,17 @@
 //! a whole stream fits into these buffers, a slow client is never cut off.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::stream::{BoxStream, StreamExt as _};
 use holdfast_machine::State;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::grpc::call::{Header, Result};
+use crate::request::budget::Share;
 use crate::request::node::Node;
 use crate::runtime;
 
@@ -23,14 +26,15 @@ const UNREAD_MAX: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES: usize = 256 << 10;
 
 /// The receiving end of a response stream, which a service returns to tonic.
-pub(super) type Responses<T> = ReceiverStream<Result<T>>;
+pub(super) type Responses<T> = BoxStream<'static, Result<T>>;
 
 /// The sending end of a stream.
 pub(super) struct Feed<T> {
     pub(super) node: Arc<Node>,
     /// The kind of stream, such as "backup". It appears in the error for a client that reads too slowly.
     what: &'static str,
-    responses: mpsc::Sender<Result<T>>,
+    responses: mpsc::Sender<Result<(T, Share)>>,
+    has_begun: AtomicBool,
 }
 
 /// Packs items into responses of about [`RESPONSE_BYTES`].
@@ -53,28 +57,39 @@ pub(super) fn stream<T: Send + 'static, F: Future<Output = Result<()>> + Send + 
 ) -> Responses<T> {
     // The channel has two slots: one for a response, and one that is kept free for an error that ends the stream.
     let (responses, taken) = mpsc::channel(2);
-    let fed = run(Feed { node, what, responses: responses.clone() });
+    let fed =
+        run(Feed { node, what, responses: responses.clone(), has_begun: AtomicBool::new(false) });
     runtime::spawn(async move {
         if let Err(status) = fed.await {
             // The send fails only if the reader has gone.
             let _ = responses.try_send(Err(status));
         }
     });
-    ReceiverStream::new(taken)
+    ReceiverStream::new(taken).map(|sent| sent.map(|(response, _share)| response)).boxed()
 }
 
-impl<T> Feed<T> {
-    /// Sends a response once the reader has taken the previous one.
+impl<T: prost::Message> Feed<T> {
+    /// Sends a response once the reader has taken the previous one. The budget refuses only the first response, so that
+    /// a burst of other requests does not end a backup halfway.
     pub(super) async fn send(&self, response: T) -> Result<()> {
-        self.send_or(response, || self.node.cut_off(self.what)).await
+        let share = match self.has_begun.swap(true, Ordering::Relaxed) {
+            true => self.node.budget.overdraw(response.encoded_len()),
+            false => self.node.share(response.encoded_len())?,
+        };
+        self.send_or(response, share, || self.node.cut_off(self.what)).await
     }
 
-    /// Like `send`, but returns the error from `slow` if the client does not read in time.
-    pub(super) async fn send_or(&self, response: T, slow: impl FnOnce() -> Status) -> Result<()> {
+    /// Sends a response that has its share. Returns the error from `slow` if the client does not read in time.
+    pub(super) async fn send_or(
+        &self,
+        response: T,
+        share: Share,
+        slow: impl FnOnce() -> Status,
+    ) -> Result<()> {
         let slots =
             runtime::until(runtime::now() + UNREAD_MAX, self.responses.reserve_many(2)).await;
         let slot = slots.ok_or_else(slow)?.ok().and_then(|mut slots| slots.next());
-        slot.ok_or_else(reader_gone)?.send(Ok(response));
+        slot.ok_or_else(reader_gone)?.send(Ok((response, share)));
         Ok(())
     }
 
@@ -91,7 +106,7 @@ impl<T> Feed<T> {
     }
 }
 
-impl<T, I: prost::Message> Batches<'_, T, I> {
+impl<T: prost::Message, I: prost::Message> Batches<'_, T, I> {
     pub(super) async fn add(&mut self, item: I) -> Result<()> {
         self.add_counted(item.encoded_len(), item).await
     }

@@ -83,7 +83,7 @@ pub(super) async fn list_locks(
     let (state, namespace) = (call.read(request.read).await?, namespace(request.namespace));
     let (found, more) = call.node.checked(locks::list(&state, &namespace, &request.after_name))?;
     let locks = found.into_iter().map(lock).collect();
-    Ok(v1::ListLocksResponse { header: call.header(&state), locks, more })
+    call.sized(v1::ListLocksResponse { header: call.header(&state), locks, more })
 }
 
 /// Builds the command for an `Acquire` request, in the newest form that the cluster's feature level allows.

@@ -51,6 +51,7 @@ pub(super) async fn get_state(
     Ok(match call.node.checked(found)? {
         None => v1::GetStateResponse { header, ..Default::default() },
         Some(values::Found { value, mod_revision }) => {
+            call.check_response(value.len())?;
             v1::GetStateResponse { header, found: true, value: value.to_vec(), mod_revision }
         }
     })
@@ -196,7 +197,7 @@ pub(super) async fn list_objects(
         class_name,
     };
     let objects = page.items.into_iter().map(object).collect();
-    Ok(v1::ListObjectsResponse { header: call.header(&state), objects, more: page.more })
+    call.sized(v1::ListObjectsResponse { header: call.header(&state), objects, more: page.more })
 }
 
 pub(super) async fn list_state(
@@ -208,7 +209,7 @@ pub(super) async fn list_state(
     let page = values::list(&state, &namespace, object, &request.after_name, limit);
     let page = call.node.checked(page)?.ok_or_else(|| unknown_object(&call, object, &state))?;
     let items = page.items.iter().map(item).collect();
-    Ok(v1::ListStateResponse { header: call.header(&state), items, more: page.more })
+    call.sized(v1::ListStateResponse { header: call.header(&state), items, more: page.more })
 }
 
 fn write(

@@ -24,6 +24,8 @@ const PROGRESS_DEFAULT: Duration = Duration::from_secs(5);
 const PROGRESS_MS_MIN: u32 = 100;
 /// How long a node keeps serving watches while it has no contact with a leader, or lags behind the leader.
 pub(crate) const OUT_OF_TOUCH_MAX: Duration = Duration::from_secs(3);
+/// Pause before the budget ends a watch. Clients resume a watch at once, and would otherwise spin.
+const OVERLOADED_PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) type WatchStream = feed::Responses<v1::WatchResponse>;
 
@@ -75,7 +77,15 @@ impl Watcher {
             let (node, through) = (&self.feed.node, watch.cursor());
             let response = v1::WatchResponse { header: Some(node.header(through)), events };
             let slow = || node.watch_ended(WatchEnded::SlowReader { last: sent });
-            self.feed.send_or(response, slow).await?;
+            let share = match node.share(prost::Message::encoded_len(&response)) {
+                Ok(share) => share,
+                Err(refusal) => {
+                    drop(response);
+                    runtime::sleep(OVERLOADED_PAUSE).await;
+                    return Err(refusal);
+                }
+            };
+            self.feed.send_or(response, share, slow).await?;
             sent = through;
             events = self.gather(&mut watch).await?;
         }

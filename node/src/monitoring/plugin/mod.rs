@@ -11,14 +11,27 @@
 //! - These records are for display only. They affect neither the cluster's health verdict nor any write.
 
 mod records;
+pub(crate) mod stored;
 pub mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use records::Status;
 pub use records::{
-    IDLE_KEY, Layout, MASTER_CLASS, NAMES_MAX, POLL_CLASS, POLL_KEY, Poll, STATUS_KEY, Takeover,
+    IDLE_KEY, Layout, MASTER_CLASS, NAMES_MAX, POLL_CLASS, POLL_KEY, Poll, STATUS_KEY, Skip,
+    Skipped, Takeover,
 };
+
+/// The masters and change sources of a namespace, as the status shows them.
+#[derive(Debug)]
+pub struct Report {
+    /// All masters, with or without the plug-in.
+    pub masters: Vec<MasterReport>,
+    /// The change sources, sorted by name.
+    pub sources: Vec<SourceReport>,
+    /// False if the poll records of some change sources could not be read before the timeout.
+    pub has_all_polls: bool,
+}
 
 /// A master, and what its plug-in has stored.
 #[derive(Debug)]
@@ -110,6 +123,12 @@ impl SourceReport {
     pub fn overdue_since_unix_ms(&self) -> Option<u64> {
         self.poll.as_ref()?.overdue_since_unix_ms
     }
+}
+
+/// The site's skipped changes, if any. All live masters report the same ones, so the reports are not added up.
+pub fn skipped<'a>(masters: impl IntoIterator<Item = &'a MasterReport>) -> Option<&'a Skipped> {
+    let current = masters.into_iter().filter_map(|it| it.lease.and(it.status.as_ref()));
+    current.filter_map(|status| status.skipped.as_ref()).max_by_key(|skipped| skipped.count)
 }
 
 /// The change sources that are recorded in the cluster or listed by a master.

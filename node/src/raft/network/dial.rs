@@ -48,6 +48,15 @@ impl Dialer {
         endpoint: &str,
         step: Duration,
     ) -> io::Result<(Channel, Option<String>)> {
+        let (dialer, endpoint) = (self.clone(), endpoint.to_owned());
+        runtime::beside_consensus(async move { dialer.open_peer(&endpoint, step).await }).await
+    }
+
+    async fn open_peer(
+        &self,
+        endpoint: &str,
+        step: Duration,
+    ) -> io::Result<(Channel, Option<String>)> {
         let (stream, key) =
             self.secure(reach(endpoint, self.source, step).await?, None, step).await?;
         let settings = settings()

@@ -20,7 +20,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::monitoring::alarm;
+use crate::monitoring::{alarm, plugin};
 use crate::request::admission::AdmissionQueue;
 use crate::request::leadership::Leader;
 use crate::request::node::Node;
@@ -253,6 +253,12 @@ impl Now {
             "Size of the names and values of the waiting writes",
             by_queue(|admission| admission.taken_bytes() as u64),
         )?;
+        let in_flight = node.budget.used() as u64;
+        page.bytes(
+            "in_flight",
+            "Size of the requests and answers that count towards the budget",
+            in_flight,
+        )?;
         page.counters_by(
             "overloaded",
             "Writes refused because too many were already waiting",
@@ -344,6 +350,11 @@ impl Now {
         page.gauge("changesources", "Change sources", counts.total)?;
         page.gauge("claims", "Change sources owned by a master", counts.owned)?;
         page.gauge("queue_places", "Places in the queues for change sources", counts.places)?;
+        page.gauge(
+            "buildbot_skipped_changes",
+            "Changes that Buildbot's schedulers have skipped",
+            self.checked(plugin::stored::skipped_count(&state))?,
+        )?;
         let locks = locks::counts(&state);
         page.gauge("locks", "Locks that are held or waited for", locks.locks)?;
         page.gauge("lock_holders", "Slots of locks that are held", locks.held)?;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::changesources::{self, ChangeSource};
-use holdfast_machine::{Fault, State, locks, masters, values};
+use holdfast_machine::{Fault, State, locks, masters};
 
-use crate::monitoring::plugin::{self, Layout, MasterReport, Poll, Polls, Recorded, SourceReport};
+use crate::monitoring::plugin::{MasterReport, SourceReport, stored};
 use crate::runtime::{self, Instant};
 
 /// An inventory stays cached this many times as long as reading it took. So reading it uses about 2% of one core.
@@ -20,8 +20,6 @@ const KEPT_FACTOR: u32 = 50;
 const KEPT_MAX: Duration = Duration::from_secs(30);
 /// Maximum length of each list of namespaces (with masters, change sources or locks). Viewers can type in others.
 const NAMESPACES_MAX: usize = 1000;
-/// Maximum number of pages of 1,000 objects scanned for the plug-in's poll records, as in `holdfast changesource list`.
-const OBJECT_PAGES_MAX: usize = 20;
 /// Maximum number of lock holders named in one table row of the page. The same limit applies to waiters.
 pub(super) const PARTIES_MAX: usize = 5;
 
@@ -88,7 +86,7 @@ impl Inventory {
     pub(super) fn read(state: &State, namespace: &str) -> Result<Inventory, Fault> {
         let (read_at, reader) = (runtime::now(), Reader { state, namespace });
         let masters = masters::list(state, namespace)?;
-        let reports = masters.iter().map(|master| reader.report(master));
+        let reports = masters.iter().map(|master| stored::report(state, namespace, master));
         let reports = reports.collect::<Result<Vec<_>, _>>()?;
         let mut sources = reader.sources(&reports)?;
         sources.sort_by_key(|Source { report, .. }| {
@@ -108,20 +106,12 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn report(&self, master: &masters::Master) -> Result<MasterReport, Fault> {
-        let stored = |key| self.value(plugin::MASTER_CLASS, &master.name, key);
-        let (idle, status) = (stored(plugin::IDLE_KEY)?, stored(plugin::STATUS_KEY)?);
-        Ok(MasterReport::new(master.name.clone(), master.lease, master.claims)
-            .with_records(idle.map(|it| it.value), status.map(|it| it.value)))
-    }
-
     /// The change sources, sorted by name.
     fn sources(&self, masters: &[MasterReport]) -> Result<Vec<Source>, Fault> {
         let records = changesources::list(self.state, self.namespace, None, None)?;
+        let reports = stored::sources(self.state, self.namespace, masters, &records, None)?;
         let records: BTreeMap<&str, &ChangeSource> =
             records.iter().map(|record| (&*record.name, record)).collect();
-        let owners = records.iter().map(|(name, record)| (*name, record.claimant.as_ref()));
-        let recorded = owners.map(|(name, it)| (name, it.map(|it| &*it.master_name))).collect();
         let by_lease: BTreeMap<u64, &String> =
             masters.iter().filter_map(|master| Some((master.lease?, &master.name))).collect();
         let describe = |report: SourceReport| {
@@ -139,29 +129,7 @@ impl Reader<'_> {
                 report,
             })
         };
-        let polls = self.polls(masters, &recorded)?;
-        plugin::sources(masters, &recorded, polls).into_iter().map(describe).collect()
-    }
-
-    fn polls(&self, masters: &[MasterReport], recorded: &Recorded<'_>) -> Result<Polls, Fault> {
-        let mut names = plugin::source_names(masters, recorded);
-        // With a shared database, no master reports a released change source. So look for its name in the poll records.
-        let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
-        let mut after = has_shared.then_some(0);
-        for _ in 0..OBJECT_PAGES_MAX {
-            let Some(id) = after else { break };
-            let page = values::list_objects(self.state, self.namespace, id, 0)?;
-            after = page.items.last().filter(|_| page.more).map(|object| object.id);
-            let polls = page.items.into_iter().filter(|it| it.class_name == plugin::POLL_CLASS);
-            names.extend(polls.map(|object| object.name));
-        }
-        let mut polls = Polls::new();
-        for name in names {
-            let stored = self.value(plugin::POLL_CLASS, &name, plugin::POLL_KEY)?;
-            let poll = stored.and_then(|it| Poll::parse(it.value, it.mod_revision));
-            polls.extend(poll.map(|poll| (name, poll)));
-        }
-        Ok(polls)
+        reports.into_iter().map(describe).collect()
     }
 
     /// The locks, sorted by name.
@@ -175,16 +143,6 @@ impl Reader<'_> {
                 return Ok(found);
             }
         }
-    }
-
-    fn value(
-        &self,
-        class: &str,
-        name: &str,
-        key: &str,
-    ) -> Result<Option<values::Found<'_>>, Fault> {
-        let object = values::object_id(self.state, self.namespace, name, class)?;
-        object.map_or(Ok(None), |object| values::get(self.state, self.namespace, object, key))
     }
 }
 

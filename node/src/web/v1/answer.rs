@@ -5,12 +5,13 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use holdfast_machine::limits::PAGE_MAX;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::error::{Error, Result};
 use super::query::Query;
+use crate::monitoring::schema::number;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const REVISION: HeaderName = HeaderName::from_static("holdfast-revision");
@@ -33,16 +34,6 @@ pub(super) fn object(schema: &str, revision: u64, mut members: Value) -> Respons
     let mut response = line(&members);
     response.headers_mut().insert(REVISION, revision.into());
     response
-}
-
-/// Encodes a 64-bit number as a JSON string, because some JSON parsers lose precision on large numbers.
-pub(super) fn number(number: impl std::fmt::Display) -> Value {
-    number.to_string().into()
-}
-
-/// Bytes as a JSON string if they are UTF-8, and otherwise as an object with a `base64` member.
-pub(super) fn bytes(bytes: &[u8]) -> Value {
-    str::from_utf8(bytes).map_or_else(|_| json!({ "base64": STANDARD.encode(bytes) }), Value::from)
 }
 
 /// The part of a list that a request asks for.

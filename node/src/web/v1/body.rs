@@ -2,45 +2,91 @@
 //!
 //! The request's `Content-Type` is ignored, because `curl -d` labels everything as a form, and `curl -T` sends no type.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
+use axum::body::{Body, BodyDataStream, HttpBody as _};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_RANGE, EXPECT};
 use axum::http::{HeaderMap, StatusCode};
 use futures::StreamExt as _;
-use holdfast_machine::grouped;
 use holdfast_machine::limits::VALUE_BYTES_MAX;
+use holdfast_machine::{Bytes, grouped};
 use serde::de::IgnoredAny;
 
 use super::error::{Error, Result};
+use crate::grpc::access::link::Link;
+use crate::request::budget::Budget;
 use crate::runtime::{self, Instant};
 
 /// Timeout for receiving a body, long enough for the largest body at 1 Mbit/s.
 pub(super) const READ_MAX: Duration = Duration::from_secs(10);
-/// How many bytes of an oversized body are read and discarded. Most clients read the refusal only after they have sent
+/// How many bytes of a refused body are read and discarded. Most clients read the refusal only after they have sent
 /// everything.
 const DROPPED_BYTES_MAX: usize = 16 << 20;
 
-/// Reads a body, up to the size limit of a value.
-pub(super) async fn read(headers: &HeaderMap, body: Body, deadline: Instant) -> Result<Vec<u8>> {
-    // A client that sets `Expect` waits before sending, so an oversized body can be refused without reading it.
-    if headers.contains_key(EXPECT) && body.size_hint().lower() > VALUE_BYTES_MAX as u64 {
-        return Err(too_large());
+/// A body that is arriving. While it exists, the connection's bytes do not count as a request head.
+pub(super) struct Incoming {
+    parts: BodyDataStream,
+    /// The length that the request announces, or 0.
+    announced: usize,
+    received: usize,
+    link: Arc<Link>,
+    deadline: Instant,
+}
+
+impl Incoming {
+    pub(super) fn new(body: Body, link: Arc<Link>, deadline: Instant) -> Incoming {
+        link.heads.begin_body();
+        let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+        Incoming { parts: body.into_data_stream(), announced, received: 0, link, deadline }
     }
-    let (mut parts, mut bytes, mut length) = (body.into_data_stream(), Vec::new(), 0);
-    while length <= DROPPED_BYTES_MAX {
-        let next = runtime::until(deadline, parts.next()).await.ok_or_else(too_slow)?;
-        let Some(part) = next else { break };
-        let broken = |error| Error::bad_request(format!("read the body: {error}"), "send it again");
-        let part = part.map_err(broken)?;
-        length += part.len();
-        if length <= VALUE_BYTES_MAX {
-            bytes.extend_from_slice(&part);
+
+    /// Reads the body, up to the size limit of a value. It counts towards the budget while it arrives.
+    pub(super) async fn read(mut self, headers: &HeaderMap, budget: &Budget) -> Result<Bytes> {
+        let (mut share, mut bytes) = (budget.empty(), Vec::new());
+        let refusal = loop {
+            let length = self.announced.max(self.received);
+            if length > VALUE_BYTES_MAX {
+                break too_large();
+            }
+            if let Err(over) = share.grow_to(length) {
+                break Error::overloaded(over.to_string());
+            }
+            bytes.reserve(length - bytes.len());
+            match self.next().await? {
+                Some(part) => bytes.extend_from_slice(&part),
+                None => return check_whole(headers).map(|()| bytes.into()),
+            }
+        };
+        // A client that sets `Expect` waits before sending, so its body need not be read.
+        if self.received > 0 || !headers.contains_key(EXPECT) {
+            runtime::spawn(self.discard());
         }
+        Err(refusal)
     }
-    if length > VALUE_BYTES_MAX {
-        return Err(too_large());
+
+    /// Reads the rest of a refused body, at most until its deadline.
+    async fn discard(mut self) {
+        while self.received <= DROPPED_BYTES_MAX && matches!(self.next().await, Ok(Some(_))) {}
     }
+
+    async fn next(&mut self) -> Result<Option<bytes::Bytes>> {
+        let next = runtime::until(self.deadline, self.parts.next()).await.ok_or_else(too_slow)?;
+        let broken = |error| Error::bad_request(format!("read the body: {error}"), "send it again");
+        let part = next.transpose().map_err(broken)?;
+        self.received += part.as_ref().map_or(0, bytes::Bytes::len);
+        Ok(part)
+    }
+}
+
+impl Drop for Incoming {
+    fn drop(&mut self) {
+        self.link.heads.end_body();
+    }
+}
+
+/// Refuses a body that is not the value itself.
+fn check_whole(headers: &HeaderMap) -> Result<()> {
     let help = "send the whole value, without compression";
     if headers.get_all(CONTENT_ENCODING).iter().any(|coding| coding != "identity") {
         let (status, cause) = (StatusCode::UNSUPPORTED_MEDIA_TYPE, "the body is encoded");
@@ -50,7 +96,7 @@ pub(super) async fn read(headers: &HeaderMap, body: Body, deadline: Instant) -> 
     if headers.contains_key(CONTENT_RANGE) {
         return Err(Error::bad_request("the body is a range".to_owned(), help));
     }
-    Ok(bytes)
+    Ok(())
 }
 
 /// Why bytes are not valid JSON; `None` if they are.
@@ -81,9 +127,13 @@ mod tests {
     use futures::stream;
 
     use super::*;
+    use crate::grpc::access::link::{Links, Proof};
 
     async fn length(body: Body, time: Duration) -> std::result::Result<usize, String> {
-        let read = read(&HeaderMap::new(), body, runtime::now() + time).await;
+        let budget = Budget::new(None);
+        let link = Links::new(&budget).open(([127, 0, 0, 1], 1).into(), Proof::Plain);
+        let read =
+            Incoming::new(body, link, runtime::now() + time).read(&HeaderMap::new(), &budget).await;
         read.map(|bytes| bytes.len()).map_err(|error| error.reason().to_owned())
     }
 

@@ -10,12 +10,14 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method};
 use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::keyed::{self, Key, Write};
-use holdfast_machine::{Fault, State, trust};
-use tokio::sync::Semaphore;
+use holdfast_machine::{Bytes, Fault, State, trust};
+use tokio::sync::SemaphorePermit;
 
 use super::error::{Error, Result};
 use super::query::{Known, Query};
-use super::{body, headers, wait};
+use super::shared::Answers;
+use super::wait::Waiting;
+use super::{body, headers};
 use crate::grpc;
 use crate::grpc::access::caller::Caller;
 use crate::grpc::access::guard::Check;
@@ -33,8 +35,8 @@ const TIMEOUT_MS_MAX: u64 = 60_000;
 /// What all requests to one node share.
 pub(super) struct Api {
     pub(super) node: Arc<Node>,
-    /// Limits how many requests may wait for a change or a lock at once. Each holds one permit.
-    pub(super) waiting: Semaphore,
+    waiting: Waiting,
+    pub(super) answers: Answers,
     /// A pool of idle (sender id, last sequence number) pairs. A write without an idempotency key borrows a pair to use
     /// as its key. The pool grows to the peak number of concurrent writes.
     senders: Mutex<Vec<(u64, u64)>>,
@@ -45,11 +47,12 @@ pub(super) struct Call {
     pub(super) api: Arc<Api>,
     pub(super) head: Parts,
     pub(super) query: Query,
-    pub(super) body: Vec<u8>,
+    pub(super) body: Bytes,
     pub(super) namespace: String,
     /// The authenticated caller; `None` if the node is not secured.
     pub(super) caller: Option<Arc<Caller>>,
     pub(super) remote: IpAddr,
+    pub(super) has_tls: bool,
     /// The timeout for each read or write.
     pub(super) timeout_ms: u64,
 }
@@ -69,8 +72,9 @@ struct Sender<'a>(&'a Api, (u64, u64));
 
 impl Api {
     pub(super) fn new(node: &Arc<Node>) -> Api {
-        let (waiting, senders) = (Semaphore::new(wait::WAITING_MAX), Mutex::default());
-        Api { node: Arc::clone(node), waiting, senders }
+        let (waiting, (answers, senders)) =
+            (Waiting::new(node.config.memory_limit_bytes), Default::default());
+        Api { node: Arc::clone(node), waiting, answers, senders }
     }
 
     /// Executes a write that has no idempotency key.
@@ -106,9 +110,11 @@ impl Drop for Sender<'_> {
 
 impl Call {
     pub(super) async fn receive(api: Arc<Api>, known: Known, request: Request) -> Result<Call> {
-        let remote = link::of(&request).remote.ip().to_canonical();
+        let link = link::of(&request);
+        let (remote, has_tls) = (link.remote.ip().to_canonical(), link.has_tls());
         let (head, body) = request.into_parts();
-        let body = body::read(&head.headers, body, runtime::now() + body::READ_MAX).await?;
+        let body = body::Incoming::new(body, link, runtime::now() + body::READ_MAX);
+        let body = body.read(&head.headers, &api.node.budget).await?;
         if head.method != Method::PUT && !body.is_empty() {
             let help = "parameters go into the query; curl puts them there with --url-query";
             return Err(Error::bad_request("this route takes no body".to_owned(), help));
@@ -123,11 +129,20 @@ impl Call {
         };
         let timeout_ms = query.millis("timeout", TIMEOUT_MS_MIN..=TIMEOUT_MS_MAX)?;
         let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
-        Ok(Call { api, head, query, body, namespace, caller, remote, timeout_ms })
+        Ok(Call { api, head, query, body, namespace, caller, remote, has_tls, timeout_ms })
     }
 
     pub(super) fn node(&self) -> &Node {
         &self.api.node
+    }
+
+    /// Trades the request's place among its connection's calls for one among the node's waiting requests.
+    pub(super) fn begin_waiting(&self) -> Result<SemaphorePermit<'_>> {
+        let waiting = self.api.waiting.place()?;
+        if let Some(place) = self.head.extensions.get::<link::Place>() {
+            place.give_back();
+        }
+        Ok(waiting)
     }
 
     /// Builds the access check of the gRPC call `name`, which this HTTP request must pass too.
@@ -178,7 +193,7 @@ impl Call {
         credential.map(|credential| trust::id_of(&credential.hash))
     }
 
-    fn deadline(&self) -> Instant {
+    pub(super) fn deadline(&self) -> Instant {
         runtime::now() + Duration::from_millis(self.timeout_ms)
     }
 

@@ -1,72 +1,94 @@
 //! The cluster's status and members, as reported by the service `Cluster`.
 
+use axum::body::Body;
 use axum::response::Response;
+use holdfast_machine::backups;
 use holdfast_proto::v1::cluster_server::Cluster as _;
-use holdfast_proto::v1::{self, MemberState, Verdict};
+use holdfast_proto::v1::trust_server::Trust as _;
+use holdfast_proto::v1::{self, MemberState};
 use serde_json::{Value, json};
 
-use super::answer::{self, number};
 use super::call::Call;
 use super::error::Result;
+use super::{answer, shared};
+use crate::grpc::access::guard::may_read;
 use crate::grpc::header::set_timeout;
 use crate::grpc::services::Services;
+use crate::monitoring::diagnosis::{self, Cluster};
+use crate::monitoring::plugin::stored;
+use crate::monitoring::schema::cluster::{Member, Node, Status, Totals};
+use crate::monitoring::{schema, words};
+use crate::runtime;
+use crate::runtime::lanes::LISTS;
 
 /// Returns the cluster's status. Needs no quorum.
 pub(super) async fn status(call: Call) -> Result<Response> {
     let service = Services(call.api.node.clone());
     let health = service.get_health(request(&call, v1::GetHealthRequest {})).await?.into_inner();
     let status = service.status(request(&call, v1::StatusRequest {})).await?.into_inner();
+    let security = service.get_security(request(&call, v1::GetSecurityRequest {})).await?;
     let (health, header) = (health.health.unwrap_or_default(), status.header.unwrap_or_default());
-    let verdict = match health.verdict() {
-        Verdict::Healthy => Some("healthy"),
-        Verdict::Degraded => Some("degraded"),
-        Verdict::NoQuorum => Some("no-quorum"),
-        Verdict::Unspecified => None,
-    };
-    let voters = || health.members.iter().filter(|member| member.voter);
-    let alarms = health.members.iter().flat_map(|member| {
-        let alarms = member.report.iter().flat_map(|report| &report.alarms);
-        alarms.map(|text| json!({ "node": name(member.node_id), "text": text }))
+    let leader = Some(health.leader_id).filter(|id| *id != 0);
+    let cluster =
+        &Cluster { leader, ..Cluster::judged(header.node_id, &health, |_| String::new()) };
+    let nodes = cluster.nodes.iter().zip(&health.members);
+    let nodes = nodes.map(|(member, health)| node(member, health, &status.members)).collect();
+    let totals = Some(Totals {
+        cluster_id: &header.cluster_id,
+        term: health.term,
+        changesources: status.changesources,
+        changesources_owned: status.changesources_owned,
+        masters_alive: status.masters_alive,
     });
-    let nodes = health.members.iter().map(|member| node(member, &status.members));
-    let members = json!({
-        "verdict": verdict,
-        "judged_by": name(header.node_id),
-        "can_lose": verdict.map(|_| health.can_lose),
-        "cluster_id": header.cluster_id,
-        "leader": (health.leader_id != 0).then(|| name(health.leader_id)),
-        "term": number(health.term),
-        "voters": voters().count(),
-        "voters_sound": verdict.map(|_| voters().filter(|it| it.state() == MemberState::Sound).count()),
-        "changesources": status.changesources,
-        "changesources_owned": status.changesources_owned,
-        "masters_alive": status.masters_alive,
-        "alarms": Value::from_iter(alarms),
-        "nodes": Value::from_iter(nodes),
-    });
-    Ok(answer::object("holdfast.status/v1", header.revision, members))
+    let leader_since_unix_ms = status.leader_since_unix_ms;
+    let mut json = Status { cluster, totals, leader_since_unix_ms, nodes }.json();
+    schema::cluster::add_security(&mut json, security.get_ref().security());
+    add_stored(&call, cluster, &mut json).await?;
+    let response = answer::object(schema::STATUS, header.revision, json);
+    Ok(shared::charged(call.node(), response).await?.map(Body::from))
 }
 
 pub(super) async fn members(call: Call) -> Result<Response> {
     let read = Some(v1::ReadOptions { local: call.query.flag("local")? });
     let request = request(&call, v1::ListMembersRequest { read });
     let listed = Services(call.api.node.clone()).list_members(request).await?.into_inner();
+    let health = call.node().health();
     let members = listed.members.iter().map(|member| {
-        let role = match (member.leader, member.voter) {
-            (true, _) => "leader",
-            (false, true) => "follower",
-            (false, false) => "learner",
+        let health = health.members.iter().find(|it| it.node_id == member.node_id);
+        let state = health.map(|it| it.state()).filter(|it| *it != MemberState::Unspecified);
+        let shared = Member {
+            id: member.node_id,
+            is_leader: member.leader,
+            voter: member.voter,
+            address: &member.client_endpoint,
+            peer_address: &member.peer_endpoint,
+            applied: health.and_then(|it| Some(it.report.as_ref()?.applied_index)),
+            matched: member.matched_index,
+            state: state.map(Into::into),
         };
-        json!({
-            "node": name(member.node_id),
-            "role": role,
-            "voter": member.voter,
-            "address": member.client_endpoint,
-            "peer_address": member.peer_endpoint,
-        })
+        shared.json()
     });
     let members = json!({ "members": Value::from_iter(members) });
-    Ok(answer::object("holdfast.members/v1", listed.header.unwrap_or_default().revision, members))
+    Ok(answer::object(schema::MEMBERS, listed.header.unwrap_or_default().revision, members))
+}
+
+/// Adds the last backup, and the plug-in's reports if the caller may read them. Without a quorum, no lease ends, so the
+/// reports would show dead masters as alive.
+async fn add_stored(call: &Call, cluster: &Cluster, status: &mut Value) -> Result<()> {
+    let state = call.node().applied.state();
+    let backup = call.checked(backups::last_wall_ms(&state))?;
+    schema::cluster::add_backup(status, Some(backup).filter(|unix_ms| *unix_ms != 0));
+    let reading = v1::GetStateRequest { namespace: call.namespace.clone(), ..Default::default() };
+    let is_shown = cluster.verdict != v1::Verdict::NoQuorum
+        && may_read(call.node(), call.caller.as_deref(), &reading);
+    let (namespace, mut report) = (call.namespace.clone(), None);
+    if is_shown {
+        // Long lists may be ahead on the lane. The verdict matters more than the reports.
+        let read = LISTS.run(async move { stored::site(&state, &namespace) });
+        report = call.checked(runtime::until(call.deadline(), read).await.transpose())?;
+    }
+    schema::plugin::add_to_status(status, report.as_ref());
+    Ok(())
 }
 
 fn request<T>(call: &Call, message: T) -> tonic::Request<T> {
@@ -78,24 +100,20 @@ fn request<T>(call: &Call, message: T) -> tonic::Request<T> {
     request
 }
 
-fn node(health: &v1::MemberHealth, members: &[v1::Member]) -> Value {
-    let state = match health.state() {
-        MemberState::Sound => Some("sound"),
-        MemberState::NotReady => Some("not-ready"),
-        MemberState::Silent => Some("silent"),
-        MemberState::Unspecified => None,
+fn node(member: &diagnosis::Member, health: &v1::MemberHealth, listed: &[v1::Member]) -> Value {
+    let listed = listed.iter().find(|listed| listed.node_id == health.node_id);
+    let report = health.report.as_ref().filter(|_| health.state() != MemberState::Silent);
+    let shared = Node {
+        member,
+        endpoint: listed.map(|listed| &*listed.client_endpoint),
+        role: report.map(|it| words::role(it.leader_id == it.node_id, health.voter)),
+        ready: report.map(|it| it.not_ready.is_empty()),
+        applied: report.map(|it| it.applied_index),
     };
-    let member = members.iter().find(|member| member.node_id == health.node_id);
-    json!({
-        "node": name(health.node_id),
-        "endpoint": member.map(|member| &member.client_endpoint),
-        "voter": health.voter,
-        "state": state,
-        "problem": Some(&health.problem).filter(|problem| !problem.is_empty()),
-        "version": health.report.as_ref().map(|report| &report.version),
-    })
-}
-
-fn name(node: u64) -> String {
-    format!("n{node}")
+    let mut json = shared.json();
+    // A leader of an older release does not judge its members.
+    if health.state() == MemberState::Unspecified {
+        json["state"] = Value::Null;
+    }
+    json
 }

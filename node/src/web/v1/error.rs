@@ -6,11 +6,12 @@
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::answer;
+use crate::monitoring::schema;
 use crate::request::counters::Counters;
 use crate::web::guard::Refused;
 
@@ -40,14 +41,8 @@ impl Error {
         cause: String,
         help: &str,
     ) -> Error {
-        let body = json!({
-            "schema": "holdfast.error/v1",
-            "code": code,
-            "reason": reason,
-            "cause": cause,
-            "help": help,
-            "applied": "no",
-        });
+        let mut body = schema::error(code, Some(&cause), Some(help));
+        (body["reason"], body["applied"]) = (reason.into(), "no".into());
         Error(Box::new(Parts { status, headers: HeaderMap::new(), body, label: None }))
     }
 
@@ -71,6 +66,10 @@ impl Error {
 
     pub(super) fn not_ready(reason: &str, cause: String) -> Error {
         Error::unavailable(("not-ready", reason), cause, TRY_ELSEWHERE)
+    }
+
+    pub(super) fn overloaded(cause: String) -> Error {
+        Error::unavailable(("overloaded", "OVERLOADED"), cause, TRY_ELSEWHERE).counted("OVERLOADED")
     }
 
     pub(super) fn unavailable(names: (&str, &str), cause: String, help: &str) -> Error {
@@ -217,6 +216,7 @@ fn translate(reason: &str, code: Code) -> (StatusCode, &'static str, &'static st
             "lease-lost",
             "stop the work, and take the lock again; if you send an Idempotency-Key, use a new one",
         ),
+        ("ANSWER_TOO_LARGE", _) => (400, "bad-request", "ask for fewer items with limit"),
         (_, Code::ResourceExhausted) => (429, "limit-reached", "try again later"),
         (_, Code::InvalidArgument) => (400, "bad-request", CHECK_REQUEST),
         _ => (409, "refused", "follow the cause, or try again later"),
@@ -226,6 +226,7 @@ fn translate(reason: &str, code: Code) -> (StatusCode, &'static str, &'static st
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use tonic_types::ErrorDetails;
 
     use super::*;

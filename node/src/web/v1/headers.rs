@@ -2,6 +2,9 @@
 //!
 //! A value's tag is the revision that wrote the value. A restored cluster issues only revisions higher than any of the
 //! old cluster's. So a tag from before the restore never matches a different value.
+//!
+//! A proxy that compresses an answer marks its tag as weak. The tag still names exactly one stored value, so `If-Match`
+//! accepts it, although the standard does not.
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderName};
@@ -45,14 +48,12 @@ fn revisions(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Revisions>
         let help = "send *, or the ETag of the value with its quotes, such as \"12\"";
         return Err(Error::bad_request(format!("{name} is not a list of entity tags"), help));
     };
-    // `If-Match` uses strong comparison, so a weak tag never matches.
-    let comparable = tags.into_iter().filter(|(is_weak, _)| !is_weak || name != IF_MATCH);
-    let revision = |(_, tag): (bool, &str)| digits(tag).filter(|it| it.to_string() == tag);
-    Ok(Some(Revisions::Listed(comparable.filter_map(revision).collect())))
+    let revision = |tag: &str| digits(tag).filter(|it| it.to_string() == tag);
+    Ok(Some(Revisions::Listed(tags.into_iter().filter_map(revision).collect())))
 }
 
-/// Each tag of a list, and whether the tag is weak. A number may lack its quotes, because shells remove quotes.
-fn tags(mut list: &str) -> Option<Vec<(bool, &str)>> {
+/// Each tag of a list, weak or not. A number may lack its quotes, because shells remove quotes.
+fn tags(mut list: &str) -> Option<Vec<&str>> {
     let mut tags = Vec::new();
     loop {
         list = list.trim_start_matches([' ', '\t', ',']);
@@ -65,7 +66,7 @@ fn tags(mut list: &str) -> Option<Vec<(bool, &str)>> {
             None => Some(list.split_at(list.find([' ', '\t', ',']).unwrap_or(list.len())))
                 .filter(|(tag, _)| digits(tag).is_some())?,
         };
-        tags.push((weak.is_some(), tag));
+        tags.push(tag);
         list = rest.trim_start();
         if !list.is_empty() && !list.starts_with(',') {
             return None;
@@ -97,13 +98,14 @@ mod tests {
 
     // H1
     #[test]
-    fn tags_are_compared_as_the_standard_says() -> Result<()> {
+    fn tags_name_revisions() -> Result<()> {
         let one_of = |lines: &[&str]| conditions(&headers("if-match", lines)).map(|it| it.one_of);
         let listed = |all: &[u64]| Some(Revisions::Listed(all.to_vec()));
         assert_eq!(one_of(&[])?, None);
         assert_eq!(one_of(&["*"])?, Some(Revisions::Any));
         assert_eq!(one_of(&["\"1\" ,, \"a,b\",2", "\"3\""])?, listed(&[1, 2, 3]));
-        assert_eq!(one_of(&["W/\"1\", \"01\", \"+1\", \"\""])?, listed(&[]), "none can match");
+        assert_eq!(one_of(&["\"01\", \"+1\", \"\""])?, listed(&[]), "none can match");
+        assert_eq!(one_of(&["W/\"1\""])?, listed(&[1]), "as nginx with gzip passes it on");
         let weak = conditions(&headers("if-none-match", &["W/\"1\""]))?;
         assert_eq!(weak.none_of, listed(&[1]));
         for bad in ["", ",", "\"1", "abc", "W/1", "\"1\" \"2\"", "\"1\"x", "*, \"1\""] {

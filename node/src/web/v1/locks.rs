@@ -18,12 +18,13 @@ use holdfast_machine::locks::{self, Held, Party, Requester, Slots, Want};
 use holdfast_proto::v1;
 use serde_json::{Value, json};
 
-use super::answer::{self, Page, number};
+use super::answer::{self, Page};
 use super::call::{Api, Call, Written};
 use super::error::{Error, Result};
 use super::query::{self, Query};
 use super::wait::{self, Subject};
 use crate::grpc::access::guard::Check;
+use crate::monitoring::schema::{self, number};
 use crate::runtime::{self, Instant};
 
 /// A waiter's lease is renewed this many times per ttl.
@@ -52,7 +53,7 @@ pub(super) async fn list(call: Call) -> Result<Response> {
         let next = page.cut(&mut found, more, |lock| lock.name.clone());
         let members =
             json!({ "locks": Value::from_iter(found.iter().map(describe)), "next": next });
-        Ok(answer::object("holdfast.locks/v1", state.header().revision, members))
+        Ok(answer::object(schema::LOCKS, state.header().revision, members))
     };
     wait::view(&call, call.rule("ListLocks", &request), Subject::Locks(None), &render).await
 }
@@ -64,7 +65,7 @@ pub(super) async fn get(call: Call) -> Result<Response> {
             let cause = format!("nobody holds or awaits lock {name}");
             return Err(Error::absent(cause, "POST takes it, and /v1/locks lists those in use"));
         };
-        Ok(answer::object("holdfast.lock/v1", state.header().revision, describe(&lock)))
+        Ok(answer::object(schema::LOCK, state.header().revision, describe(&lock)))
     };
     wait::view(&call, reading(&call), Subject::Locks(Some(&name)), &render).await
 }
@@ -79,7 +80,7 @@ pub(super) async fn take(call: Call) -> Result<Response> {
     let request = v1::AcquireRequest { namespace, name, ..Default::default() };
     call.pass(call.rule("Acquire", &request).as_ref()).await?;
     let (waits, end) = (!wait.is_zero(), runtime::now() + wait);
-    let _place = waits.then(|| wait::place(&call.api.waiting)).transpose()?;
+    let _place = waits.then(|| call.begin_waiting()).transpose()?;
     let requester = Requester { host, pid: 0, label };
     let written =
         call.write(target.write(LockWrite::Take { want, ttl_ms, waits, requester })).await?;
@@ -197,8 +198,8 @@ impl Target {
                 Ok(response)
             }
             LockOutcome::Released => {
-                let members = json!({ "lock": name, "released": true });
-                Ok(answer::object("holdfast.lock-release/v1", revision, members))
+                let members = schema::locks::released(name, true);
+                Ok(answer::object(schema::LOCK_RELEASE, revision, members))
             }
             LockOutcome::Taken | LockOutcome::Waiting { .. } => conflict(
                 ("lock-taken", "LOCK_TAKEN"),
@@ -259,35 +260,28 @@ fn want(query: &Query) -> Result<Want> {
 }
 
 fn describe(lock: &Held) -> Value {
-    let party = |lease: u64, party: &Party| {
-        let who = party.requester.as_ref();
-        json!({
-            "lease": number(lease),
-            "weight": party.weight.or(lock.capacity).map(number),
-            "host": who.map(|who| &who.host),
-            "pid": who.map(|who| who.pid),
-            "label": who.map(|who| &who.label),
-            "since_unix_ms": (party.since_wall_ms > 0).then(|| number(party.since_wall_ms)),
-        })
-    };
-    let holders = lock.holders.iter().map(|holder| {
-        let mut json = party(holder.lease, &holder.party);
-        json["slot"] = match &lock.slots {
-            Slots::Count(_) => number(holder.slot),
+    let holders = lock.holders.iter().map(|holder| schema::locks::Holder {
+        party: party(lock, holder.lease, &holder.party),
+        slot: match &lock.slots {
+            Slots::Count(_) => holder.slot.to_string(),
             Slots::Named(names) => {
-                json!(usize::try_from(holder.slot).ok().and_then(|it| names.get(it)))
+                let name = usize::try_from(holder.slot).ok().and_then(|it| names.get(it));
+                name.cloned().unwrap_or_default()
             }
-        };
-        json["fence"] = number(holder.token);
-        json["lease_remaining_ms"] = holder.remaining_ms.into();
-        json
+        },
+        fence: holder.token,
+        remaining_ms: holder.remaining_ms,
     });
-    json!({
-        "lock": lock.name,
-        "slots": lock.slots.count(),
-        "capacity": lock.capacity.map(number),
-        "holders": Value::from_iter(holders),
-        "waiting": lock.waiters.len(),
-        "waiters": Value::from_iter(lock.waiters.iter().map(|it| party(it.lease, &it.party))),
-    })
+    let waiters = lock.waiters.iter().map(|it| party(lock, it.lease, &it.party)).collect();
+    let (name, slots, capacity) = (&lock.name, lock.slots.count(), lock.capacity);
+    schema::locks::Lock { name, slots, capacity, holders: holders.collect(), waiters }.json()
+}
+
+fn party<'a>(lock: &Held, lease: u64, party: &'a Party) -> schema::locks::Party<'a> {
+    schema::locks::Party {
+        lease,
+        weight: party.weight.or(lock.capacity),
+        requester: party.requester.as_ref().map(|who| (&*who.host, who.pid, &*who.label)),
+        since_unix_ms: Some(party.since_wall_ms).filter(|since| *since > 0),
+    }
 }

@@ -11,7 +11,7 @@
 //! | `query.rs`, `object.rs`, `headers.rs`, `body.rs` | the parts of a request |
 //! | `call.rs` | roles, reads and writes |
 //! | `wait.rs` | waiting for a change |
-//! | `answer.rs`, `error.rs` | responses |
+//! | `answer.rs`, `shared.rs`, `error.rs` | responses |
 //! | `cluster.rs`, `owners.rs`, `locks.rs`, `state.rs` | the handlers |
 //!
 //! # Invariants
@@ -30,6 +30,7 @@ mod object;
 mod owners;
 mod query;
 mod routes;
+mod shared;
 mod state;
 mod wait;
 
@@ -53,8 +54,9 @@ use call::{Api, Call};
 pub(super) use error::Error;
 use routes::Route;
 
-/// How long an idle HTTP/1 connection stays open. Most connection pools keep idle connections for a minute or two.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+/// How long an HTTP/1 client has to read an answer and send its next request. hyper closes the connection sooner if it
+/// has sent the answer, and 30 s pass without a request.
+const ANSWERED_MAX: Duration = Duration::from_secs(60);
 /// Time limit for a busy connection, longer than any request takes including its wait.
 const BUSY_MAX: Duration = wait::WAIT_MAX.saturating_mul(2);
 /// The patterns that together match every path of this API.
@@ -96,12 +98,16 @@ async fn serve(api: Arc<Api>, route: &'static Route, request: Request) -> Respon
         Ok(call) => (route.handler)(call).await,
         Err(error) => Err(error),
     };
-    link.stay_until(runtime::now() + IDLE_MAX);
+    link.stay_until(runtime::now() + ANSWERED_MAX);
+    // An overloaded node closes the connection, which frees its buffers.
+    let stays_open = !answer.as_ref().is_err_and(|error| error.reason() == "OVERLOADED");
     let mut response = answer.unwrap_or_else(|error| {
         error.count(&api.node.counters);
         error.into_response()
     });
-    response.extensions_mut().insert(StaysOpen);
+    if stays_open {
+        response.extensions_mut().insert(StaysOpen);
+    }
     response
 }
 

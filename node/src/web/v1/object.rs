@@ -7,6 +7,7 @@ use holdfast_machine::{State, values};
 use super::call::Call;
 use super::error::Result;
 use super::query::{self, Query};
+use crate::monitoring::schema;
 
 /// The default class of an object.
 const CLASS_DEFAULT: &str = "cli";
@@ -27,6 +28,10 @@ impl ObjectName {
         };
         let class = query::checked_name("the class of the object", class)?;
         Ok(ObjectName { name: query::checked_name("the name of the object", name)?, class })
+    }
+
+    pub(super) fn schema(&self) -> schema::state::Object<'_> {
+        schema::state::Object { class: &self.class, name: &self.name }
     }
 
     pub(super) fn id(&self, call: &Call, state: &State) -> Result<Option<i64>> {

@@ -9,11 +9,13 @@ use holdfast_machine::masters::{self, Master};
 use holdfast_proto::v1;
 use serde_json::{Value, json};
 
-use super::answer::{self, Page, number};
+use super::answer::{self, Page};
 use super::call::Call;
 use super::error::{Error, Result};
 use super::query::Query;
 use super::wait::{self, Subject};
+use crate::monitoring::plugin::{MasterReport, SourceReport, stored};
+use crate::monitoring::schema::{self, number, owners};
 use crate::monitoring::words::millis;
 
 pub(super) async fn masters(call: Call) -> Result<Response> {
@@ -27,9 +29,10 @@ pub(super) async fn masters(call: Call) -> Result<Response> {
         };
         found.retain(|master| master.id > after);
         let next = page.cut(&mut found, false, |master| master.id.to_string());
-        let members =
-            json!({ "masters": Value::from_iter(found.iter().map(master)), "next": next });
-        Ok(answer::object("holdfast.masters/v1", state.header().revision, members))
+        let describe = |it| Ok(master(it, &stored::report(state, &call.namespace, it)?));
+        let masters: Value = call.checked(found.iter().map(describe).collect())?;
+        let members = json!({ "masters": masters, "next": next });
+        Ok(answer::object(schema::MASTERS, state.header().revision, members))
     };
     wait::view(&call, call.rule("ListMasters", &request), Subject::Masters(name), &render).await
 }
@@ -43,11 +46,18 @@ pub(super) async fn changesources(call: Call) -> Result<Response> {
             Some(name) => Vec::from_iter(find_source(&call, state, name)?),
             None => call.checked(page.take(changesources::after(state, &call.namespace, after)))?,
         };
+        let masters = call.checked(stored::reports(state, &call.namespace))?;
+        let reports =
+            call.checked(stored::sources(state, &call.namespace, &masters, &found, name))?;
+        // These sources have no id to page by, so the first page has them all.
+        let shared = reports.iter().filter(|report| report.is_shared && after == 0);
+        let shared = Value::from_iter(shared.map(schema::plugin::source));
         found.retain(|source| source.id > after);
         let next = page.cut(&mut found, false, |source| source.id.to_string());
-        let sources = Value::from_iter(found.iter().map(source));
-        let members = json!({ "changesources": sources, "next": next });
-        Ok(answer::object("holdfast.changesources/v1", state.header().revision, members))
+        let sources = Value::from_iter(found.iter().map(|it| source(it, &reports)));
+        let members =
+            json!({ "changesources": sources, "shared_changesources": shared, "next": next });
+        Ok(answer::object(schema::CHANGESOURCES, state.header().revision, members))
     };
     let rule = call.rule("ListChangeSources", &request);
     wait::view(&call, rule, Subject::ChangeSources(name), &render).await
@@ -114,37 +124,21 @@ fn find_source(call: &Call, state: &State, name: &str) -> Result<Option<ChangeSo
     id.map_or(Ok(None), |id| call.checked(changesources::get(state, &call.namespace, id)))
 }
 
-fn master(master: &Master) -> Value {
-    let state = match (master.lease, master.active) {
-        (Some(_), _) => "alive",
-        (None, true) => "active",
-        (None, false) => "inactive",
-    };
-    json!({
-        "master": master.name,
-        "id": number(master.id),
-        "state": state,
-        "lease": master.lease.map(number),
-        "lease_remaining_ms": master.lease.map(|_| master.remaining_ms),
-        "last_active_unix_ms": number(master.last_active_ms),
-        "claims": master.claims,
-    })
+fn master(master: &Master, report: &MasterReport) -> Value {
+    let &Master { id, ref name, active, lease, remaining_ms, claims, .. } = master;
+    let last_active_unix_ms = master.last_active_ms;
+    owners::Master { name, id, active, lease, remaining_ms, last_active_unix_ms, claims }
+        .json(report)
 }
 
-fn source(source: &ChangeSource) -> Value {
-    let owner = |owner: &Claimant| {
-        json!({
-            "master": owner.master_name,
-            "master_id": number(owner.master),
-            "fence": number(owner.token),
-            "lease": owner.lease.map(number),
-            "lease_remaining_ms": owner.lease.map(|_| owner.remaining_ms),
-        })
-    };
-    json!({
-        "changesource": source.name,
-        "id": number(source.id),
-        "owner": source.claimant.as_ref().map(owner),
-        "group": source.group,
-    })
+/// `reports` is sorted by name.
+fn source(source: &ChangeSource, reports: &[SourceReport]) -> Value {
+    let owner = source.claimant.as_ref().map(|owner| {
+        let &Claimant { master: master_id, token: fence, lease, remaining_ms, .. } = owner;
+        owners::Owner { master: &owner.master_name, master_id, fence, lease, remaining_ms }.json()
+    });
+    let mut json = owners::source(&source.name, source.id, owner, source.group.as_deref());
+    let at = reports.binary_search_by(|report| report.name.cmp(&source.name));
+    schema::plugin::add_to_source(&mut json, at.ok().map(|at| &reports[at]));
+    json
 }

@@ -46,7 +46,7 @@ macro_rules! routes {
 
 /// All routes. Each GET also answers HEAD.
 pub(super) static ALL: &[Route] = routes! {
-    GET "/v1/status" [] => cluster::status;
+    GET "/v1/status" [&["namespace"]] => cluster::status;
     GET "/v1/members" [&["timeout", "local"]] => cluster::members;
     GET "/v1/masters" [&["name"], PAGE, READ] => owners::masters;
     GET "/v1/changesources" [&["name"], PAGE, READ] => owners::changesources;
@@ -61,7 +61,7 @@ pub(super) static ALL: &[Route] = routes! {
     GET "/v1/state" [VALUE, READ] => state::get;
     PUT "/v1/state" [VALUE, &["raw", "lock", "fence"], SCOPE] => state::put;
     DELETE "/v1/state" [VALUE, &["lock", "fence"], SCOPE] => state::delete;
-    GET "/v1/state/keys" [&["object", "class"], PAGE, READ] => state::keys;
+    GET "/v1/state/keys" [&["object", "class", "prefix"], PAGE, READ] => state::keys;
     GET "/v1/state/objects" [PAGE, READ] => state::objects;
     GET "/v1/openapi.json" [] => openapi;
 };

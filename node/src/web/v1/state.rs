@@ -4,18 +4,19 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::ETAG;
 use axum::response::{IntoResponse as _, Response};
-use holdfast_machine::keyed::{self, Conditions, Outcome, Revisions, ValueOutcome, Write};
-use holdfast_machine::{State, values};
+use holdfast_machine::keyed::{self, Conditions, Outcome, ValueOutcome, Write};
+use holdfast_machine::{Fault, State, values};
 use holdfast_proto::v1;
 use serde_json::{Value, json};
 
-use super::answer::{self, Page, REVISION, number};
+use super::answer::{self, Page, REVISION};
 use super::call::Call;
 use super::error::{Error, Result};
 use super::object::ObjectName;
 use super::wait::{self, Subject};
-use super::{body, headers, query};
+use super::{body, headers, query, shared};
 use crate::grpc::access::guard::Check;
+use crate::monitoring::schema::{self, number};
 
 pub(super) async fn get(call: Call) -> Result<Response> {
     let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
@@ -33,7 +34,7 @@ pub(super) async fn get(call: Call) -> Result<Response> {
         let kind = body::not_json(found.value).map_or(answer::JSON, |_| "application/octet-stream");
         Ok((etag, answer::typed(kind, Body::from(found.value.to_vec()))).into_response())
     };
-    wait::view(&call, reading(&call), Subject::Values(&object, Some(&key)), &render).await
+    wait::view(&call, reading(&call), Subject::Value(&object, &key), &render).await
 }
 
 pub(super) async fn put(call: Call) -> Result<Response> {
@@ -60,27 +61,20 @@ pub(super) async fn delete(call: Call) -> Result<Response> {
 pub(super) async fn keys(call: Call) -> Result<Response> {
     let (object, page) = (ObjectName::of(&call.query)?, Page::of(&call.query)?);
     let request = v1::ListStateRequest { namespace: call.namespace.clone(), ..Default::default() };
-    let item = |item: &values::Listed<'_>| {
-        json!({
-            "object": object.to_string(),
-            "key": item.name,
-            "value": answer::bytes(item.value),
-            "mod_revision": number(item.mod_revision),
-        })
-    };
+    let prefix = call.query.name("prefix")?.unwrap_or_default();
+    let item = |it: &values::Listed<'_>| object.schema().item(&it.name, it.value, it.mod_revision);
     let render = |state: &State| {
         let id = object.id(&call, state)?.unwrap_or(0);
-        let found =
-            call.checked(values::list(state, &call.namespace, id, &page.after, page.limit))?;
+        let found = call.checked(with_prefix(state, &call.namespace, id, &prefix, &page))?;
         let absent = format!("object {object} does not exist");
         let mut found =
             found.ok_or_else(|| Error::absent(absent, "/v1/state/objects lists them"))?;
         let next = page.cut(&mut found.items, found.more, |item| item.name.clone());
         let members =
             json!({ "items": Value::from_iter(found.items.iter().map(item)), "next": next });
-        Ok(answer::object("holdfast.state/v1", state.header().revision, members))
+        Ok(answer::object(schema::STATE, state.header().revision, members))
     };
-    let subject = Subject::Values(&object, None);
+    let subject = Subject::Keys(&object, &prefix);
     wait::view(&call, call.rule("ListState", &request), subject, &render).await
 }
 
@@ -89,16 +83,42 @@ pub(super) async fn objects(call: Call) -> Result<Response> {
     let after = page.after_id()?;
     let request =
         v1::ListObjectsRequest { namespace: call.namespace.clone(), ..Default::default() };
-    let object = |values::Object { id, name, class_name: class }| json!({ "object": ObjectName { name, class }.to_string(), "id": number(id) });
+    let object = |values::Object { id, name, class_name: class }| {
+        ObjectName { name, class }.schema().listed(id)
+    };
     let render = |state: &State| {
         let mut found =
             call.checked(values::list_objects(state, &call.namespace, after, page.limit))?;
         let next = page.cut(&mut found.items, found.more, |object| object.id.to_string());
         let objects = Value::from_iter(found.items.into_iter().map(object));
         let members = json!({ "objects": objects, "next": next });
-        Ok(answer::object("holdfast.objects/v1", state.header().revision, members))
+        Ok(answer::object(schema::OBJECTS, state.header().revision, members))
     };
     wait::view(&call, call.rule("ListObjects", &request), Subject::Objects, &render).await
+}
+
+/// One page of the values whose keys begin with `prefix`. It may have one item more than its limit.
+fn with_prefix<'a>(
+    state: &'a State,
+    namespace: &str,
+    object: i64,
+    prefix: &str,
+    page: &Page,
+) -> std::result::Result<Option<values::Page<values::Listed<'a>>>, Fault> {
+    let after = prefix.max(&page.after);
+    let Some(mut found) = values::list(state, namespace, object, after, page.limit)? else {
+        return Ok(None);
+    };
+    found.more &= found.items.last().is_some_and(|last| last.name.starts_with(prefix));
+    found.items.retain(|item| item.name.starts_with(prefix));
+    // The list starts after the prefix, which may be a key too.
+    if *page.after < *prefix
+        && let Some(values::Found { value, mod_revision }) =
+            values::get(state, namespace, object, prefix)?
+    {
+        found.items.insert(0, values::Listed { name: prefix.to_owned(), value, mod_revision });
+    }
+    Ok(Some(found))
 }
 
 fn reading(call: &Call) -> Option<Check> {
@@ -122,30 +142,32 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
         conditions: conditions.clone(),
         fence,
         deletes,
-        bytes: call.body.as_slice().into(),
+        bytes: call.body.clone(),
     };
     let written = call.write(Write::Value(value)).await?;
     let Outcome::Value(outcome) = written.outcome else {
         return Err(Error::bug(format!("a write to a value gave {:?}", written.outcome)));
     };
-    let (revision, mut members) =
-        (written.revision, json!({ "object": object.to_string(), "key": key }));
+    let revision = written.revision;
     Ok(written.respond(match outcome {
         ValueOutcome::Written { mod_revision, is_new } => {
-            (members["written"], members["created"]) = (true.into(), is_new.into());
-            members["mod_revision"] = number(mod_revision);
+            let mut members = object.schema().set(&key, true, mod_revision, None);
+            members["created"] = is_new.into();
             let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
-            let body = answer::object("holdfast.state.set/v1", revision, members);
+            let body = answer::object(schema::STATE_SET, revision, members);
             Ok((status, [(ETAG, headers::etag(mod_revision))], body).into_response())
         }
         ValueOutcome::Deleted => {
-            members["deleted"] = true.into();
-            Ok(answer::object("holdfast.state.del/v1", revision, members))
+            let members = object.schema().deleted(&key);
+            Ok(answer::object(schema::STATE_DEL, revision, members))
         }
         ValueOutcome::Absent => Err(no_key(&object, &key).header(REVISION, &revision.to_string())),
         ValueOutcome::Unmet { mod_revision } => {
             let winner = winner(call, &object, &key, mod_revision).await;
-            Err(unmet(&conditions, mod_revision).field("value", winner))
+            let refusal = |value| unmet(&conditions, mod_revision).field("value", value);
+            // The outcome stands even if the budget has no space for the value.
+            let whole = shared::charged(call.node(), refusal(winner).into_response()).await;
+            whole.map(|it| it.map(Body::from)).map_err(|_| refusal(Value::Null))
         }
     }))
 }
@@ -155,7 +177,7 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
 async fn winner(call: &Call, object: &ObjectName, key: &str, mod_revision: Option<u64>) -> Value {
     let find = |state: &State| {
         let found = object.value(call, state, key).ok()??;
-        (Some(found.mod_revision) == mod_revision).then(|| answer::bytes(found.value))
+        (Some(found.mod_revision) == mod_revision).then(|| schema::bytes(found.value))
     };
     // Try the local state first. That is safe, because the value written at a given revision never changes.
     let here = find(&call.node().applied.state());
@@ -178,10 +200,7 @@ fn unmet(conditions: &Conditions, mod_revision: Option<u64>) -> Error {
         let help = "use that value, or replace it with If-Match and its ETag";
         refuse("EXISTS", format!("the key has a value, from revision {present}"), help)
     } else {
-        let help = match conditions.one_of == Some(Revisions::Listed(Vec::new())) {
-            true => "send the value's ETag; a weak tag (W/) never matches",
-            false => "read the value again, and send its ETag",
-        };
+        let help = "read the value again, and send its ETag";
         refuse("CHANGED", format!("If-Match does not name the value's revision, {present}"), help)
     };
     error.field("mod_revision", number(present)).header(ETAG, &headers::etag(present))

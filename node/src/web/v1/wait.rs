@@ -18,6 +18,7 @@ use super::call::Call;
 use super::error::{Error, Result};
 use super::object::ObjectName;
 use super::query::Query;
+use super::shared::Shared;
 use crate::grpc::access::guard::Check;
 use crate::grpc::services::watch::OUT_OF_TOUCH_MAX;
 use crate::monitoring::words::millis;
@@ -30,16 +31,26 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// Default wait of a request that has `after` but no `wait`. The default is below the timeout of most proxies.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 /// Maximum number of waiting requests per node. Each such request has a watch, and most have their own connection.
-pub(super) const WAITING_MAX: usize = 4096;
+const WAITING_MAX: usize = 4096;
+/// One request may wait for each this many bytes of the memory limit. With its connection, it takes about a quarter.
+const MEMORY_BYTES_EACH: u64 = 128 << 10;
 /// How often a waiting request checks that its node is in contact with a leader.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Limits how many requests wait for a change or a lock at once.
+pub(super) struct Waiting {
+    places: Semaphore,
+    max: usize,
+}
 
 /// What a request waits for.
 #[derive(Clone, Copy)]
 pub(super) enum Subject<'a> {
     Objects,
-    /// A change to any of an object's values or, if a key is given, to that key only.
-    Values(&'a ObjectName, Option<&'a str>),
+    /// A change to the value of this key.
+    Value(&'a ObjectName, &'a str),
+    /// A change to any value whose key has this prefix.
+    Keys(&'a ObjectName, &'a str),
     /// A change to any master or, if a name is given, to that master only.
     Masters(Option<&'a str>),
     ChangeSources(Option<&'a str>),
@@ -62,35 +73,40 @@ pub(super) async fn view(
     if call.query.flag("local")? {
         call.query.apart("local", &["after", "wait"])?;
     }
-    let answer = |state: &State| {
+    let build = |state: &State| {
         let mut response = render(state).into_response();
         response.headers_mut().insert(REVISION, state.header().revision.into());
         response
     };
+    let mut shared = Shared::join(call);
     let mut state = call.read(rule.as_ref()).await?;
     if after.is_none() && wait.is_none() {
-        return Ok(answer(&state));
+        return shared.answer(&state, None, build).await;
     }
+    let first = state.header().revision;
     let cursor = match after {
-        None => Some(state.header().revision),
+        None => Some(first),
         Some(0) => {
-            (answer(&state).status() == StatusCode::NOT_FOUND).then(|| state.header().revision)
+            let status = shared.answer(&state, None, build).await?.status();
+            (status == StatusCode::NOT_FOUND).then_some(first)
         }
         Some(after) => subject.cursor(call, &state, after)?,
     };
-    let mut has_changed = true;
+    let (mut has_changed, mut revision_min) = (true, None);
     if let Some(mut cursor) = cursor {
-        // Drop the state, because it would hold memory for as long as the request waits.
-        drop(state);
-        let (_place, end) =
-            (place(&call.api.waiting)?, runtime::now() + wait.unwrap_or(WAIT_DEFAULT));
+        // Both would hold memory for as long as the request waits.
+        drop((state, shared));
+        let (_place, end) = (call.begin_waiting()?, runtime::now() + wait.unwrap_or(WAIT_DEFAULT));
         has_changed = subject.changes(call, &mut cursor, end).await?;
+        // Any answer that has the change, and is newer than the first read, was true while this request ran.
+        revision_min = has_changed.then_some(cursor.max(first + 1));
+        shared = Shared::join(call);
         state = call.read(rule.as_ref()).await?;
         // The new state may include a change made after the wait ended. Report that change now, because the caller's
         // next wait starts after this state's revision.
         has_changed = has_changed || subject.changes(call, &mut cursor, end).await.unwrap_or(true);
     }
-    let mut response = answer(&state);
+    let mut response = shared.answer(&state, revision_min, build).await?;
     let has_changed = HeaderValue::from_static(if has_changed { "true" } else { "false" });
     response.headers_mut().insert("holdfast-changed", has_changed);
     Ok(response)
@@ -101,13 +117,22 @@ pub(super) fn duration(query: &Query) -> Result<Option<Duration>> {
     Ok(query.millis("wait", 0..=millis(WAIT_MAX))?.map(Duration::from_millis))
 }
 
-/// Takes the permit that a request needs in order to wait. Fails if `WAITING_MAX` requests are already waiting.
-pub(super) fn place(waiting: &Semaphore) -> Result<SemaphorePermit<'_>> {
-    waiting.try_acquire().map_err(|_| {
-        let cause = format!("{} requests are already waiting (the limit)", grouped(WAITING_MAX));
-        let help = "try again, here or at another node";
-        Error::unavailable(("overloaded", "OVERLOADED"), cause, help).counted("OVERLOADED")
-    })
+impl Waiting {
+    pub(super) fn new(memory_limit_bytes: Option<u64>) -> Waiting {
+        let fit = memory_limit_bytes.and_then(|it| usize::try_from(it / MEMORY_BYTES_EACH).ok());
+        let max = fit.unwrap_or(WAITING_MAX).min(WAITING_MAX);
+        Waiting { places: Semaphore::new(max), max }
+    }
+
+    /// Takes the permit that a request needs in order to wait. Fails if too many requests are already waiting.
+    pub(super) fn place(&self) -> Result<SemaphorePermit<'_>> {
+        self.places.try_acquire().map_err(|_| {
+            Error::overloaded(format!(
+                "{} requests are already waiting (the limit)",
+                grouped(self.max)
+            ))
+        })
+    }
 }
 
 impl Subject<'_> {
@@ -122,7 +147,7 @@ impl Subject<'_> {
                 "revision {after} is not of this cluster, which is at {revision}"
             )));
         }
-        if let Subject::Values(object, Some(key)) = self
+        if let Subject::Value(object, key) = self
             && let Some(found) = object.value(call, state, key)?
         {
             return Ok((found.mod_revision <= after).then_some(revision));
@@ -160,7 +185,7 @@ impl Subject<'_> {
                     return Err(Error::not_ready("STOPPING", "this node is stopping".to_owned()));
                 }
             };
-            if object.is_none() && matches!(self, Subject::Values(..)) {
+            if object.is_none() && matches!(self, Subject::Value(..) | Subject::Keys(..)) {
                 // Events can arrive before their state is published. Wait for it, to look up the object by name.
                 let has_run = |_: &u64| node.applied.state().header().revision >= run.through;
                 drop(node.applied.watch().wait_for(has_run).await);
@@ -183,14 +208,16 @@ impl Subject<'_> {
 
     /// The id of the subject's object; `None` if the subject names no object or the object does not exist.
     fn object(self, call: &Call) -> Result<Option<i64>> {
-        let Subject::Values(object, _) = self else { return Ok(None) };
+        let (Subject::Value(object, _) | Subject::Keys(object, _)) = self else { return Ok(None) };
         object.id(call, &call.node().applied.state())
     }
 
     fn filter(self, call: &Call, object: Option<i64>) -> Filter {
         let (kind, id, name) = match self {
             Subject::Objects => (Kind::State, 0, None),
-            Subject::Values(_, key) => (Kind::State, object.unwrap_or(0).cast_unsigned(), key),
+            Subject::Value(_, key) | Subject::Keys(_, key) => {
+                (Kind::State, object.unwrap_or(0).cast_unsigned(), Some(key))
+            }
             Subject::Masters(_) => (Kind::Master, 0, None),
             Subject::ChangeSources(_) => (Kind::ChangeSource, 0, None),
             Subject::Locks(name) => (Kind::Lock, 0, name),
@@ -207,13 +234,16 @@ impl Subject<'_> {
         match (self, event) {
             (Subject::Objects, Event::State(ObjectCreated { .. }))
             | (Subject::Locks(_) | Subject::Grant(..), _) => true,
-            (Subject::Values(_, None), Event::State(ObjectCreated { object, .. })) => {
-                id == Some(*object)
-            }
             (
-                Subject::Values(_, key),
+                Subject::Keys(..),
+                Event::State(
+                    ObjectCreated { object, .. } | Put { object, .. } | Deleted { object, .. },
+                ),
+            ) => id == Some(*object),
+            (
+                Subject::Value(_, key),
                 Event::State(Put { object, name, .. } | Deleted { object, name, .. }),
-            ) => id == Some(*object) && is(key, name),
+            ) => id == Some(*object) && key == name,
             (Subject::Masters(name), Event::Master(master)) => is(name, &master.name),
             (Subject::ChangeSources(name), Event::ChangeSource(source)) => is(name, &source.name),
             (_, _) => false,
@@ -233,10 +263,13 @@ mod tests {
     // H1 G9
     #[test]
     fn only_so_many_requests_wait() -> Result<()> {
-        let waiting = Semaphore::new(WAITING_MAX);
-        let mut places: Vec<_> = (0..4096).map(|_| place(&waiting)).collect::<Result<_>>()?;
-        assert_eq!(place(&waiting).err().as_ref().map(Error::reason), Some("OVERLOADED"));
-        places.pop();
-        place(&waiting).map(drop)
+        for (memory_limit, max) in [(None, 4096), (Some(8 << 30), 4096), (Some(256 << 20), 2048)] {
+            let waiting = Waiting::new(memory_limit);
+            let mut places: Vec<_> = (0..max).map(|_| waiting.place()).collect::<Result<_>>()?;
+            assert_eq!(waiting.place().err().as_ref().map(Error::reason), Some("OVERLOADED"));
+            places.pop();
+            drop(waiting.place()?);
+        }
+        Ok(())
     }
 }

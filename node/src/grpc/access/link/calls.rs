@@ -1,10 +1,12 @@
-//! Limits the concurrent calls on one client connection. A streaming call counts only until its response begins.
+//! Limits the concurrent calls on one client connection. A streaming call counts only until its response begins,
+//! and an HTTP request until it begins to wait for a change or a lock.
 //!
 //! Invariant: while an authenticated call waits for its turn, the node keeps reading the call's request. Otherwise the
 //! unread bytes would exhaust the connection's flow-control window (RFC 9113, section 5.2), and the running calls would
 //! never receive the rest of their requests.
 
 use std::pin::pin;
+use std::sync::{Arc, Mutex};
 
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
@@ -12,10 +14,12 @@ use axum::middleware::Next;
 use axum::response::Response;
 use futures::{StreamExt as _, stream};
 use holdfast_machine::grouped;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::{Code, Status};
 
 use crate::grpc::status::to_stranger;
+use crate::request::budget::Budget;
+use crate::runtime::locked;
 
 /// Maximum number of running calls per connection. Further calls wait.
 pub(crate) const CALLS_MAX: u32 = 256;
@@ -24,21 +28,31 @@ const WAITING_BYTES_MAX: usize = 128 << 20;
 
 /// The running and waiting calls of one connection.
 pub(crate) struct Calls {
-    places: Semaphore,
+    places: Arc<Semaphore>,
     waiting_bytes: Semaphore,
+    budget: Budget,
 }
 
-impl Default for Calls {
-    fn default() -> Calls {
-        let places = Semaphore::new(CALLS_MAX as usize);
-        Calls { places, waiting_bytes: Semaphore::new(WAITING_BYTES_MAX) }
+/// A running call's place among the [`CALLS_MAX`]. It is in the extensions of the request.
+#[derive(Clone)]
+pub(crate) struct Place(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+
+impl Place {
+    /// Lets another call of the connection run.
+    pub(crate) fn give_back(&self) {
+        locked(&self.0).take();
     }
 }
 
 impl Calls {
+    pub(super) fn new(budget: &Budget) -> Calls {
+        let places = Arc::new(Semaphore::new(CALLS_MAX as usize));
+        Calls { places, waiting_bytes: Semaphore::new(WAITING_BYTES_MAX), budget: budget.clone() }
+    }
+
     /// Runs a call, first waiting until fewer than `CALLS_MAX` calls are running on the connection.
     pub(crate) async fn run(&self, request: Request, next: Next) -> Response {
-        let (_place, request) = match self.places.try_acquire() {
+        let (place, mut request) = match Arc::clone(&self.places).try_acquire_owned() {
             Ok(place) => (place, request),
             // Box this future, because calls rarely wait. Unboxed, it would enlarge the future of every call.
             Err(_) => match Box::pin(self.wait(request)).await {
@@ -46,7 +60,11 @@ impl Calls {
                 Err(status) => return status.into_http(),
             },
         };
-        next.run(request).await
+        let place = Place(Arc::new(Mutex::new(Some(place))));
+        request.extensions_mut().insert(place.clone());
+        let response = next.run(request).await;
+        place.give_back();
+        response
     }
 
     /// Runs a health probe under the connection's call limit. The request is not buffered while it waits, because
@@ -56,10 +74,11 @@ impl Calls {
         next.run(request).await
     }
 
-    async fn wait(&self, request: Request) -> Result<(SemaphorePermit<'_>, Request), Status> {
+    async fn wait(&self, request: Request) -> Result<(OwnedSemaphorePermit, Request), Status> {
         let (head, body) = request.into_parts();
         let (mut rest, mut read) = (body.into_data_stream().fuse(), Vec::new());
         let (mut place, mut room) = (pin!(self.place()), self.room(0)?);
+        let mut share = self.budget.empty();
         let place = loop {
             tokio::select! {
                 biased;
@@ -67,6 +86,7 @@ impl Calls {
                 Some(bytes) = rest.next() => {
                     let bytes = bytes.map_err(|error| Status::cancelled(error.to_string()))?;
                     room.merge(self.room(bytes.len())?);
+                    share.grow_to(read.len() + bytes.len()).map_err(|over| overloaded(&over.to_string()))?;
                     read.extend_from_slice(&bytes);
                 }
             }
@@ -75,8 +95,8 @@ impl Calls {
         Ok((place, Request::from_parts(head, body)))
     }
 
-    async fn place(&self) -> SemaphorePermit<'_> {
-        self.places.acquire().await.expect("it is never closed")
+    async fn place(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.places).acquire_owned().await.expect("it is never closed")
     }
 
     fn room(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
@@ -88,7 +108,11 @@ impl Calls {
                 grouped(WAITING_BYTES_MAX - self.waiting_bytes.available_permits() + bytes),
                 grouped(WAITING_BYTES_MAX)
             );
-            to_stranger(Code::Unavailable, "OVERLOADED", &message)
+            overloaded(&message)
         })
     }
+}
+
+fn overloaded(message: &str) -> Status {
+    to_stranger(Code::Unavailable, "OVERLOADED", message)
 }

@@ -3,6 +3,7 @@
 //! Closing the connection ends all its streams, even those whose caller has stopped reading.
 
 mod calls;
+mod heads;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,9 +16,11 @@ use futures::task::AtomicWaker;
 use holdfast_machine::{State, trust};
 use tokio::sync::Semaphore;
 
-pub(crate) use calls::CALLS_MAX;
+pub(crate) use calls::{CALLS_MAX, Place};
+pub(crate) use heads::READ_BYTES_MAX;
 
 use crate::raft::roster::Roster;
+use crate::request::budget::Budget;
 use crate::runtime::{self, Instant, locked};
 use crate::security::tokens;
 
@@ -31,6 +34,7 @@ pub(crate) struct Link {
     pub(crate) remote: SocketAddr,
     pub(super) proof: Proof,
     pub(super) calls: calls::Calls,
+    pub(crate) heads: heads::Heads,
     /// One permit for each watch that may still be opened.
     pub(crate) watches: Arc<Semaphore>,
     since: Instant,
@@ -126,16 +130,34 @@ impl Link {
 }
 
 /// The open connections on the client port and the peer port. Clones share the same list.
-#[derive(Clone, Default)]
-pub(crate) struct Links(Arc<Mutex<Vec<Weak<Link>>>>);
+#[derive(Clone)]
+pub(crate) struct Links {
+    open: Arc<Mutex<Vec<Weak<Link>>>>,
+    budget: Budget,
+}
 
 impl Links {
+    pub(crate) fn new(budget: &Budget) -> Links {
+        Links { open: Arc::default(), budget: budget.clone() }
+    }
+
     pub(crate) fn open(&self, remote: SocketAddr, proof: Proof) -> Arc<Link> {
-        let ((calls, until, passes, is_cut, task), since) = (Default::default(), runtime::now());
+        let (calls, heads) = (calls::Calls::new(&self.budget), heads::Heads::new(&self.budget));
+        let ((until, passes, is_cut, task), since) = (Default::default(), runtime::now());
         let watches = Arc::new(Semaphore::new(WATCHES_MAX));
-        let link =
-            Arc::new(Link { remote, proof, calls, watches, since, until, passes, is_cut, task });
-        let mut links = locked(&self.0);
+        let link = Arc::new(Link {
+            remote,
+            proof,
+            calls,
+            heads,
+            watches,
+            since,
+            until,
+            passes,
+            is_cut,
+            task,
+        });
+        let mut links = locked(&self.open);
         if links.len() == links.capacity() {
             links.retain(|link| link.strong_count() > 0);
             let open = links.len();
@@ -148,7 +170,7 @@ impl Links {
     /// Closes the connections that a secured node no longer accepts.
     pub(crate) fn sweep(&self, node: &crate::request::node::Node) {
         let (state, roster) = (node.applied.state(), node.peers.roster());
-        for link in locked(&self.0).iter().filter_map(Weak::upgrade) {
+        for link in locked(&self.open).iter().filter_map(Weak::upgrade) {
             // Check again with a fresh state, because a credential may have been added since `state` was read.
             if !link.may_stay(&state, roster) && !link.may_stay(&node.applied.state(), roster) {
                 link.cut();

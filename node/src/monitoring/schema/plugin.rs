@@ -1,19 +1,18 @@
 //! Formats the Buildbot plug-in's reports as JSON. Lists are never truncated, and unknown values are `null`.
 
-use holdfast_node::plugin::Layout;
 use serde_json::{Map, Value, json};
 
-use super::{MasterReport, Report, SourceReport};
-use crate::words::millis;
+use crate::monitoring::plugin::{self, Layout, MasterReport, Report, SourceReport};
+use crate::monitoring::words::millis;
 
 /// Adds the plug-in's fields to the JSON object of `status`. The fields are `null` if there is no report.
-pub(crate) fn add_to_status(object: &mut Value, report: Option<&Report>) {
+pub fn add_to_status(object: &mut Value, report: Option<&Report>) {
     object["masters_idle"] = report.map_or(Value::Null, idle);
     object["buildbot"] = report.map_or(Value::Null, buildbot);
 }
 
 /// Adds the plug-in's fields to the JSON object of a master.
-pub(crate) fn add_to_master(object: &mut Value, report: &MasterReport) {
+pub(super) fn add_to_master(object: &mut Value, report: &MasterReport) {
     object["layout"] = json!(report.layout().map(Layout::name));
     object["schedulers"] = json!(report.schedulers());
     object["shared_changesources"] = json!(report.change_sources());
@@ -26,13 +25,18 @@ pub(crate) fn add_to_master(object: &mut Value, report: &MasterReport) {
     });
 }
 
+/// Adds the plug-in's field to the JSON object of a change source that the cluster records.
+pub fn add_to_source(object: &mut Value, report: Option<&SourceReport>) {
+    object["poll"] = report.map_or(Value::Null, poll);
+}
+
 /// Returns a change source as JSON, including its master and its polls.
-pub(crate) fn source(source: &SourceReport) -> Value {
+pub fn source(source: &SourceReport) -> Value {
     json!({ "changesource": source.name, "master": source.master, "poll": poll(source) })
 }
 
 /// Returns the record of a change source's latest polling as JSON, or `null` if there is no record.
-pub(crate) fn poll(source: &SourceReport) -> Value {
+fn poll(source: &SourceReport) -> Value {
     source.poll.as_ref().map_or(Value::Null, |poll| {
         json!({
             "master": poll.master,
@@ -56,10 +60,15 @@ fn buildbot(report: &Report) -> Value {
     });
     let sources = report.sources.iter().filter(|s| s.is_shared || s.has_poll());
     let overdue = report.sources.iter().filter(|s| s.overdue_since_unix_ms().is_some());
+    let skipped = plugin::skipped(&report.masters);
+    let newest = skipped.iter().flat_map(|skipped| &skipped.newest);
+    let newest = newest.map(|skip| json!({ "scheduler": skip.scheduler, "what": skip.what }));
     json!({
         "masters": masters.collect::<Vec<_>>(),
         "changesources": sources.map(source).collect::<Vec<_>>(),
         "polls_overdue": overdue.map(|s| &s.name).collect::<Vec<_>>(),
         "polls_complete": report.has_all_polls,
+        "skipped_changes": skipped.map_or(0, |skipped| skipped.count),
+        "skipped_newest": newest.collect::<Vec<_>>(),
     })
 }

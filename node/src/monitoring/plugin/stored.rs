@@ -1,0 +1,123 @@
+//! Reads the plug-in's records from a node's own state, for the HTTP interface, the status page and the metrics.
+
+use std::collections::BTreeSet;
+
+use holdfast_machine::changesources::{self, ChangeSource};
+use holdfast_machine::{Fault, State, masters, values};
+
+use super::{
+    IDLE_KEY, Layout, MASTER_CLASS, MasterReport, POLL_CLASS, POLL_KEY, Poll, Polls, Recorded,
+    Report, STATUS_KEY, SourceReport,
+};
+
+/// Maximum number of namespaces that one scrape reads. Each Buildbot site has one.
+const NAMESPACES_MAX: usize = 1000;
+/// Maximum number of pages of 1,000 objects scanned for the plug-in's poll records, as in `holdfast changesource list`.
+const OBJECT_PAGES_MAX: usize = 20;
+
+/// The number of skipped changes of all sites.
+pub(crate) fn skipped_count(state: &State) -> Result<u64, Fault> {
+    let mut count = 0;
+    for namespace in masters::namespaces(state, NAMESPACES_MAX)? {
+        let alive = masters::list(state, &namespace)?.into_iter().filter(|it| it.lease.is_some());
+        let reports = alive.map(|master| report(state, &namespace, &master));
+        let reports = reports.collect::<Result<Vec<_>, _>>()?;
+        count += super::skipped(&reports).map_or(0, |skipped| u64::from(skipped.count));
+    }
+    Ok(count)
+}
+
+/// All masters and change sources of a namespace.
+pub(crate) fn site(state: &State, namespace: &str) -> Result<Report, Fault> {
+    let (masters, records) =
+        (reports(state, namespace)?, changesources::list(state, namespace, None, None)?);
+    let sources = sources(state, namespace, &masters, &records, None)?;
+    Ok(Report { masters, sources, has_all_polls: true })
+}
+
+/// All masters of a namespace, with their records.
+pub(crate) fn reports(state: &State, namespace: &str) -> Result<Vec<MasterReport>, Fault> {
+    masters::list(state, namespace)?.iter().map(|it| report(state, namespace, it)).collect()
+}
+
+/// The change sources in `records` and those that the masters report, sorted by name; or `only` the one of this name.
+pub(crate) fn sources(
+    state: &State,
+    namespace: &str,
+    masters: &[MasterReport],
+    records: &[ChangeSource],
+    only: Option<&str>,
+) -> Result<Vec<SourceReport>, Fault> {
+    let mut recorded = owners(records);
+    let names = match only {
+        Some(name) => BTreeSet::from([name.to_owned()]),
+        None => polled_names(state, namespace, masters, &recorded)?,
+    };
+    // If `records` is only one page, the cluster may record some of the other names too.
+    let mut others = Vec::new();
+    for name in names.iter().filter(|name| !recorded.contains_key(name.as_str())) {
+        if let Some(id) = changesources::find(state, namespace, name)? {
+            others.extend(changesources::get(state, namespace, id)?);
+        }
+    }
+    recorded.extend(owners(&others));
+    let mut polls = Polls::new();
+    for name in names {
+        let found = value(state, namespace, POLL_CLASS, &name, POLL_KEY)?;
+        let poll = found.and_then(|it| Poll::parse(it.value, it.mod_revision));
+        polls.extend(poll.map(|poll| (name, poll)));
+    }
+    let mut sources = super::sources(masters, &recorded, polls);
+    sources.retain(|source| only.is_none_or(|name| name == source.name));
+    Ok(sources)
+}
+
+/// A master with its records.
+pub(crate) fn report(
+    state: &State,
+    namespace: &str,
+    master: &masters::Master,
+) -> Result<MasterReport, Fault> {
+    let stored = |key| value(state, namespace, MASTER_CLASS, &master.name, key);
+    let (idle, status) = (stored(IDLE_KEY)?, stored(STATUS_KEY)?);
+    Ok(MasterReport::new(master.name.clone(), master.lease, master.claims)
+        .with_records(idle.map(|it| it.value), status.map(|it| it.value)))
+}
+
+fn owners(records: &[ChangeSource]) -> Recorded<'_> {
+    let owners = records.iter().map(|record| (&*record.name, record.claimant.as_ref()));
+    owners.map(|(name, it)| (name, it.map(|it| &*it.master_name))).collect()
+}
+
+/// The change sources that may have a poll record.
+fn polled_names(
+    state: &State,
+    namespace: &str,
+    masters: &[MasterReport],
+    recorded: &Recorded<'_>,
+) -> Result<BTreeSet<String>, Fault> {
+    let mut names = super::source_names(masters, recorded);
+    // With a shared database, no master reports a released change source. So look for its name in the poll records.
+    let has_shared = masters.iter().any(|master| master.layout() == Some(Layout::Shared));
+    let mut after = has_shared.then_some(0);
+    for _ in 0..OBJECT_PAGES_MAX {
+        let Some(id) = after else { break };
+        let page = values::list_objects(state, namespace, id, 0)?;
+        after = page.items.last().filter(|_| page.more).map(|object| object.id);
+        let polls = page.items.into_iter().filter(|it| it.class_name == POLL_CLASS);
+        names.extend(polls.map(|object| object.name));
+    }
+    Ok(names)
+}
+
+/// One record of the object with this class and name.
+fn value<'a>(
+    state: &'a State,
+    namespace: &str,
+    class: &str,
+    name: &str,
+    key: &str,
+) -> Result<Option<values::Found<'a>>, Fault> {
+    let object = values::object_id(state, namespace, name, class)?;
+    object.map_or(Ok(None), |object| values::get(state, namespace, object, key))
+}
