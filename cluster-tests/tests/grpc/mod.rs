@@ -7,5 +7,5 @@ mod headers;
 mod health;
 mod held;
 mod other_cluster;
-mod oversized;
+pub(crate) mod oversized;
 mod streams;

@@ -1,21 +1,20 @@
 //! The commands, the script and the HAProxy backend in docs/http.md work as that page says. // H1
 
-use std::io::{Read as _, Write as _};
-use std::os::unix::net::UnixStream;
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Child;
 
 use anyhow::{Context as _, ensure};
-use holdfast_cluster_tests::{Cluster, NodeProcess, skip};
+use holdfast_cluster_tests::{Cluster, ports, skip};
 
+use super::haproxy::{self, HAPROXY, Haproxy};
 use super::{Caller, routes, run, shell};
 use crate::support::docs;
 
 const PRINTS: &str = "#=> ";
-const HAPROXY: &str = "/usr/sbin/haproxy";
 
 /// Returns the manual's code blocks that are marked with `language`.
-fn blocks(language: &str) -> anyhow::Result<Vec<String>> {
+pub(super) fn blocks(language: &str) -> anyhow::Result<Vec<String>> {
     Ok(docs::blocks(&docs::read("docs/http.md")?, language))
 }
 
@@ -53,8 +52,11 @@ async fn follow(cluster: Cluster) -> anyhow::Result<()> {
     let caller = Caller::of(&cluster, node);
     cluster.succeed(&["changesource", "claim", "git-main", "--as", "master-a"])?;
     commands(&cluster, &caller)?;
-    haproxy(&cluster, &caller).await?;
     script(&cluster, &caller).await?;
+    if caller.ca.is_none() {
+        behind_a_proxy(&cluster, &caller).await?;
+    }
+    haproxy::follows_the_lock(&cluster, &caller).await?;
     cluster.finish().await
 }
 
@@ -86,50 +88,6 @@ fn fits(text: &str, pattern: &str) -> bool {
     let Some((first, pattern)) = pattern.split_once('…') else { return text == pattern };
     let Some(text) = text.strip_prefix(first) else { return false };
     text.char_indices().any(|(at, _)| fits(&text[at..], pattern))
-}
-
-async fn haproxy(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
-    let [backend, secured] = &blocks("haproxy")?[..] else { anyhow::bail!("not two blocks") };
-    let (dir, (_, port)) = (cluster.dir(), caller.endpoint.rsplit_once(':').context("a port")?);
-    let mut lines: Vec<&str> = backend.lines().collect();
-    if caller.ca.is_some() {
-        lines.splice(2..4, secured.lines());
-    }
-    let backend = (lines.join("\n").replace("port 7480", &format!("port {port}")))
-        .replace("10.0.0.1:5432", &caller.endpoint)
-        .replace("10.0.0.2:5432", &caller.endpoint)
-        .replace("inter 2s", "inter 300ms")
-        .replace("TOKEN", caller.token.as_deref().unwrap_or_default())
-        .replace("ci.ca.pem", &dir.join("ci.ca.pem").to_string_lossy());
-    let (config, socket) = (dir.join("haproxy.cfg"), dir.join("haproxy.sock"));
-    let head = format!("global\n maxconn 10\n nbthread 1\n stats socket {}\n", socket.display());
-    let defaults = "defaults\n timeout connect 60s\n timeout server 60s\n timeout check 60s\n";
-    std::fs::write(&config, format!("{head}{defaults}{backend}\n"))?;
-    let args = vec!["-f".to_owned(), config.display().to_string()];
-    let mut process = NodeProcess::new(args, Vec::new(), &dir.join("haproxy.log"))?;
-    process.set_program(HAPROXY.into());
-    process.start()?;
-    for (holder, other) in [("a", "b"), ("b", "a")] {
-        let taken = caller.ask(&format!("POST /v1/lock?name=db&ttl=1h&label={holder}"), &[], "")?;
-        let fence = taken.header("holdfast-fence").with_context(|| format!("{taken:?}"))?;
-        let follows = async || {
-            let (mut stream, mut table) = (UnixStream::connect(&socket).ok()?, String::new());
-            stream.write_all(b"show stat\n").ok()?;
-            stream.read_to_string(&mut table).ok()?;
-            let has = |server: &str, state: &str, check: &str| {
-                let row = table.lines().find(|row| row.starts_with(&format!("db,{server},")));
-                row.is_some_and(|row| row.contains(state) && row.contains(check))
-            };
-            (has(holder, ",UP,", "L7OK,200") && has(other, ",DOWN,", "L7STS,503")).then_some(())
-        };
-        cluster
-            .wait("HAProxy follows the lock", follows)
-            .await
-            .with_context(|| process.tail(20))?;
-        let released = caller.ask(&format!("DELETE /v1/lock?name=db&fence={fence}"), &[], "")?;
-        ensure!(released.status == 200, "{released:?}");
-    }
-    Ok(())
 }
 
 /// A running `with-lock` script from docs/http.md. Dropping this value ends the script.
@@ -166,7 +124,7 @@ impl Drop for Holder {
 /// Runs the manual's `with-lock` script three times: one run loses the lock, one is told to stop, and one finishes.
 async fn script(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let script = blocks("sh")?.into_iter().find(|it| it.starts_with("#!")).context("a script")?;
-    ensure!(script.lines().count() <= 10, "the script has more than ten lines");
+    ensure!(script.lines().count() <= 11, "the script has more than eleven lines");
     std::fs::write(cluster.dir().join("with-lock"), script)?;
     let work = |file| format!("sleep 600 & echo $HOLDFAST_FENCE $! >{file}; wait");
     let working = async |file: &str| {
@@ -200,5 +158,34 @@ async fn script(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
 
     assert_eq!(Holder::start(cluster, caller, "exit 3")?.status(cluster).await?, Some(3));
     assert_eq!(lock("GET", "")?.status, 404);
+    Ok(())
+}
+
+/// Regression: the script ended with 504 when a proxy's timeout ended its wait.
+async fn behind_a_proxy(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
+    let port = ports::reserve(1)?.remove(0);
+    let (endpoint, node) = (port.address(), &caller.endpoint);
+    let proxy = Haproxy::start(
+        cluster,
+        &format!(
+            "listen all\n mode http\n bind {endpoint}\n use_backend waits if {{ url_sub wait= }}\n server n {node}\n\
+         backend waits\n mode http\n timeout server 1s\n server n {node}"
+        ),
+    )?;
+    cluster.wait("HAProxy listens", async || TcpStream::connect(&endpoint).ok()).await?;
+    let lock = |method: &str, more: &str| {
+        caller.ask(&format!("{method} /v1/lock?name=a+b%26c&timeout=1m{more}"), &[], "")
+    };
+    let held = lock("POST", "&ttl=1h")?;
+    let mut waiter = Holder::start(cluster, &Caller { endpoint, ..caller.clone() }, "exit 3")?;
+    let queue = async || {
+        Some(lock("GET", "").ok()?.json().ok()?["waiters"].take()).filter(|it| it[0].is_object())
+    };
+    let before = cluster.wait("the script waits", queue).await?;
+    let is_cut = async || proxy.number("waits,BACKEND", "hrsp_5xx").filter(|cuts| *cuts >= 2);
+    cluster.wait("the proxy ends two requests", is_cut).await?;
+    assert_eq!(queue().await, Some(before), "the script has lost its place");
+    lock("DELETE", &format!("&fence={}", held.header("holdfast-fence").context("a fence")?))?;
+    assert_eq!(waiter.status(cluster).await?, Some(3));
     Ok(())
 }

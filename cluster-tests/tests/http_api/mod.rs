@@ -1,11 +1,16 @@
 //! Tests the HTTP API (`/v1`) through curl, a shell, HAProxy and Prometheus, and with bad input. // H1 H2
 
 mod bad_input;
+mod budget;
+mod crowd;
 mod faults;
+mod haproxy;
 mod http2;
 mod manual;
 mod roles;
+mod schemas;
 mod tools;
+mod values;
 mod waiting;
 mod web_sites;
 

@@ -64,6 +64,8 @@ async fn each_role_uses_only_its_routes() -> anyhow::Result<()> {
     for (name, may, caller) in callers {
         let before = admin.revision()?;
         try_all(&caller, may, fence.to_owned()).context(name)?;
+        let status = caller.ask("GET /v1/status?namespace=jobs", &[], "")?.json()?;
+        assert_eq!(status["buildbot"].is_object(), may >= May::Read, "{name}");
         ensure!(may == May::Write || admin.revision()? == before, "{name} has changed something");
     }
     // A lock may be renewed or released only by an admin or by the credential that took it. These requests name no

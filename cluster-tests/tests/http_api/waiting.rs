@@ -2,12 +2,15 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
+use std::process::Command;
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
-use holdfast_cluster_tests::{Cluster, HANG, Options, scale};
+use holdfast_cluster_tests::{Cluster, HANG, Options, bound, machines, report, scale, wait_for};
 
 use super::faults::expect;
+use super::http2::Http2;
 use super::roles::add;
 use super::{Answer, Caller};
 use crate::monitoring::metrics::Exposition;
@@ -77,6 +80,8 @@ async fn changes(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     for (target, status, has_changed) in [
         (value, 404, "true"),
         ("/v1/state/keys?object=job", 200, "true"),
+        ("/v1/state/keys?object=job&prefix=k", 200, "true"),
+        ("/v1/state/keys?object=job&prefix=kk", 200, "false"),
         ("/v1/state/keys?object=other", 200, "false"),
         ("/v1/state/objects?limit=1", 200, "false"),
     ] {
@@ -127,6 +132,54 @@ fn one_connection(caller: &Caller) -> anyhow::Result<()> {
         ensure!(head.first().is_some_and(|line| line == "HTTP/1.1 200 OK"), "{head:?}");
     }
     Ok(())
+}
+
+// H4: 256 waiting requests took all places of their connection, so a renewal on it came too late.
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_requests_leave_their_connection_free() -> anyhow::Result<()> {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let connection = Http2::connect(&cluster.endpoint(0), "localhost").await?;
+    let take = "POST /v1/lock?name=l&ttl=1h&wait=1h&timeout=1m";
+    let held = connection.ask(take, &[], "").await?;
+    let mut waiting = tokio::task::JoinSet::new();
+    for line in [take, "GET /v1/masters?wait=1h&timeout=1m"].repeat(256) {
+        let connection = connection.clone();
+        waiting.spawn(async move { connection.ask(line, &[], "").await });
+    }
+    watches(&cluster, 512).await?;
+    let fence = held.headers()["holdfast-fence"].to_str()?;
+    let renew = format!("POST /v1/lock/renew?name=l&fence={fence}&timeout=1m");
+    assert_eq!(connection.ask(&renew, &[], "").await?.status(), 200);
+    cluster.check()
+}
+
+// Regression: the lock went to such a waiter, and stayed there for its whole ttl.
+#[test]
+fn a_waiter_whose_machine_is_off_leaves_the_queue() -> anyhow::Result<()> {
+    machines::test(2, async |site| {
+        let (endpoint, agent) = (site.machine(1).endpoint(), site.machine(2));
+        site.machine(1).serve(&["--form"])?;
+        crate::machines::votes(site, 1).await?;
+        let (caller, take) =
+            (&Caller { endpoint, ca: None, token: None }, "/v1/lock?name=w&ttl=1h");
+        let held = expect(caller, 200, &format!("POST {take}"), &[], "")?;
+        let url = format!("http://{}{take}&wait=1h&timeout=1m", caller.endpoint);
+        let mut curl =
+            agent.spawn(Command::new("curl").args(["-s", "--noproxy", "*", "-X", "POST", &url]))?;
+        let has = async |waiting: u64| {
+            let lock = expect(caller, 200, "GET /v1/lock?name=w", &[], "").ok()?;
+            lock.json().ok().filter(|lock| lock["waiting"] == waiting)
+        };
+        wait_for("the agent waits", HANG, || has(1)).await?;
+        agent.unplug()?;
+        let began = Instant::now();
+        curl.kill().and_then(|()| curl.wait())?;
+        wait_for("the agent has left", bound(Duration::from_secs(30)), || has(0)).await?;
+        report("a vanished waiter leaves after", format!("{:.1?}", began.elapsed()));
+        let fence = held.header("holdfast-fence").context("a fence")?;
+        expect(caller, 200, &format!("DELETE /v1/lock?name=w&fence={fence}"), &[], "")?;
+        expect(caller, 200, &format!("POST {take}"), &[], "").map(drop)
+    })
 }
 
 // A5

@@ -7,24 +7,24 @@ use anyhow::Context as _;
 use holdfast_cluster_tests::Memory;
 
 /// The peak resident size of a process since a reset. See proc_pid_clear_refs(5).
-pub(super) struct Peak {
+pub(crate) struct Peak {
     pid: u32,
     before: usize,
 }
 
 impl Peak {
-    pub(super) fn from_now(pid: u32) -> anyhow::Result<Peak> {
+    pub(crate) fn from_now(pid: u32) -> anyhow::Result<Peak> {
         Ok(Peak { pid, before: usize::try_from(Memory::reset_peak(pid)?.most_kib << 10)? })
     }
 
-    pub(super) fn bytes_and_growth(&self) -> anyhow::Result<(usize, usize)> {
+    pub(crate) fn bytes_and_growth(&self) -> anyhow::Result<(usize, usize)> {
         let peak = usize::try_from(Memory::of(self.pid)?.most_kib << 10)?;
         Ok((peak, peak.saturating_sub(self.before)))
     }
 }
 
 /// A cgroup (v1 or v2) that limits one process. On drop, the process moves back to the parent, the test's cgroup.
-pub(super) struct Cgroup {
+pub(crate) struct Cgroup {
     parent: PathBuf,
     dir: PathBuf,
     pid: u32,
@@ -32,7 +32,7 @@ pub(super) struct Cgroup {
 
 impl Cgroup {
     /// Limits a process's memory. Needs root. With cgroups v2, the test's cgroup must delegate the memory controller.
-    pub(super) fn limit(pid: u32, bytes: usize) -> anyhow::Result<Cgroup> {
+    pub(crate) fn limit(pid: u32, bytes: usize) -> anyhow::Result<Cgroup> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let group = |mark| own.lines().find_map(|line| Some(line.split_once(mark)?.1));
         let (root, group, file) = match group(":memory:/") {

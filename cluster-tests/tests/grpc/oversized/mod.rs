@@ -4,7 +4,7 @@
 //! Regression: a `Commit` with 16 MiB of empty items took 644 MiB and made the leader lose its leadership. Refusals
 //! also quoted megabytes of the request.
 
-mod memory;
+pub(crate) mod memory;
 mod requests;
 
 use std::time::{Duration, Instant};
