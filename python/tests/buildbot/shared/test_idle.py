@@ -29,6 +29,17 @@ for _ in range(10):
     await master.botmaster.brd._waitForFinish()
 return sum("buildrequests.builderid" in query for query in master.queries)
 """
+# Buildbot's first pass over 4,000 new requests takes a minute, and is not what is measured.
+SHORT_PASSES = """
+class Short(master.botmaster.brd.BuildChooser):
+    left = 3
+
+    def _getNextUnclaimedBuildRequest(self):
+        self.left -= 1
+        return super()._getNextUnclaimedBuildRequest() if self.left > 0 else None
+
+master.botmaster.brd.BuildChooser = Short
+"""
 
 
 def request(host, builder, count=1):
@@ -38,7 +49,7 @@ def request(host, builder, count=1):
     builderid = await master.data.updates.findBuilderId({builder!r})
     await master.db.buildsets.addBuildset([source], "a test", {{}}, [builderid] * {count}, False)
     """
-    assert host.ask(body, 10 * HANG) is None
+    assert host.ask(body) is None
 
 
 @pytest.fixture(scope="module")
@@ -88,11 +99,13 @@ def test_cost_of_blocked_requests(new_farm, mode):
         farm.running("held", "gate")
         counts = []
         for before, length in ((0, 0), (0, 400), (400, 4000)):
+            assert host.ask(SHORT_PASSES) is None
             if length:
                 request(host, "blocked", length - before)
-            # The next sweep finds them, and Buildbot checks each one.
+            # The next sweep finds them.
             time.sleep(10)
-            host.ask("await master.botmaster.brd._waitForFinish()", 10 * HANG)
+            host.ask("await master.botmaster.brd._waitForFinish()")
+            assert host.ask("del master.botmaster.brd.BuildChooser") is None
             first = host.ask(READING)
             time.sleep(IDLE_S)
             queries, cpu = (after - one for one, after in zip(first, host.ask(READING)))
