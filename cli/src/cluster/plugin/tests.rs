@@ -219,3 +219,20 @@ fn a_master_whose_clock_is_ahead_shows_no_impossible_times() {
     let said = status_text(&report(vec![shared("a", LEASE, &["git"])], &[], polls));
     assert!(said.contains("0.0 s ago (overdue)") && said.contains("run for 10 min"), "{said}");
 }
+
+#[test]
+fn skipped_changes_count_once_and_only_from_live_masters() {
+    let reporting = |name, lease, count: u32| {
+        let newest = json!([{ "scheduler": "a\nb", "what": "changes/7" }]);
+        master(name, lease, Some(json!({ "skipped": { "count": count, "newest": newest } })))
+    };
+    let masters = vec![reporting("a", None, 9), reporting("b", LEASE, 2), reporting("c", LEASE, 2)];
+    let report = report(masters, &[], Polls::new());
+    let said = status_text(&report);
+    let warnings = "scheduler a\\nb has skipped changes/7\nwarning: 2 changes are skipped in all\n";
+    assert!(said.contains(warnings), "{said}");
+    let mut status = json!({});
+    super::json::add_to_status(&mut status, Some(&report));
+    assert_eq!(status["buildbot"]["skipped_changes"], 2);
+    assert_eq!(status["buildbot"]["skipped_newest"][0]["what"], "changes/7");
+}

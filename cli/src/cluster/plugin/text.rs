@@ -5,8 +5,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use holdfast_node::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX, count};
-use holdfast_node::plugin::{Layout, Takeover};
+use holdfast_node::plugin::text::{self, OVERDUE_HELP, Overdue, SKIPPED_HELP, WARNINGS_MAX, count};
+use holdfast_node::plugin::{self, Layout, Skip, Takeover};
 use holdfast_node::words::ago;
 
 use super::{MasterReport, Report, SourceReport};
@@ -40,6 +40,7 @@ pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
         let unread = "warning: not all polls could be read in time; see holdfast changesource list";
         warnings.push(unread.to_owned());
     }
+    warnings.extend(skipped_warnings(&report.masters));
     for block in
         [masters_block(&report.masters, now), sources_block(&report.sources, now), warnings]
     {
@@ -99,6 +100,20 @@ pub(crate) fn warnings<'a>(
     if !overdue.is_empty() {
         lines.push(format!("   help: {}", OVERDUE_HELP.join("\n         ")));
     }
+    lines
+}
+
+/// One line for each of the newest skipped changes, followed by advice.
+fn skipped_warnings(masters: &[MasterReport]) -> Vec<String> {
+    let Some(skipped) = plugin::skipped(masters) else { return Vec::new() };
+    let mut lines = Vec::new();
+    for Skip { scheduler, what } in &skipped.newest {
+        lines.push(one_line(&format!("warning: scheduler {scheduler} has skipped {what}")));
+    }
+    if skipped.has_more() {
+        lines.push(format!("warning: {} changes are skipped in all", skipped.count));
+    }
+    lines.push(format!("   help: {}", SKIPPED_HELP.join("\n         ")));
     lines
 }
 

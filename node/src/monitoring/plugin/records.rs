@@ -23,6 +23,8 @@ pub const POLL_KEY: &str = "poll";
 
 /// The plug-in reports at most this many schedulers, and this many change sources, for each master.
 pub const NAMES_MAX: usize = 1000;
+/// How many skipped changes are named. A broken scheduler skips every change.
+const SKIPS_MAX: usize = 5;
 
 /// Where a master records its claims, that is, which change sources it owns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +47,25 @@ pub(crate) struct Status {
     /// The change sources that the master runs. Reported only if the masters share a database.
     pub(super) change_sources: Option<Vec<String>>,
     pub(crate) takeover: Option<Takeover>,
+    pub(super) skipped: Option<Skipped>,
+}
+
+/// The changes that a site's schedulers kept failing on. Each master reads them from the shared database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Skipped {
+    /// How many there are; at least 1. A change counts once for each scheduler that skipped it.
+    pub count: u32,
+    /// The newest few.
+    pub newest: Vec<Skip>,
+}
+
+/// One change that one scheduler skipped.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Skip {
+    /// The scheduler's name.
+    pub scheduler: String,
+    /// The path in Buildbot's API: `changes/7`, or `buildsets/7` for a scheduler that follows another one.
+    pub what: String,
 }
 
 /// Describes a master's most recent takeover of another master's work.
@@ -96,7 +117,24 @@ impl Status {
             schedulers: names(&record["schedulers"]),
             change_sources: names(&record["change_sources"]),
             takeover: Takeover::parse(&record["takeover"]),
+            skipped: Skipped::parse(&record["skipped"]),
         }
+    }
+}
+
+impl Skipped {
+    /// Whether `newest` leaves some out.
+    pub fn has_more(&self) -> bool {
+        u64::from(self.count) > self.newest.len() as u64
+    }
+
+    fn parse(record: &Value) -> Option<Self> {
+        let count = u32::try_from(record["count"].as_u64()?).ok().filter(|count| *count > 0)?;
+        let skip = |it: &Value| {
+            Some(Skip { scheduler: name(&it["scheduler"])?, what: name(&it["what"])? })
+        };
+        let listed = record["newest"].as_array().into_iter().flatten();
+        Some(Self { count, newest: listed.filter_map(skip).take(SKIPS_MAX).collect() })
     }
 }
 
@@ -169,6 +207,7 @@ mod tests {
             schedulers: None,
             change_sources: None,
             takeover: None,
+            skipped: None,
         };
         let deep = "[".repeat(10_000);
         for stored in [&b""[..], b"\xff", b"null", b"7", b"[1]", b"{\"layout\"", deep.as_bytes()] {
@@ -191,6 +230,17 @@ mod tests {
         assert_eq!(status.layout, Layout::Shared);
         assert_eq!(status.change_sources, Some(vec!["git".to_owned(), longest]));
         assert_eq!((status.schedulers, status.takeover), (None, None));
+    }
+
+    #[test]
+    fn skipped_changes_need_a_count_and_few_are_named() {
+        for count in [json!(0), json!(-1), json!("1"), json!(1_u64 << 32)] {
+            assert_eq!(Skipped::parse(&json!({ "count": count })), None);
+        }
+        let mut newest = vec![json!(7)];
+        newest.resize(SKIPS_MAX + 2, json!({ "scheduler": "all", "what": "changes/7" }));
+        let skipped = Skipped::parse(&json!({ "count": 9, "newest": newest })).unwrap();
+        assert_eq!((skipped.count, skipped.newest.len()), (9, SKIPS_MAX));
     }
 
     #[test]

@@ -16,6 +16,12 @@ pub const OVERDUE_HELP: [&str; 2] = [
     "A first clone may only need more time. With poll_limit set in master.cfg, another master takes over.",
 ];
 
+/// What to do about skipped changes, in two lines.
+pub const SKIPPED_HELP: [&str; 2] = [
+    "the master's twistd.log has the scheduler's error. Fix it, then run on a master:",
+    "python -m holdfast.buildbot.admin retry DATABASE_URL --all",
+];
+
 /// A poll that is still running after its time limit. Its change source cannot poll again until this poll ends.
 #[derive(Debug)]
 pub struct Overdue<'a> {

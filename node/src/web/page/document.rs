@@ -56,7 +56,8 @@ impl Status<'_> {
     }
 
     fn has_alarms(&self) -> bool {
-        !self.health.findings.is_empty() || self.lists.iter().any(|it| it.overdue_count > 0)
+        !self.health.findings.is_empty()
+            || self.lists.iter().any(|it| it.overdue_count > 0 || it.skipped.is_some())
     }
 
     fn newest_events(&self) -> &[Line] {

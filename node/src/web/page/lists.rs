@@ -9,8 +9,8 @@ use holdfast_machine::{grouped, masters};
 use super::inventory::{Inventory, Lock, PARTIES_MAX, Source};
 use super::query::{List, Paged, Query};
 use crate::grpc::call::NAMESPACE_DEFAULT;
-use crate::monitoring::plugin::text::{self, OVERDUE_HELP, Overdue, WARNINGS_MAX};
-use crate::monitoring::plugin::{Layout, MasterReport, Takeover};
+use crate::monitoring::plugin::text::{self, OVERDUE_HELP, Overdue, SKIPPED_HELP, WARNINGS_MAX};
+use crate::monitoring::plugin::{self, Layout, MasterReport, Skipped, Takeover};
 use crate::monitoring::words::{ago, human};
 
 /// Maximum number of namespaces shown as links. Any others can be typed in.
@@ -46,6 +46,8 @@ pub(super) struct Lists<'a> {
     pub(super) overdue: Vec<Overdue<'a>>,
     pub(super) overdue_count: usize,
     pub(super) overdue_help: String,
+    pub(super) skipped: Option<&'a Skipped>,
+    pub(super) skipped_help: [&'static str; 2],
     /// How long ago the lists were read; `None` unless that age exceeds `UNTOLD_AGE_MAX`.
     pub(super) age: Option<String>,
 }
@@ -163,6 +165,8 @@ impl<'a> Lists<'a> {
             overdue_count: overdue.len(),
             overdue: overdue.into_iter().take(WARNINGS_MAX).collect(),
             overdue_help: OVERDUE_HELP.join(" "),
+            skipped: plugin::skipped(masters.iter().map(|(_, report)| report)),
+            skipped_help: SKIPPED_HELP,
             age: Some(read_at.elapsed()).filter(|age| *age > UNTOLD_AGE_MAX).map(human),
         }
     }

@@ -296,6 +296,17 @@ fn a_site_with_one_database_is_shown_from_its_records() {
 }
 
 #[test]
+fn skipped_changes_are_an_alarm() {
+    let mut site = Site::new();
+    site.master("b");
+    let skipped = json!({ "count": 2, "newest": [{ "scheduler": "<i>", "what": "changes/7" }] });
+    site.store(MASTER_CLASS, "b", "status", &json!({ "skipped": skipped }));
+    let texts = ["has skipped changes/7", "2 changes are skipped in all", "admin retry"];
+    assert!(!site.says("", &texts).contains("No alarms"));
+    assert!(!site.html("").contains("<i>"));
+}
+
+#[test]
 fn names_stay_text_wherever_they_appear() {
     let name = "<i>&\"'\n\u{202e}שלום";
     let shown = "<bdi>&#60;i&#62;&#38;&#34;&#39;<span class=\"control\" dir=\"ltr\">\\n</span>\
