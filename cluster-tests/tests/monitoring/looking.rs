@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Instance, OpenedLease, Row};
@@ -29,7 +29,7 @@ async fn looking_at_many_sources_holds_up_neither_raft_nor_writes() -> anyhow::R
     meter.note("/metrics", "counts")?;
     ensure!(metrics.contains(&format!("holdfast_claims {count}\n")), "{metrics}");
     ensure!(get(&endpoint, "status")?["changesources_owned"] == count);
-    meter.note("/v1/status", "counts")?;
+    meter.note("/v1/status", "lists")?;
     ensure!(walk(&endpoint, "masters", 5, &mut meter)? == Vec::from_iter(1..=MASTERS));
     ensure!(walk(&endpoint, "changesources", 1000, &mut meter)? == Vec::from_iter(1..=count));
     ensure!(client.change_sources().list(Some(true), None).await?.len() == usize::try_from(count)?);
@@ -99,19 +99,32 @@ struct Meter {
     sources: i64,
     /// The time of each thread after the last call, by thread id.
     last: BTreeMap<String, Duration>,
+    last_at: Instant,
+    /// The share of a core that Raft takes without any call, for its timers. It is not charged to the calls.
+    idle: f64,
     /// For each kind of call, the longest time on the threads of Raft, of the client port, and on its lane.
     worst: BTreeMap<String, [Duration; 3]>,
 }
 
 impl Meter {
     fn start(pid: u32, sources: i64) -> anyhow::Result<Meter> {
-        let mut meter = Meter { pid, sources, last: BTreeMap::new(), worst: BTreeMap::new() };
-        meter.spent([]).map(|[]| meter)
+        let (last, worst, last_at) = (BTreeMap::new(), BTreeMap::new(), Instant::now());
+        let mut meter = Meter { pid, sources, last, last_at, idle: f64::MAX, worst };
+        meter.spent(["tokio"])?;
+        // The quietest second counts, because the first ones may have work left from the set-up.
+        for _ in 0..scale(5, 1) {
+            std::thread::sleep(Duration::from_secs(1));
+            let (passed, [raft]) = (meter.last_at.elapsed(), meter.spent(["tokio"])?);
+            meter.idle = meter.idle.min(raft.div_duration_f64(passed));
+        }
+        Ok(meter)
     }
 
     /// Charges the time since the last call to `call`, which belongs on `lane`.
     fn note(&mut self, call: &str, lane: &str) -> anyhow::Result<()> {
-        let spent = self.spent(["tokio", "clients", lane])?;
+        let idle = self.last_at.elapsed().mul_f64(self.idle);
+        let [raft, clients, on_lane] = self.spent(["tokio", "clients", lane])?;
+        let spent = [raft.saturating_sub(idle), clients, on_lane];
         for (worst, spent) in self.worst.entry(call.to_owned()).or_default().iter_mut().zip(spent) {
             *worst = spent.max(*worst);
         }
@@ -121,6 +134,7 @@ impl Meter {
     /// The new time of the threads whose names begin with each of `names`.
     fn spent<const N: usize>(&mut self, names: [&str; N]) -> anyhow::Result<[Duration; N]> {
         let mut spent = [Duration::ZERO; N];
+        self.last_at = Instant::now();
         for thread in fs::read_dir(format!("/proc/{}/task", self.pid))? {
             let thread = thread?.path();
             let read = |file: &str| fs::read_to_string(thread.join(file));
