@@ -42,13 +42,14 @@ async fn a_restore_withholds_locks_that_were_renewed_after_the_backup() -> anyho
 async fn withholds(way: Way) -> anyhow::Result<()> {
     let size = if matches!(way, Way::Fork) { scale(3, 2) } else { 1 };
     let cluster = Cluster::start(size, Options::electing()).await?;
-    let (client, ttl) = (cluster.client(), Duration::from_secs(scale(90, 12)));
+    let (client, ttl) = (cluster.client(), Duration::from_secs(scale(90, 15)));
     let long = LockOptions { ttl: LONG_TTL, ..Default::default() };
     let held = client.locks().hold("long", &long).await?;
     let old = Job::start(&cluster, "old", &format!("deploy --ttl {ttl:?}"), OLD)?;
     old.says("runs", HANG).await?;
-    let next = Job::start(&cluster, "next", "deploy --ttl 4s", NEXT)?;
-    let waiter = Job::start(&cluster, "waiter", "long --ttl 4s", "echo runs >&2")?;
+    let waiting = |name: &str| format!("{name} --ttl {}s", scale(30, 10));
+    let next = Job::start(&cluster, "next", &waiting("deploy"), NEXT)?;
+    let waiter = Job::start(&cluster, "waiter", &waiting("long"), "echo runs >&2")?;
     next.says("waiting for lock", HANG).await?;
     waiter.says("waiting for lock", HANG).await?;
     succeed(&cluster, way).await?;

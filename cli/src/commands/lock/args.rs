@@ -10,7 +10,7 @@ use clap::{Args, Subcommand, value_parser};
 use holdfast_client::UNLIMITED;
 
 use crate::cluster::CallArgs;
-use crate::output::{Code, Failure, Outcome};
+use crate::output::{Code, Failure, Outcome, shell};
 use crate::words::parse_duration;
 
 /// The longest `--label` that the cluster accepts, in bytes.
@@ -178,6 +178,12 @@ impl LockName {
     pub(crate) fn name(&self) -> &str {
         self.given().unwrap_or_default()
     }
+}
+
+/// A lock's name as one word of a command line.
+pub(super) fn operand(name: &str) -> String {
+    // A name that starts with `-` needs `--lock`. After the usual `--`, the name would be taken for the command to run.
+    if name.starts_with('-') { shell::option("--lock", name) } else { shell::word(name) }
 }
 
 impl PeriodLength {

@@ -20,8 +20,8 @@ use jiff::Timestamp;
 use tokio::time::Instant;
 
 use crate::cluster::Connection;
-use crate::output::{Code, Exit, Failure, Outcome, Output, shell, with_schema};
-use args::LockVerb;
+use crate::output::{Code, Exit, Failure, Outcome, Output, with_schema};
+use args::{LockVerb, operand};
 use holder::Holder;
 use once::Period;
 
@@ -59,12 +59,6 @@ pub(crate) async fn run(args: &LockArgs, output: Output) -> Outcome<Exit> {
 /// Returns the `holdfast lock show` command line for this lock, to suggest to the user.
 pub(crate) fn show_line(name: &str) -> String {
     format!("holdfast lock show {}", operand(name))
-}
-
-/// A lock's name as one word of a command line.
-fn operand(name: &str) -> String {
-    // A name that starts with `-` needs `--lock`. After the usual `--`, the name would be taken for the command to run.
-    if name.starts_with('-') { shell::option("--lock", name) } else { shell::word(name) }
 }
 
 /// Releases a lock by ending its holders' leases, so that the holders notice the release. A lease that is also used for

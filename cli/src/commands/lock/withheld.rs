@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use holdfast_client::{LockHolder, LockUse};
 use holdfast_node::recovery::WITHHELD;
-use serde_json::json;
+use holdfast_node::schema;
 use tokio::time::sleep;
 
-use super::operand;
+use super::args::operand;
 use crate::cluster::Connection;
-use crate::output::{Exit, Outcome, Output, shell};
+use crate::output::{Exit, Outcome, Output, shell, with_schema};
 use crate::words::human;
 
 /// How often a waiter checks, without a call, whether its client has changed to another cluster.
@@ -58,10 +58,12 @@ pub(super) async fn release(
             closed => released += connection.ok(closed).await.map(|_| 1)?,
         }
     }
-    output.answer(
-        &format!("released  {released}"),
-        || json!({ "schema": "holdfast.lock-release/v1", "lock": name, "released": released }),
-    );
+    output.answer(&format!("released  {released}"), || {
+        with_schema(
+            schema::LOCK_RELEASE,
+            schema::locks::released(name.unwrap_or_default(), released),
+        )
+    });
     Ok(Exit::Done)
 }
 
