@@ -113,6 +113,9 @@ impl<F: Fn(Range<u64>) -> u64> Limits<F> {
     /// Returns the byte limit for each of the log's two parts, before and after the snapshot. Together they take at
     /// most half of the free space above the required minimum, so the log shrinks before disk space is low.
     fn bytes_max(&self, disk: Space) -> u64 {
+        if disk.needed_bytes > 0 {
+            return LOG_BYTES_MIN;
+        }
         let without_log = disk.free_bytes.saturating_add((self.bytes_in)(0..u64::MAX));
         (without_log.saturating_sub(disk.floor_bytes) / 4).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
     }

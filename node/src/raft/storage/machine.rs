@@ -6,8 +6,8 @@
 //!   any reply for that group is sent.
 //! - The state store is not durable when `apply` returns. A restart loads the durable state and replays the log from
 //!   there, so the log is purged only up to what the store has synced. When openraft requests a snapshot, the store
-//!   syncs before the snapshot is returned. openraft also finds a snapshot at startup. In that case, `log_purge` trusts
-//!   only what is on disk.
+//!   syncs first if its disk has room. openraft also finds a snapshot at startup. So `log_purge` trusts only what is
+//!   on disk.
 //! - Changes are added to the watch history before their state is published, and watchers are woken afterwards.
 //! - A snapshot consists of a memory-sharing clone of the state, and a pin that keeps the state's bodies. A snapshot
 //!   costs O(1), is created on demand, and is never kept between transfers.
@@ -364,7 +364,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             // Ignore a failed send: the receiver is dropped only if Raft has stopped.
             let _ = done.send(result);
         }));
-        synced.await.map_err(|_| io::Error::other("the state store has stopped"))??;
+        match synced.await.map_err(|_| io::Error::other("the state store has stopped"))? {
+            // The checkpoint may be waiting for the very space that a purge of the log would free.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            synced => synced?,
+        }
         let meta = snapshot_meta(self.image.state())?;
         Ok(Snapshot { meta, snapshot: self.image.clone() })
     }

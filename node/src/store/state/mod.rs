@@ -259,8 +259,9 @@ impl StateStore {
         self.0.shared.synced_index.load(Ordering::Acquire)
     }
 
-    /// Requests a checkpoint of all earlier writes. They are durable when `done` is called with success. On a full disk,
-    /// that takes until there is room.
+    /// Requests a checkpoint of all earlier writes. They are durable when `done` is called with success.
+    ///
+    /// `StorageFull` means that the checkpoint is put off until there is room. The store stays usable.
     pub fn sync(&self, done: Done) {
         self.0.shared.submit(Job::Sync(done));
     }

@@ -59,13 +59,15 @@ impl Bench {
         self.store.room().free_bytes_max.store(STATE_LEAVES + bytes, Ordering::Relaxed);
     }
 
-    /// Asks for a checkpoint that does not fit, and returns where its outcome will arrive.
-    fn put_off(&self) -> mpsc::Receiver<io::Result<()>> {
-        let (done, outcome) = mpsc::channel();
-        self.store.sync(Box::new(move |result| drop(done.send(result))));
-        wait("it is put off", || self.store.room().shortage().is_some());
-        assert!(outcome.try_recv().is_err() && self.store.synced_index() < self.index);
-        outcome
+    /// Asks for a checkpoint that does not fit.
+    fn put_off(&self) {
+        let error = durable(|done| self.store.sync(done)).expect_err("no room");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        assert!(self.store.synced_index() < self.index);
+    }
+
+    fn wait_until_stored(&self, index: u64) {
+        wait("it is stored", || self.store.synced_index() >= index);
     }
 }
 
@@ -91,11 +93,11 @@ fn a_checkpoint_waits_for_the_space_that_it_names_and_sled_keeps_to_it() {
             let before = bench.store.disk_bytes();
             bench.leave(0);
             bench.write((0..count).step_by(step), value, &[]);
-            let outcome = bench.put_off();
+            bench.put_off();
             let needed =
                 bench.store.room().shortage().expect("it waits").needed_bytes - STATE_LEAVES;
             bench.leave(needed);
-            outcome.recv_timeout(HANG).expect("it fits now").expect("sync");
+            bench.wait_until_stored(bench.index);
             let grown = bench.store.disk_bytes().saturating_sub(before);
             assert!(grown <= needed, "{count} rows of {bytes} to {value:?}: {grown} of {needed}");
         }
@@ -113,16 +115,16 @@ fn a_new_generation_replaces_a_checkpoint_that_waits() {
     bench.write(100..103, Some(1), &[small.clone(), large.clone(), gone.clone()]);
     let reader = bench.store.pins().pin(bench.index);
     bench.write(1..100, None, &[(gone.0, None)]);
-    let outcome = bench.put_off();
+    bench.put_off();
 
     // The copy is slower than the next write, which removes a row that the old generation never had.
     let (index, rows) = (bench.index, bench.rows.clone());
     bench.store.rewrite(Box::new(Modelled { index, rows, bodies: vec![small.0, large.0] }), 0);
     bench.write(100..101, None, std::slice::from_ref(&late));
-    outcome.recv_timeout(HANG).expect("the rewrite ends the wait").expect("sync");
+    bench.wait_until_stored(index);
     bench.leave(space::checkpoint(1 << 10, 0));
     bench.write(103..104, Some(1), &[]);
-    bench.sync();
+    wait("it fits", || durable(|done| bench.store.sync(done)).is_ok());
     assert_eq!(bench.store.room().shortage(), None);
     assert_eq!(bench.store.body(&gone.0).ok(), gone.1, "it still has a reader");
 
@@ -141,12 +143,11 @@ fn a_checkpoint_that_waits_has_a_limit_and_is_dropped_at_the_end() {
     let mut bench = Bench::open(temp.path());
     bench.leave(0);
     bench.write(0..64, Some(writer::HELD_BYTES_MAX / 64), &[]);
-    let outcome = bench.put_off();
+    bench.put_off();
     assert!(!bench.store.holds_too_much());
     bench.write(64..65, Some(1), &[]);
     wait("it holds too much", || bench.store.holds_too_much());
     drop(bench);
-    assert!(outcome.recv().expect("an answer").is_err());
     assert_eq!(Bench::open(temp.path()).index, 0);
 }
 

@@ -212,9 +212,14 @@ impl Writer {
         if is_awaited || closing || is_due { self.checkpoint() } else { Ok(()) }
     }
 
-    /// Writes and syncs the pending changes, and then calls the waiting callbacks. Does neither if they do not fit.
+    /// Writes and syncs the pending changes, and then calls the waiting callbacks. If the changes do not fit, the
+    /// callbacks get `StorageFull`.
     fn checkpoint(&mut self) -> io::Result<()> {
-        let Some(_reservation) = self.reserve()? else { return Ok(()) };
+        let Some(_reservation) = self.reserve()? else {
+            let waiting = std::mem::take(&mut *locked(&self.shared.in_flight));
+            waiting.into_iter().for_each(|done| done(Err(io::ErrorKind::StorageFull.into())));
+            return Ok(());
+        };
         let outcome = self.write_pending();
         self.shared.finish(&outcome);
         outcome
