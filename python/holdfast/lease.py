@@ -106,6 +106,8 @@ class LeaseHolder:
         self.fence: LockFence | None = None
         """The lock that is the only purpose of this lease. Each renewal asks if it still has it."""
         self._is_released = False
+        self.is_released_here = False
+        """Whether the holder's own client has asked to release :attr:`fence`."""
         self.released: dict[int, Fence] = {}
         """The last claim on each change source that :meth:`release` has ended."""
         self.is_loss_seen = False
@@ -447,7 +449,7 @@ class LeaseHolder:
             raise
         finally:
             self._forget()
-        if closed.fence_released:
+        if closed.fence_released and not self.is_released_here:
             self.note_released()
             log.warning("%s", self._ending())
             raise self._lost(Applied.NO)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import weakref
 from concurrent.futures import CancelledError
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
@@ -112,6 +113,15 @@ class Lock:
     """One for each lease in :attr:`waiting`."""
 
 
+_holders: weakref.WeakValueDictionary[tuple[int, str, str, int], LeaseHolder]
+_holders = weakref.WeakValueDictionary()
+"""The leases of held locks, by client and fence."""
+
+
+def _key(context: Context, fence: LockFence) -> tuple[int, str, str, int]:
+    return id(context.engine), context.namespace, fence.lock, fence.token
+
+
 class HeldLock:
     """A lock that this program holds. A thread of this package renews it.
 
@@ -128,6 +138,7 @@ class HeldLock:
         self._request = request
         lease.subject = f"lock {fence.lock!r}"
         lease.fence = fence
+        _holders[_key(lease.context, fence)] = lease
 
     def release(self) -> Coroutine[Any, Any, None]:
         """Frees the lock at once. Stop everything that depends on it first.
@@ -320,9 +331,12 @@ class Locks:
     async def release(self, fence: LockFence) -> bool:
         """Frees the slot that is held under this token; returns whether there was one.
 
-        The holder learns of it by its next renewal, or at the end of its block. To release one's
-        own lock, use :meth:`HeldLock.release`.
+        The holder learns of it by its next renewal, or at the end of its block. A block of
+        this same client ends without an error, but :meth:`HeldLock.release` is the better way.
         """
+        own = _holders.get(_key(self._context, fence))
+        if own is not None:
+            own.is_loss_seen = own.is_released_here = True
         request = locks_pb2.ReleaseLockRequest(
             namespace=self._context.namespace, name=fence.lock, token=fence.token
         )

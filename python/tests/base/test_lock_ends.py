@@ -231,16 +231,23 @@ def test_exit_frees_in_silence_after_the_last_thread(cluster, client, namespace)
 
 # L3
 @pytest.mark.parametrize("is_renewed", [False, True])
-def test_holder_learns_of_a_release_by_its_fence(client, is_renewed):
+def test_holder_learns_of_a_release_by_its_fence(cluster, namespace, client, is_renewed):
     lock, neighbour = (client.locks.hold("job", slots=2, ttl=NEVER) for _ in range(2))
     with pytest.raises(LeaseLost, match="released it by its fence"), lock:  # noqa: PT012
-        assert client.locks.release(lock.fence)
+        with cluster.client(namespace=namespace) as other:
+            assert other.locks.release(lock.fence)
         if is_renewed:
             lock._lease.renew_every(NEVER)
             wait_until(lambda: lock._lease.life.loss() == Loss.ENDED, "it has learnt of it")
     if is_renewed:
         client.masters.keep_alive(lock._lease.lease.id)
     neighbour.release()
+
+
+def test_block_may_release_its_own_fence(client):
+    with client.locks.hold("job", ttl=NEVER) as lock:
+        assert client.locks.release(lock.fence)
+    assert is_free(client)
 
 
 def test_new_label_does_not_take_a_released_lock_again(client):
