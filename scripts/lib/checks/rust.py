@@ -17,6 +17,12 @@ from checks.runs import Result
 def run_planned(runner: str, profile: str, targets: list[str]) -> int:
     """Runs the planned tests of these cargo targets, and returns the exit code."""
     plan = runs.read_plan()
+    if runner == "sim" and plan.get("sim ") and all(plan[key] for key in plan if key[:4] == "sim "):
+        # Listing these tests would compile the node a second time.
+        texts = map(Path.read_text, Path("cluster-tests/sim/tests").rglob("*.rs"))
+        found = re.findall(r"#\[test\]\nfn (\w+)", "".join(texts))
+        runs.record(Result(f"sim {name}", "left out", reason=plan["sim "]) for name in found)
+        return 0
     names = _listed(profile, targets)
     reasons = {name: runs.by_prefix(plan, f"{runner} {name}") or "" for name in names}
     if not os.environ.get("HOLDFAST_SCALE"):

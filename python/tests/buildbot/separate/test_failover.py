@@ -32,7 +32,7 @@ def test_exactly_one_master_polls(pair):
 
 
 # M7, B7: after kill -9 the other master has polled within the lease and half a second.
-def test_killed_owner_is_followed_within_its_lease(pair, claimant):
+def test_killed_owner_is_followed(pair, claimant):
     took = []
     for _ in range(scale(10, 1)):
         owner, heir = pair.start().owner()

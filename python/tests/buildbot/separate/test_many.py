@@ -8,7 +8,7 @@ from tests.support.scale import bound, report, scale
 
 
 # C6, B7: the other master polls all of a dead master's sources within a second of lease expiry.
-def test_all_sources_move_at_once(cluster, site):
+def test_all_sources_move(cluster, site):
     sources = scale(200, 20)
     config = holdfast(cluster, "many") + (
         f"c['change_source'] = [StampedPoller(name=f's{{n}}', pollInterval=3600)"

@@ -1,7 +1,6 @@
 """Measures the shared layout's cost against stock Buildbot in one run; see docs/benchmarks.md.
 
-One master on PostgreSQL runs the same builds alternately with and without the plug-in. This file is
-not collected with the tests: ``scripts/test-python python/tests/buildbot/shared/cost.py -s``.
+One master on PostgreSQL runs the same builds alternately with and without the plug-in.
 """
 
 from __future__ import annotations
@@ -68,6 +67,7 @@ def build(farm, name):
 
 
 @pytest.mark.timeout(30 * HANG)
+@pytest.mark.full
 def test_cost(site, tmp_path):
     with run_cluster() as cluster, running(PostgreSQL) as server:
         server.execute("ALTER SYSTEM SET fsync = on")
