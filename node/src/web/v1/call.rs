@@ -10,10 +10,11 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method};
 use axum::response::{IntoResponse as _, Response};
 use holdfast_machine::keyed::{self, Key, Write};
-use holdfast_machine::{Bytes, Fault, State, trust};
+use holdfast_machine::{Bytes, Fault, State, trust, values};
 use tokio::sync::SemaphorePermit;
 
 use super::error::{Error, Result};
+use super::object::ObjectName;
 use super::query::{Known, Query};
 use super::shared::Answers;
 use super::wait::Waiting;
@@ -172,6 +173,20 @@ impl Call {
     /// Unwraps the result of a state query. A `Fault` means that the state is damaged, and stops the node.
     pub(super) fn checked<T>(&self, result: std::result::Result<T, Fault>) -> Result<T> {
         Ok(self.api.node.checked(result)?)
+    }
+
+    pub(super) fn object_id(&self, object: &ObjectName, state: &State) -> Result<Option<i64>> {
+        self.checked(values::object_id(state, &self.namespace, &object.name, &object.class))
+    }
+
+    pub(super) fn value<'a>(
+        &self,
+        object: &ObjectName,
+        state: &'a State,
+        key: &str,
+    ) -> Result<Option<values::Found<'a>>> {
+        let Some(id) = self.object_id(object, state)? else { return Ok(None) };
+        self.checked(values::get(state, &self.namespace, id, key))
     }
 
     /// Executes the request's write, under its idempotency key if it has one.

@@ -2,9 +2,6 @@
 
 use std::fmt;
 
-use holdfast_machine::{State, values};
-
-use super::call::Call;
 use super::error::Result;
 use super::query::{self, Query};
 use crate::monitoring::schema;
@@ -32,20 +29,6 @@ impl ObjectName {
 
     pub(super) fn schema(&self) -> schema::state::Object<'_> {
         schema::state::Object { class: &self.class, name: &self.name }
-    }
-
-    pub(super) fn id(&self, call: &Call, state: &State) -> Result<Option<i64>> {
-        call.checked(values::object_id(state, &call.namespace, &self.name, &self.class))
-    }
-
-    pub(super) fn value<'a>(
-        &self,
-        call: &Call,
-        state: &'a State,
-        key: &str,
-    ) -> Result<Option<values::Found<'a>>> {
-        let Some(id) = self.id(call, state)? else { return Ok(None) };
-        call.checked(values::get(state, &call.namespace, id, key))
     }
 }
 

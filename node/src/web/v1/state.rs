@@ -22,7 +22,7 @@ pub(super) async fn get(call: Call) -> Result<Response> {
     let (object, key) = (ObjectName::of(&call.query)?, call.query.required_name("key")?);
     let conditions = headers::conditions(&call.head.headers)?;
     let render = |state: &State| {
-        let found = object.value(&call, state, &key)?.ok_or_else(|| no_key(&object, &key))?;
+        let found = call.value(&object, state, &key)?.ok_or_else(|| no_key(&object, &key))?;
         let mod_revision = Some(found.mod_revision);
         if !conditions.is_one_of(mod_revision) {
             return Err(unmet(&conditions, mod_revision));
@@ -64,7 +64,7 @@ pub(super) async fn keys(call: Call) -> Result<Response> {
     let prefix = call.query.name("prefix")?.unwrap_or_default();
     let item = |it: &values::Listed<'_>| object.schema().item(&it.name, it.value, it.mod_revision);
     let render = |state: &State| {
-        let id = object.id(&call, state)?.unwrap_or(0);
+        let id = call.object_id(&object, state)?.unwrap_or(0);
         let found = call.checked(with_prefix(state, &call.namespace, id, &prefix, &page))?;
         let absent = format!("object {object} does not exist");
         let mut found =
@@ -176,7 +176,7 @@ async fn write(call: &Call, deletes: bool) -> Result<Response> {
 /// again or cannot be read; the request is refused either way.
 async fn winner(call: &Call, object: &ObjectName, key: &str, mod_revision: Option<u64>) -> Value {
     let find = |state: &State| {
-        let found = object.value(call, state, key).ok()??;
+        let found = call.value(object, state, key).ok()??;
         (Some(found.mod_revision) == mod_revision).then(|| schema::bytes(found.value))
     };
     // Try the local state first. That is safe, because the value written at a given revision never changes.

@@ -148,7 +148,7 @@ impl Subject<'_> {
             )));
         }
         if let Subject::Value(object, key) = self
-            && let Some(found) = object.value(call, state, key)?
+            && let Some(found) = call.value(object, state, key)?
         {
             return Ok((found.mod_revision <= after).then_some(revision));
         }
@@ -209,7 +209,7 @@ impl Subject<'_> {
     /// The id of the subject's object; `None` if the subject names no object or the object does not exist.
     fn object(self, call: &Call) -> Result<Option<i64>> {
         let (Subject::Value(object, _) | Subject::Keys(object, _)) = self else { return Ok(None) };
-        object.id(call, &call.node().applied.state())
+        call.object_id(object, &call.node().applied.state())
     }
 
     fn filter(self, call: &Call, object: Option<i64>) -> Filter {
