@@ -286,15 +286,9 @@ impl Boot {
             machine.process = Some(Process { host, gate: gate.clone(), service });
         }
         let (stop_reason, mut stop) = watch::channel(None);
-        let parts = Parts {
-            budget: Budget::new(None),
-            config,
-            dir: dir.clone(),
-            peers,
-            forms,
-            first_term: 0,
-            stop_reason,
-        };
+        let (budget, first_term) = (Budget::new(None), 0);
+        let parts =
+            Parts { config, budget, dir: dir.clone(), peers, forms, first_term, stop_reason };
         let node = match assemble(parts).await {
             Ok(node) => node,
             Err(Unusable::Unfit(Unfit::Removed | Unfit::Replaced(_))) => {
