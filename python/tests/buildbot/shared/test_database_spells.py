@@ -11,7 +11,7 @@ import pytest
 
 from tests.buildbot.masters import Repository
 from tests.buildbot.servers import MariaDB, PostgreSQL, running
-from tests.support.scale import HANG, report
+from tests.support.scale import report
 
 from . import troubles
 from .farm import SUCCESS, Farm
@@ -38,6 +38,7 @@ def polling_farm(kind, site, cluster, path):
     repository = Repository(path / "repository")
     options = {"repository": str(repository.path)}
     with running(kind) as server, Farm(site, path, server, cluster, a=options, b=options) as farm:
+        farm.plugin.update(lease=10, build_grace=120)
         troubles.use_own_role(farm)
         farm.start()
         farm.wait(lambda: any(host.stamps("end") for host in farm.hosts), "the first poll")
@@ -46,6 +47,12 @@ def polling_farm(kind, site, cluster, path):
 
 def name_of(spell):
     return "-".join([spell[0].__name__, *spell[1:2]])
+
+
+def wait_for_none(farm, left, what):
+    """Waits for as long as the set ``left()`` keeps shrinking."""
+    while before := left():
+        farm.wait(lambda: before - left() or time.sleep(0.5), what)
 
 
 def live_through(spell, farm, repository):
@@ -76,15 +83,14 @@ def live_through(spell, farm, repository):
     def scheduled():
         return sorted(one for one in farm.scheduled("quick") + farm.scheduled("all") if one in sent)
 
-    farm.wait(lambda: set(scheduled()) == set(sent), "all are scheduled", 3 * HANG)
-    farm.settle(3 * HANG)
+    wait_for_none(farm, lambda: set(sent) - set(scheduled()), "all are scheduled")
     assert scheduled() == sent
     assert not any("(attempt " in host.log() for host in farm.hosts)
-    built = sum(farm.results(one).count(SUCCESS) == 1 for one in sent)
     report(
         f"shared database: {type(farm.server).__name__}, {name}",
-        f"{len(hooks)} hooks and {len(commits)} commits, each scheduled once; {built} succeeded",
+        f"{len(hooks)} hooks and {len(commits)} commits, each scheduled once",
     )
+    return sent
 
 
 class TestPostgreSQL:
@@ -96,7 +102,11 @@ class TestPostgreSQL:
 
     @pytest.mark.parametrize("spell", TIME_OUTS + OTHERS, ids=name_of)
     def test_each_change_is_scheduled_once(self, polling, spell):
-        live_through(spell, *polling)
+        farm, repository = polling
+        sent = live_through(spell, farm, repository)
+        unfinished = "SELECT id FROM buildsets WHERE complete = 0"
+        wait_for_none(farm, lambda: set(farm.column(unfinished)), "all are built")
+        assert [one for one in sent if farm.results(one).count(SUCCESS) != 1] == []
 
 
 class TestMariaDB:
@@ -104,6 +114,9 @@ class TestMariaDB:
     @staticmethod
     def polling(site, cluster, tmp_path_factory):
         with polling_farm(MariaDB, site, cluster, tmp_path_factory.mktemp("farm")) as both:
+            # Builds take most of the time, and only the error codes differ from PostgreSQL.
+            for host in both[0].hosts:
+                host.stop_worker()
             yield both
 
     @pytest.mark.parametrize("spell", TIME_OUTS, ids=name_of)
