@@ -83,6 +83,8 @@ struct Shared {
     room: Room,
     /// See [`StateStore::holds_too_much`].
     holds_too_much: AtomicBool,
+    /// See [`StateStore::keeps_removed_bodies`].
+    keeps_removed_bodies: AtomicBool,
     /// Set by [`StateStore::stop`].
     is_stopping: AtomicBool,
     damage: Damage,
@@ -143,6 +145,7 @@ impl StateStore {
             readable: Arc::new(Readable::new(generation.bodies.clone())),
             room: Room::new(dir.clone()),
             holds_too_much: AtomicBool::new(false),
+            keeps_removed_bodies: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             damage: Damage::default(),
             pins,
@@ -302,6 +305,11 @@ impl StateStore {
     /// Whether a checkpoint that waits for space holds so much memory that the node must take no more entries.
     pub(crate) fn holds_too_much(&self) -> bool {
         self.0.shared.holds_too_much.load(Ordering::Relaxed)
+    }
+
+    /// Whether bodies stay on disk only because there is no room to record their removal. A rewrite drops them.
+    pub(crate) fn keeps_removed_bodies(&self) -> bool {
+        self.0.shared.keeps_removed_bodies.load(Ordering::Relaxed)
     }
 
     /// Starts building a new state, to be filled and then installed. Blocks for a few syncs.

@@ -81,6 +81,10 @@ impl Pending {
             || self.changes >= CHECKPOINT_CHANGES
     }
 
+    pub(super) fn removes_bodies(&self) -> bool {
+        self.bodies.values().any(|body| matches!(body, Body::Goes { .. }))
+    }
+
     /// The bytes of the values and bodies that are held in memory.
     pub(super) fn held_bytes(&self) -> usize {
         let values = self.rows.values().flat_map(|row| &row.value).map(|value| value.len());

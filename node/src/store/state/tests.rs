@@ -116,6 +116,7 @@ fn a_new_generation_replaces_a_checkpoint_that_waits() {
     let reader = bench.store.pins().pin(bench.index);
     bench.write(1..100, None, &[(gone.0, None)]);
     bench.put_off();
+    wait("it asks for a rewrite", || bench.store.keeps_removed_bodies());
 
     // The copy is slower than the next write, which removes a row that the old generation never had.
     let (index, rows) = (bench.index, bench.rows.clone());

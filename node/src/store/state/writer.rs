@@ -108,6 +108,9 @@ impl Writer {
             self.checkpoint_if_due(is_closed)?;
             self.remove_unread()?;
             self.finish_rewrite()?;
+            let keeps =
+                self.removals_wait || (self.put_off.is_some() && self.pending.removes_bodies());
+            self.shared.keeps_removed_bodies.store(keeps, Ordering::Relaxed);
         }
         let goes_on = has_worked && !is_closed;
         if !goes_on {
@@ -392,7 +395,7 @@ impl Writer {
         self.pending = Pending::default();
         self.set_put_off(None);
         self.shared.room.end_wait(Work::Checkpoint);
-        self.marked = Marked::default();
+        (self.marked, self.removals_wait) = (Marked::default(), false);
         self.shared.readable.prefer(generation.bodies.clone(), index);
         self.shared.synced_index.store(index, Ordering::Release);
         let Generation { bodies, .. } = std::mem::replace(&mut self.generation, generation);

@@ -23,7 +23,9 @@ pub(super) async fn look(node: &Node, own: &Space) {
         }
     }
     let used = node.store.disk_bytes();
-    let is_wanted = used > space::wasteful(fresh) || (used > fresh && own.needed_bytes > 0);
+    let is_wanted = used > space::wasteful(fresh)
+        || (used > fresh && own.needed_bytes > 0)
+        || node.store.keeps_removed_bodies();
     // Only a rewrite shrinks the state's files. So on a low disk, it may use the space below the floor.
     if is_wanted && (own.is_low || own.free_bytes > own.floor_bytes + fresh) {
         let spare_bytes = if own.is_low { space::LOG_LEAVES } else { own.floor_bytes };
