@@ -139,7 +139,7 @@ impl DirError {
             Self::InUse { .. } => "stop that process, or give this node another --data-dir",
             Self::Unwritable { .. } if self.is_denied() => DENIED_HELP,
             Self::Unwritable { .. } => {
-                "check the path, its owner, its free space and its disk (dmesg), then try again"
+                "check the path in --data-dir, its owner, its free space and its disk (dmesg)"
             }
             Self::Copied { .. } => {
                 "if you copied it on purpose and the original is stopped, start with --moved (for an \
