@@ -114,7 +114,7 @@ async fn tls_1_2_is_refused_on_both_ports() -> anyhow::Result<()> {
 async fn probes_are_open_and_metrics_need_a_monitor() -> anyhow::Result<()> {
     let cluster = Cluster::start_secured(1).await?;
     let endpoint = cluster.endpoint(0);
-    for (page, status) in [("/livez", 200), ("/readyz", 200), ("/metrics", 401), ("/other", 401)] {
+    for (page, status) in [("/livez", 200), ("/readyz", 200), ("/metrics", 401), ("/other", 404)] {
         ensure!(http::get(&endpoint, page).await?.status == status, "{page}");
     }
     let metrics = async |credential: Credential| {
