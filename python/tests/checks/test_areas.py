@@ -90,6 +90,16 @@ def test_pytest_follows_the_plan_and_counts_each_test_once(checkout):
     assert checkout.checks("counts") == "1 passed, 2 failed, 0 skipped, 2 left out\n"
 
 
+def test_rust_runner_follows_the_plan(checkout):
+    tests = "#[test] fn a() { panic!() }\n#[test] fn ab() {}\n#[test] #[ignore] fn b() { panic!() }"
+    manifest = '[package]\nname = "few"\nedition = "2024"\n[workspace]\n'
+    plan = json.dumps({"unit a": "it rests", "unit ab": ""})
+    checkout.write({"Cargo.toml": manifest, "src/lib.rs": tests, "run/plan": plan})
+    checkout.run("cargo", "generate-lockfile", "--offline")
+    checkout.checks("run-planned", "unit", "dev", "--lib", NEXTEST_PROFILE="default")
+    assert checkout.checks("counts") == "1 passed, 0 failed, 0 skipped, 2 left out\n"
+
+
 def test_renamed_test_of_the_gate_is_noticed(checkout):
     checkout.write({"python/test_a.py": "def test_tiny(): pass"})
     assert f"nothing matches {SMALL!r}" in checkout.checks("verify", code=1)

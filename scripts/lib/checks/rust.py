@@ -31,8 +31,9 @@ def run_planned(runner: str, profile: str, targets: list[str]) -> int:
         Result(f"{runner} {name}", "left out" if reasons[name] else "planned", reason=reasons[name])
         for name in names
     )
-    skips = [word for name in names if reasons[name] for word in ("--skip", name)]
-    return run(runner, profile, [*targets, "--", "--exact", *skips])
+    # nextest 0.9.143 ignores --skip beside --exact unless some test is named, so name the others.
+    wanted = [name for name in names if not reasons[name]]
+    return run(runner, profile, [*targets, "--", "--exact", *wanted]) if wanted else 0
 
 
 def run(runner: str, profile: str, arguments: list[str]) -> int:
