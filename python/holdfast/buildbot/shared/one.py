@@ -8,6 +8,8 @@ from buildbot import config
 from buildbot.util.service import BuildbotService, ClusteredBuildbotService
 from twisted.internet import defer
 
+from holdfast.buildbot.shared.services import restart
+
 CLASS_NAME = "holdfast.buildbot.One"
 
 
@@ -39,11 +41,11 @@ class HoldfastOne(ClusteredBuildbotService):
 
     def activate(self) -> defer.Deferred[None]:
         """Starts the service."""
-        return defer.Deferred.fromCoroutine(self._start())
+        return defer.Deferred.fromCoroutine(restart.start(self._wanted, self))
 
     def deactivate(self) -> defer.Deferred[Any]:
         """Stops the service."""
-        return defer.gatherResults([one.disownServiceParent() for one in list(self)])
+        return defer.Deferred.fromCoroutine(self._stop())
 
     def _getServiceId(self) -> defer.Deferred[int]:  # noqa: N802
         found: defer.Deferred[int] = self.master.db.state.getObjectId(self.name, CLASS_NAME)
@@ -53,19 +55,14 @@ class HoldfastOne(ClusteredBuildbotService):
         # The plug-in replaces this method while it is running.
         return False
 
-    async def _start(self) -> None:
-        service = self._wanted
-        kind = type(service)
-        name = f"{kind.__module__}.{kind.__name__}"
-        service.objectid = await self.master.db.state.getObjectId(service.name, name)
-        # A service subscribes when it is configured, and unsubscribes when it stops.
-        service.configured = False
-        await service.setServiceParent(self)
+    async def _stop(self) -> None:
+        for running in list(self):
+            await restart.stop(running)
 
     async def _reconfigure(self) -> None:
         for running in list(self):
             if running.canReconfigWithSibling(self._wanted):
                 await running.reconfigServiceWithSibling(self._wanted)
             else:
-                await running.disownServiceParent()
-                await self._start()
+                await restart.stop(running)
+                await restart.start(self._wanted, self)

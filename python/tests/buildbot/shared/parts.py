@@ -150,6 +150,9 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
         c["schedulers"].append(
             AnyBranchScheduler("typical", change_filter=wanted, builderNames=["typical"])
         )
+    if options.get("irc"):
+        bot = reporters.IRC("127.0.0.1", channels=["#ci"], lostDelay=1, **options["irc"])
+        c["services"].append(util.HoldfastOne(bot))
     if options.get("has_lock"):
         _add_locked(c, site, workers)
     if options.get("blocked_by"):
