@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from holdfast.changesources import Fence
     from holdfast.lease import LeaseHolder, Loss
 
-STATUS = {"layout": "separate"}
-"""This master's status, for operators."""
 REFUSED_S = 5.0
 """Pause after a refused call, in seconds. The refusal lasts until an operator intervenes."""
 
@@ -87,6 +85,7 @@ class Ownership:
         self._held_by: str | None = None
         self._is_in_trouble = False
         self._denials: set[str] = set()
+        self._described: object = None
         self._is_leaving = False
         self._may_hold: defer.Deferred[None] | None = defer.Deferred()
         """Fires when the suspension ends; None if not suspended."""
@@ -155,6 +154,16 @@ class Ownership:
             # The lease ends locally in any case. If this call fails, it expires in the cluster.
             with contextlib.suppress(HoldfastError):
                 self._cluster.abandon(lease)
+
+    async def describe(self, status: dict[str, Any]) -> None:
+        """Stores this master's status for operators, if it or the lease has changed."""
+        lease = self.lease
+        if lease is not None and (lease, status) != self._described:
+            try:
+                await self._cluster.describe(status)
+                self._described = (lease, status)
+            except HoldfastError as error:
+                note(f"this master's status is not stored yet: {error}")
 
     def claim_of(self, source: str) -> Claim | None:
         """The claim on a change source, if it is live."""
@@ -277,13 +286,9 @@ class Ownership:
     def _granted(self, lease: LeaseHolder) -> None:
         self._lease = lease
         note(f"lease {lease.lease.id} as master {self._name!r}")
-        introducing = defer.Deferred.fromCoroutine(self._introduce())
+        introducing = defer.Deferred.fromCoroutine(self._cluster.introduce())
         note_failure(introducing, "telling who this is")
         self._ready()
-
-    async def _introduce(self) -> None:
-        await self._cluster.introduce()
-        await self._cluster.describe(STATUS)
 
     def _lost(self, lease: LeaseHolder, loss: Loss | None) -> None:
         if self._lease is lease:

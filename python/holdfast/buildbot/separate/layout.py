@@ -20,9 +20,11 @@ from twisted.internet import defer, task
 
 from holdfast.buildbot.core.activity import finish_polls, rest, running, wake
 from holdfast.buildbot.core.cluster import BRIEF_S, DEADLINE_S, START_S, Cluster, ClusterSettings
+from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_outage
-from holdfast.buildbot.core.ownership import STATUS, Ownership
+from holdfast.buildbot.core.ownership import Ownership
+from holdfast.buildbot.core.status import needing_owners
 from holdfast.buildbot.core.watchdog import Watchdog
 from holdfast.buildbot.polling.poll_requests import PollRequests
 from holdfast.buildbot.polling.poll_times import PollTimes
@@ -90,8 +92,10 @@ class Separate:
         self._replacing: defer.Deferred[None] = defer.succeed(None)
         self._times = PollTimes(self._cluster, self._settings.poll_limit)
         self._requests = PollRequests(self._cluster)
+        self._describing = Loop(master.reactor, "storing this master's status", self._describe, 0.5)
 
         self._ownership.start()
+        self._describing.start()
         self._requests.start()
         self._watchdog.start()
         await self._database.look()
@@ -109,6 +113,7 @@ class Separate:
     async def stop(self) -> None:
         """Stops after the change sources, and releases them."""
         self._database.stop()
+        self._describing.stop()
         # It may be waiting for the lock that the caller holds.
         self._adapting.cancel()
         self._replacing.cancel()
@@ -217,7 +222,14 @@ class Separate:
 
     async def _tell(self, why: str) -> None:
         await self._cluster.tell(why)
-        await self._cluster.describe(STATUS)
+        await self._cluster.describe(self._status())
+
+    async def _describe(self) -> None:
+        await self._ownership.describe(self._status())
+
+    def _status(self) -> dict[str, object]:
+        sources = needing_owners(self.master.config.change_sources)
+        return {"layout": "separate", "configured": {"change_sources": sources}}
 
     async def _replace_others(self) -> None:
         """Takes over from dead masters. Retries as long as this master has the database alone."""

@@ -16,6 +16,7 @@ from twisted.internet import defer
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.patches import Patches
+from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
 from holdfast.buildbot.shared import subscriptions
 from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.database.configured import Bookkeeping, Configured
@@ -55,8 +56,6 @@ STOP_S = 20.0
 """How long a stopping master waits for an unreachable database, in seconds."""
 REPORTS_S = 5.0
 """How long a stopping master sends its last reports, in seconds."""
-NAMES_MAX = 1000
-"""The maximum length of each list in the status for operators."""
 
 
 class Shared:
@@ -308,6 +307,13 @@ class Shared:
             "layout": "shared",
             "schedulers": claims.active(claims.schedulers)[:NAMES_MAX],
             "change_sources": claims.active(claims.sources)[:NAMES_MAX],
+            "is_scheduling": any(one.service.active for one in claims.holders(Scheduler)),
+            "configured": {
+                "schedulers": needing_owners(self._master.config.schedulers.values()),
+                "change_sources": needing_owners(self._master.config.change_sources),
+            },
+            "id": self._master.masterid,
+            "known_ids": sorted(self._registry.by_master),
             "takeover": self._takeovers.last,
             "skipped": self._skipped.status,
         }

@@ -33,9 +33,6 @@ class _Lease(Ownership):
 
     lost = granted
 
-    async def _introduce(self) -> None:
-        await self._cluster.introduce()
-
 
 class Link:
     """The lease, the messages, and the records for operators. Nothing waits for the cluster.
@@ -61,7 +58,6 @@ class Link:
         self._watchdog = Watchdog(master.reactor, settings.watchdog, self._lease.abandon_lease)
         self.poll_times = PollTimes(self._cluster, settings.poll_limit)
         self.poll_requests = PollRequests(self._cluster)
-        self._described: Any = None
         self._queue = master.mq.impl
         self._bus: Bus | None = None
         if isinstance(self._queue, HoldfastMQ):
@@ -115,13 +111,7 @@ class Link:
 
     async def describe(self, status: dict[str, Any]) -> None:
         """Stores this master's description for operators, if it has changed."""
-        described = (self.lease_id, status)
-        if self.lease_id is not None and described != self._described:
-            try:
-                await self._cluster.describe(status)
-                self._described = described
-            except HoldfastError as error:
-                note(f"this master's status is not stored yet: {error}")
+        await self._lease.describe(status)
 
     def deliver_held(self) -> None:
         """Delivers the messages that have waited for a beat of their senders."""

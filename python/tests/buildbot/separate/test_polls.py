@@ -246,7 +246,9 @@ def test_build_uses_the_copies_without_the_cluster(both, stored):
 def test_layout_and_last_poll_are_stored(both, stored):
     owner, _ = both
     name = name_of(owner)
-    assert stored(name, "holdfast.buildbot.Master", "status") == {"layout": "separate"}
+    status = wait_until(lambda: stored(name, "holdfast.buildbot.Master", "status"), "no status")
+    assert status["layout"] == "separate"
+    assert "inbox" in status["configured"]["change_sources"]
     at = time.time()
     poll(owner, "inbox")
     wait_until(lambda: (record(stored, "inbox").get("finished_at") or 0) >= at, "no record")
