@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 UNTRUSTED = "UNTRUSTED"
 """The reason of a call that was not sent because no node proved to belong to the cluster."""
-_SERVER_NAME = "holdfast.internal"
+SERVER_NAME = "holdfast.internal"
 _RECORD_BYTES = 16 << 10
 """Largest payload of one record, in bytes (RFC 8446, 5.1)."""
 
@@ -70,7 +70,7 @@ class Tls:
             except (ssl.SSLError, ValueError):
                 raise unusable(credential.path, "its ca is not a certificate") from None
             self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
-            self._ssl = context.wrap_bio(self._in, self._out, server_hostname=_SERVER_NAME)
+            self._ssl = context.wrap_bio(self._in, self._out, server_hostname=SERVER_NAME)
 
     def shake_hands(self, sock: socket.socket) -> bool:
         """Continues the handshake on a non-blocking socket; returns whether it is done.
