@@ -8,6 +8,7 @@ this:
   cluster. So the plug-in starts first.
 - A service cannot see the rest of the configuration when it is checked. So the plug-in checks it
   when the services are loaded, and ``buildbot checkconfig`` reports errors.
+- A starting master exits if its database is away. On a shared database, it waits instead.
 - A starting master cleans up after its last run before it starts any service. On a shared database,
   another master may be doing the same. So that layout starts as soon as there is a message queue.
 - Buildbot stops from its handler of SIGTERM, which Python runs in the context of the code that it
@@ -24,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from buildbot import config
 from buildbot.config.master import MasterConfig
+from buildbot.db.model import Model
 from buildbot.master import BuildMaster
 from buildbot.mq.connector import MQConnector
 from buildbot.util.service import BuildbotServiceManager
@@ -33,6 +35,7 @@ from twisted.internet import defer
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared import settings
+from holdfast.buildbot.shared.database.arrival import wait_for_database
 
 if TYPE_CHECKING:
     from buildbot.util.service import BuildbotService
@@ -84,6 +87,7 @@ def wrap(plugin: type[BuildbotService]) -> None:
         self.reactor.callFromThread(turn.callback, None)
         return turn
 
+    _wait_before_first_query(plugin)
     BuildMaster.disownServiceParent = stop_in_a_new_turn
     MasterConfig.load_services = load_and_check
     BuildbotServiceManager.reconfigServiceWithBuildbotConfig = reconfigure_plugin_first
@@ -92,6 +96,24 @@ def wrap(plugin: type[BuildbotService]) -> None:
         "class": "holdfast.buildbot.shared.messages.mq.HoldfastMQ",
         "keys": {"debug"},
     }
+
+
+def _wait_before_first_query(plugin: type[BuildbotService]) -> None:
+    is_current = Model.is_current
+
+    async def wait_and_ask(model: Any) -> Any:
+        master = model.db.master
+        plugins = _plugins(master.config.services, plugin)
+        # Commands such as `buildbot upgrade-master` never start their master, and do not wait.
+        if any(one.is_shared for one in plugins) and master.initLock.locked:
+            await wait_for_database(master)
+        return await is_current(model)
+
+    @functools.wraps(is_current)
+    def is_current_when_there(self: Any) -> defer.Deferred[Any]:
+        return defer.Deferred.fromCoroutine(wait_and_ask(self))
+
+    Model.is_current = is_current_when_there
 
 
 def _log_errors_of_stops(parent: Any) -> None:

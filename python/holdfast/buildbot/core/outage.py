@@ -85,8 +85,11 @@ def is_outage(error: BaseException | None) -> bool:
 def cause_of(error: BaseException) -> str:
     """Describes an error in one line, without the query and its values."""
     cause = getattr(error, "orig", None) or error
-    line = str(_fields_of(cause).get("M", cause)).strip().partition("\n")[0]
-    return f"{type(cause).__name__}: {line}"
+    lines = str(_fields_of(cause).get("M", cause)).strip().split("\n")
+    if isinstance(error, sa.exc.OperationalError) and not error.statement and not _code_of(cause):
+        # libpq writes a line for each host that it has tried, and indents its advice.
+        return f"{type(cause).__name__}: {'; '.join(one for one in lines if one[:1].strip())}"
+    return f"{type(cause).__name__}: {lines[0]}"
 
 
 def _code_of(cause: BaseException) -> str | int | None:

@@ -26,6 +26,7 @@ BOTH = {
         "addChange": """files comments author committer revision when_timestamp branch category
             revlink properties repository codebase project src _test_changeid"""
     },
+    "db.model:Model": {"is_current": ""},
     "db.pool:DBThreadPool": {"do": "callable * **"},
     "db.state:StateConnectorComponent": {
         "getState": "objectid name default",
