@@ -54,6 +54,7 @@ def wrap(plugin: type[BuildbotService]) -> None:
         plugins = _plugins(self.services, plugin)
         for service in plugins:
             service.check_sources(self.change_sources)
+            service.check_site(self, filename)
         for conflict in settings.conflicts(self, is_shared=any(one.is_shared for one in plugins)):
             config.error(f"Holdfast: {conflict}")
 

@@ -7,6 +7,7 @@ database on each master, :mod:`.shared` for one database.
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from buildbot import config
@@ -20,6 +21,7 @@ from holdfast.buildbot.core import internals, signatures, versions
 from holdfast.buildbot.core.cluster import ClusterSettings
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.separate.layout import Separate
+from holdfast.buildbot.shared import pitfalls
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -56,6 +58,10 @@ class Holdfast(BuildbotService):
             over, too.
         build_grace: how long a silent master keeps its locks, and on a shared database its builds,
             after its lease has ended, in seconds: 0 to 86,400.
+        resume: the names of the builders whose builds, after their master has died or stopped, skip
+            the steps that had succeeded. Only on a shared database.
+        silence: the warnings of ``buildbot checkconfig`` to hide, each as ``'KIND'`` or
+            ``'KIND:NAME'``.
     """
 
     name = "Holdfast"
@@ -75,6 +81,8 @@ class Holdfast(BuildbotService):
         poll_limit: float | None = None,
         database: str = "separate",
         build_grace: float | None = None,
+        resume: Sequence[str] = (),
+        silence: Sequence[str] = (),
     ) -> None:
         """Checks the arguments without connecting."""
         super().checkConfig()
@@ -100,6 +108,24 @@ class Holdfast(BuildbotService):
             config.error(f"Holdfast: poll_limit must be None or seconds above 0, is {poll_limit!r}")
         _check_layout(database, build_grace)
         self.is_shared = database == "shared"
+        self.resumed_builders = _listed("resume", resume)
+        self._silenced = _listed("silence", silence)
+
+    def check_site(self, site: Any, filename: str) -> None:
+        """Checks ``resume`` and ``silence`` against a configuration, and warns of its pitfalls."""
+        # A web master has the same line, and no builders.
+        known = {builder.name for builder in site.builders} or self.resumed_builders
+        for name in sorted(self.resumed_builders - known):
+            config.error(f"Holdfast: resume names {name!r}, which is not in c['builders']")
+        for entry in sorted(self._silenced):
+            if entry.partition(":")[0] not in pitfalls.PITFALLS:
+                kinds = ", ".join(pitfalls.PITFALLS)
+                config.error(f"Holdfast: silence has {entry!r}; the kinds of warnings are {kinds}")
+        if self.is_shared:
+            has_standby = bool(self._config_kwargs.get("standby"))
+            pitfalls.warn(site, filename, self._silenced, has_standby=has_standby)
+        elif self.resumed_builders:
+            config.error("Holdfast: resume needs database='shared'")
 
     def check_sources(self, sources: Sequence[Any]) -> None:
         """Checks the change sources of a configuration, and Buildbot itself."""
@@ -146,6 +172,8 @@ class Holdfast(BuildbotService):
     def settings(self) -> ClusterSettings:
         """The arguments, with their defaults."""
         given = {name: value for name, value in self._config_kwargs.items() if value is not None}
+        # A change of these needs no new lease.
+        given = {name: given[name] for name in given.keys() - {"resume", "silence"}}
         return ClusterSettings(*self._config_args, **given)
 
     def owned(self) -> set[str]:
@@ -200,6 +228,15 @@ def _check_layout(database: Any, build_grace: Any) -> None:
         config.error(f"Holdfast: database must be 'separate' or 'shared', is {_shown(database)}")
     elif build_grace is not None and not _is_within(build_grace, 0, GRACE_MAX_S):
         config.error(f"Holdfast: build_grace must be 0 to {GRACE_MAX_S:,} s, is {build_grace!r}")
+
+
+def _listed(setting: str, names: Any) -> frozenset[str]:
+    is_list = isinstance(names, Collection) and not isinstance(names, str)
+    if is_list and all(isinstance(name, str) for name in names):
+        return frozenset(names)
+    if names is not None:
+        config.error(f"Holdfast: {setting} must be a list of names, is {names!r:.80}")
+    return frozenset()
 
 
 def _shown(database: Any) -> str:

@@ -17,6 +17,7 @@ SHARED = [
     "shared.services",
     "shared.failover",
     "shared.reports",
+    "shared.retries",
     "shared",
 ]
 MAY_IMPORT = {

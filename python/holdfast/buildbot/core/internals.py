@@ -58,11 +58,14 @@ SHARED = (
         "db.pool:DBThreadPool": "engine do_with_engine do_with_transaction",
         "mq.simple:SimpleMQ": "qrefs invokeQref",
         "process.botmaster:BotMaster": "brd getBuilderById",
-        "process.build:Build": "stopBuild buildFinished stopped finished",
+        "process.build:Build": """stopBuild buildFinished stopped finished stopped_reason steps
+            executedSteps terminate text conn env sources _locks_to_acquire""",
         "process.buildrequest:BuildRequest": "waitedFor",
         "process.buildrequestdistributor:BuildRequestDistributor": """maybeStartBuildsOn
             _maybeStartBuildsOnBuilder""",
+        "process.properties:Properties": "_used_secrets runtime",
         "reporters.base:ReporterBase": "_got_event _event_consumers",
+        "reporters.irc:IrcStatusFactory": "shutdown p",
         "schedulers.base:ReconfigurableBaseScheduler": """_enable_consumer _enabledCallback
             startConsumingEnableEvents _changeCallback _change_consumption_lock""",
         "schedulers.basic:BaseBasicScheduler": "_stable_timers stableTimerFired",
@@ -72,6 +75,7 @@ SHARED = (
         "schedulers.timed:NightlyTriggerable": "_lastTrigger",
         "schedulers.triggerable:Triggerable": "_waiters _buildset_complete_cb",
         "util.service:ClusteredBuildbotService": "_claimService _getServiceId",
+        "worker.base:AbstractWorker": "missing_timer startMissingTimer workerforbuilders",
         # SQLAlchemy 2.
         "/sqlalchemy:Connection": "_commit_impl _rollback_to_savepoint_impl",
     },

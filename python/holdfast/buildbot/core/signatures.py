@@ -75,6 +75,7 @@ SHARED = {
         "masterActive": "name masterid",
         "masterStopped": "name masterid",
     },
+    "data.workers:Worker": {"workerMissing": "workerid masterid last_connection notify"},
     "db.builds:BuildsConnectorComponent": {"finishBuild": "buildid results"},
     "db.buildsets:BuildsetsConnectorComponent": {
         "addBuildset": """sourcestamps reason properties builderids waited_for external_idstring
@@ -86,6 +87,7 @@ SHARED = {
         "flushChangeClassifications": "schedulerid less_than",
         "getChangeClassifications": "schedulerid branch repository project codebase",
     },
+    "db.workers:WorkersConnectorComponent": {"workerDisconnected": "workerid masterid"},
     "master:BuildMaster": {
         "reconfigServiceWithBuildbotConfig": "new_config",
         "stopService": "",
@@ -97,10 +99,13 @@ SHARED = {
     },
     "process.build:Build": {
         "buildFinished": "text results",
+        "startNextStep": "",
         "stopBuild": "reason results",
     },
+    "process.buildrequestdistributor:BasicBuildChooser": {"canStartBuild": "worker breq"},
     "process.buildrequestdistributor:BuildRequestDistributor": {
-        "_maybeStartBuildsOnBuilder": "bldr"
+        "_maybeStartBuildsOnBuilder": "bldr",
+        "createBuildChooser": "bldr master",
     },
     "schedulers.base:ReconfigurableBaseScheduler": {
         "_changeCallback": "key msg fileIsImportant change_filter onlyImportant",

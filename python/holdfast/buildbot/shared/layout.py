@@ -37,6 +37,8 @@ from holdfast.buildbot.shared.messages.waits import Waits
 from holdfast.buildbot.shared.one import HoldfastOne
 from holdfast.buildbot.shared.reports.delivery import Reports
 from holdfast.buildbot.shared.reports.events import QUEUED, Events
+from holdfast.buildbot.shared.reports.missing import Absences
+from holdfast.buildbot.shared.retries.resume import Resumption
 from holdfast.buildbot.shared.services import hooks, migration
 from holdfast.buildbot.shared.services.claims import Claims
 from holdfast.buildbot.shared.services.holder import RELEASED, Holder
@@ -103,6 +105,7 @@ class Shared:
         self._install()
         self._heartbeat.start(self._settings.lease)
         await self._registry.load()
+        self._resumption.configure(master.config)
         await self._expect(master.config)
         await subscriptions.resubscribe_reporters(master)
         await self._claims.adopt(self._patches, master.scheduler_manager, self._hold_scheduler)
@@ -196,6 +199,10 @@ class Shared:
         self._registry = Registry(master, books, known, self._peers.is_silent)
         self._reports = Reports(master, self._membership, self._peers, self._registry)
         self._events = Events(master, self._registry, self._reports)
+        self._absences = Absences(master, await Rows.named(master, "absences"))
+        self._resumption = Resumption(
+            master, await Rows.named(master, "progress"), lambda: self._settings.build_grace
+        )
         self._waits = Waits(master)
         self._backlog = Backlog(master, fences)
         self._migration = migration.Migration(
@@ -207,6 +214,7 @@ class Shared:
             self._feeding,
             self._skipped.loop,
             self._registry.loop,
+            *self._resumption.loops,
             self._waits.loop,
             self._backlog.loop,
             self._migration.loop,
@@ -222,6 +230,8 @@ class Shared:
         hooks.install(master, patches)
         subscriptions.install(master, patches, self._events, self._reports, self._waits)
         self._events.install(patches)
+        self._absences.install(patches)
+        self._resumption.install(patches)
         self._backlog.install(patches)
         patches.set(master.data.updates, "masterStopped", self._master_stopped)
         patches.set(master.data.updates, "expireMasters", self._takeovers.expire)
@@ -338,6 +348,7 @@ class Shared:
         return frozenset(self._ids[find, service.name] for service in services)
 
     async def _apply(self, apply: Call, new_config: Any) -> None:
+        self._resumption.configure(new_config)
         await self._expect(new_config)
         await apply(new_config)
         if self._is_joined:

@@ -16,6 +16,7 @@ from twisted.internet import defer
 
 from tests.buildbot import cut
 from tests.buildbot.probe import Probe
+from tests.buildbot.shared import resuming
 from tests.buildbot.stamped import StampedGitPoller
 
 # Simulates a broker's queue, which works without the plug-in. It does not connect masters.
@@ -150,6 +151,10 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
         c["schedulers"].append(
             AnyBranchScheduler("typical", change_filter=wanted, builderNames=["typical"])
         )
+    if options.get("smtp"):
+        _add_missing(c, workers, options["smtp"])
+    if options.get("resuming"):
+        resuming.add(c, site, ports[0], **options["resuming"])
     if options.get("irc"):
         bot = reporters.IRC("127.0.0.1", channels=["#ci"], lostDelay=1, **options["irc"])
         c["services"].append(util.HoldfastOne(bot))
@@ -170,6 +175,16 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
         log = {"http_url": options["gerrit"], "http_poll_interval": 1}
         c["change_source"].append(changes.GerritChangeSource("here", "me", name="gerrit", **log))
     return c
+
+
+def _add_missing(c, workers, smtp_port):
+    """Lists the workers, also on a web master, and mails when one is missing."""
+    settings = {"notify_on_missing": "admin@example.org", "missing_timeout": 2}
+    c["workers"] = [worker.Worker(name, "secret", **settings) for name in workers]
+    c.setdefault("protocols", {"pb": {"port": "tcp:0:interface=127.0.0.1"}})
+    relay = {"relayhost": "127.0.0.1", "smtpPort": smtp_port}
+    generators = [reporters.WorkerMissingGenerator()]
+    c["services"].append(reporters.MailNotifier("ci@example.org", generators=generators, **relay))
 
 
 def _add_locked(c, site, workers):

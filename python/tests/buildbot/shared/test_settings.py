@@ -11,9 +11,11 @@ from types import SimpleNamespace
 import buildbot
 import pytest
 import sqlalchemy as sa
+from buildbot.config import BuilderConfig
 from buildbot.config.errors import ConfigErrors, capture_config_errors
 from buildbot.config.master import MasterConfig
 from buildbot.process.build import Build
+from buildbot.process.factory import BuildFactory
 from buildbot.reporters.irc import IRC
 from buildbot.schedulers.basic import AnyBranchScheduler
 from buildbot.schedulers.triggerable import Triggerable
@@ -60,6 +62,15 @@ def test_lines_of_the_docs_load(page):
         (lambda: {"services": []}, "'holdfast'} needs util.Holdfast(…, database='shared')"),
         (lambda: {"services": [shared(database="separate")]}, "'holdfast'} needs util.Holdfast"),
         (lambda: {"services": [HoldfastOne(Bot())]}, "util.HoldfastOne('bot') needs"),
+        (lambda: {"services": [shared(silence=["lock"])]}, "kinds of warnings are master-lock, "),
+        (lambda: {"services": [shared(database="separate", resume=["b"])]}, "resume needs"),
+        (
+            lambda: {
+                "services": [shared(resume=["typo"])],
+                "builders": [BuilderConfig("b", workernames=["w"], factory=BuildFactory())],
+            },
+            "resume names 'typo', which is not in c['builders']",
+        ),
     ],
 )
 def test_conflict_is_an_error(changes, reason):
@@ -76,6 +87,8 @@ def test_conflict_is_an_error(changes, reason):
         (lambda: shared(build_grace=-1), "build_grace must be 0 to 86,400 s"),
         (lambda: shared(build_grace=86_401), "build_grace must be 0 to 86,400 s"),
         (lambda: shared(build_grace="120"), "build_grace must be 0 to 86,400 s"),
+        (lambda: shared(resume="b"), "resume must be a list of names, is 'b'"),
+        (lambda: shared(silence=True), "silence must be a list of names, is True"),
         (lambda: shared(poll_limit=0), "poll_limit must be None or seconds above 0"),
         (lambda: HoldfastOne(AnyBranchScheduler("s", builderNames=[])), "already run on one"),
     ],

@@ -1,0 +1,176 @@
+"""Reads what a part of ``master.cfg`` is made of, without running it.
+
+A walk follows containers, steps and renderables, and the site's own classes and functions with the
+variables that they use. Of installed code and of services, it sees only the names.
+"""
+
+from __future__ import annotations
+
+import builtins
+import datetime
+import enum
+import functools
+import hashlib
+import re
+import sys
+import sysconfig
+from pathlib import PurePath
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from buildbot.process.buildstep import BuildStep
+from buildbot.process.properties import Interpolate
+from buildbot.util import ComparableMixin
+from twisted.application.service import Service
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_PLAIN = (str, int, float, bytes, type(None))
+_VALUES = (*_PLAIN, PurePath, enum.Enum, datetime.date, datetime.timedelta, range)
+_STANDARD_LIBRARY = sysconfig.get_path("stdlib")
+
+
+class Walk:
+    """Visits each object once, in an order that is the same in every process."""
+
+    def __init__(self) -> None:
+        self._seen: dict[int, tuple[int, Any]] = {}
+        """Keeps the objects, so that their ids are not used again."""
+
+    def through(self, root: Any) -> Iterator[Any]:
+        """Yields an object and its parts. A number stands for one that was visited before."""
+        stack = [root]
+        while stack:
+            one = stack.pop()
+            if isinstance(one, _PLAIN):
+                yield one
+            elif id(one) in self._seen:
+                yield self._seen[id(one)][0]
+            else:
+                # Whether equal constants are one object is up to the compiler.
+                if not isinstance(one, (tuple, frozenset, CodeType)):
+                    self._seen[id(one)] = (len(self._seen), one)
+                yield one
+                stack += _parts(one)
+
+    def digest(self, root: Any) -> str:
+        """Returns a hash of all that :meth:`through` yields."""
+        labels = ascii([_label(one) for one in self.through(root)])
+        return hashlib.sha256(labels.encode()).hexdigest()[:16]
+
+
+def _label(one: Any) -> str:
+    if isinstance(one, _VALUES):
+        return repr(one)
+    if isinstance(one, (list, tuple, dict, set, frozenset)):
+        return f"{type(one).__name__} of {len(one)}"
+    if isinstance(one, (type, FunctionType, type(len), type(str.strip))):
+        return f"{getattr(one, '__module__', '')}.{one.__qualname__}"
+    return type(one).__qualname__
+
+
+def _parts(one: Any) -> list[Any]:
+    if isinstance(one, (list, tuple)):
+        return list(one)
+    if isinstance(one, dict):
+        items = sorted(one.items(), key=lambda item: _order(item[0]))
+        return [part for item in items for part in item]
+    if isinstance(one, (set, frozenset)):
+        return sorted(one, key=_order)
+    if isinstance(one, type):
+        return _of_class(one)
+    if isinstance(one, FunctionType):
+        return _of_function(one)
+    return _of_instance(one)
+
+
+def _order(key: Any) -> str:
+    if isinstance(key, str):
+        return key
+    return str([_order(one) for one in key]) if isinstance(key, tuple) else _label(key)
+
+
+def _of_instance(one: Any) -> list[Any]:
+    kind = type(one)
+    if kind in _SLOTS:
+        return [getattr(one, name) for name in _SLOTS[kind].split()]
+    if isinstance(one, BuildStep):
+        return [one.get_step_factory()]
+    if isinstance(one, Service):
+        return [one.name]
+    is_definition = (
+        isinstance(one, (ComparableMixin, SimpleNamespace))
+        or hasattr(kind, "getRenderingFor")
+        or _is_own_class(kind)
+    )
+    return [kind, getattr(one, "__dict__", None)] if is_definition else []
+
+
+_SLOTS: dict[type, str] = {
+    CodeType: "co_code co_consts co_names",
+    MethodType: "__func__ __self__",
+    staticmethod: "__func__",
+    classmethod: "__func__",
+    property: "fget",
+    functools.partial: "func args keywords",
+    re.Pattern: "pattern flags",
+    Interpolate: "fmtstring args kwargs",
+}
+"""The parts of built-in types, and a short cut for the most common renderable."""
+
+
+def _of_class(kind: type) -> list[Any]:
+    # An installed class, too, may give its steps locks.
+    if not _is_own_class(kind):
+        return [getattr(kind, "locks", None)] if issubclass(kind, BuildStep) else []
+    members = {
+        name: member
+        for name, member in vars(kind).items()
+        if isinstance(member, FunctionType) or not name.startswith("__")
+    }
+    return [kind.__bases__, members]
+
+
+def _of_function(function: FunctionType) -> list[Any]:
+    code = function.__code__
+    parts: list[Any] = [function.__defaults__, function.__kwdefaults__]
+    for cell in function.__closure__ or ():
+        try:
+            parts.append(cell.cell_contents)
+        except ValueError:  # The variable is not assigned.
+            parts.append(None)
+    if not _is_own(function.__globals__.get("__name__", ""), code.co_filename):
+        return parts
+    names = sorted(_names(code))
+    used = [function.__globals__[name] for name in names if name in function.__globals__]
+    for module in [one for one in used if isinstance(one, ModuleType) and _is_own_module(one)]:
+        used += [vars(module)[name] for name in names if name in vars(module)]
+    return [code, *parts, *used]
+
+
+def _names(code: CodeType) -> set[str]:
+    inner = (_names(one) for one in code.co_consts if isinstance(one, CodeType))
+    return set(code.co_names).union(*inner)
+
+
+def _is_own_class(kind: type) -> bool:
+    if kind.__module__ == builtins.__name__:
+        # Classes of master.cfg have this module, too. Unlike built-in ones, they store its name.
+        return isinstance(vars(kind).get("__module__"), str)
+    module = sys.modules.get(kind.__module__)
+    return module is None or _is_own_module(module)
+
+
+def _is_own_module(module: ModuleType) -> bool:
+    path = getattr(module, "__file__", None)
+    return path is not None and _is_own(module.__name__, path)
+
+
+def _is_own(module: str, path: str) -> bool:
+    return not (
+        module.partition(".")[0] in ("buildbot", "holdfast")
+        or path.startswith((_STANDARD_LIBRARY, "<frozen"))
+        or "site-packages" in path
+        or "dist-packages" in path
+    )

@@ -1,0 +1,107 @@
+"""``resume=[…]``: gives each build of these builders a :class:`.progress.Progress`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Callable
+
+from buildbot.process.build import Build
+from buildbot.process.results import EXCEPTION
+from twisted.internet import defer
+
+from holdfast.buildbot.core.definitions import Walk
+from holdfast.buildbot.core.loops import Loop
+from holdfast.buildbot.core.notes import note_failure
+from holdfast.buildbot.shared.retries.progress import Progress
+from holdfast.buildbot.shared.retries.records import Records
+from holdfast.buildbot.shared.retries.returns import Returns
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.shared.database.rows import Rows
+
+Call = Callable[..., Any]
+
+PRUNE_S = 60.0
+"""How often the records of finished requests are deleted, in seconds."""
+
+
+class Resumption:
+    """Resumes the builds of the named builders. ``grace_s`` returns ``build_grace``."""
+
+    def __init__(self, master: BuildMaster, rows: Rows, grace_s: Callable[[], float]) -> None:
+        self._master = master
+        self._records = Records(master.db.model, rows)
+        self._returns = Returns(master, self._records, grace_s)
+        self._definitions: dict[str, dict[str, str]] = {}
+        self._running: dict[int, Progress] = {}
+        """By the id of the build."""
+        self._has_records = True
+        self.pruning = Loop(master.reactor, "deleting records of steps", self._prune, PRUNE_S)
+        self.loops = [self.pruning, self._returns.loop]
+
+    def install(self, patches: Patches) -> None:
+        """Wraps the choice of workers, and the start of each step."""
+        self._returns.install(patches)
+        patches.wrap(Build, "startNextStep", self._start_next_step)
+
+    def configure(self, config: Any) -> None:
+        """Reads a new configuration before it runs, because steps may change their arguments."""
+        services = config.services.values()
+        names = {name for one in services for name in getattr(one, "resumed_builders", ())}
+        builders = {one.name: one for one in config.builders if one.name in names}
+        # A starting master gives its configuration twice.
+        if builders == self._returns.builders:
+            return
+        self._returns.builders = builders
+        self._has_records = True
+        self._definitions = {name: define(one, one.factory.steps) for name, one in builders.items()}
+
+    def _start_next_step(self, start: Call, build: Any) -> Any:
+        is_first = not build.executedSteps and build.conn is not None
+        if build.buildid in self._running or (is_first and build.builder.name in self._definitions):
+            return defer.Deferred.fromCoroutine(self._between_steps(start, build))
+        return start(build)
+
+    async def _between_steps(self, start: Call, build: Any) -> None:
+        try:
+            progress = self._running.get(build.buildid)
+            if progress is None:
+                progress = Progress(build, self._records, self._definition_of(build))
+                self._running[build.buildid] = progress
+                await progress.begin()
+            else:
+                await progress.advance()
+            await progress.settle()
+        except Exception as error:
+            # The build may be half restored. Buildbot does the same if it cannot store a step.
+            note_failure(defer.fail(error), "recording or restoring the steps of a build")
+            await build.buildFinished(["build", "exception"], EXCEPTION)
+        else:
+            await defer.maybeDeferred(start, build)
+
+    def _definition_of(self, build: Any) -> dict[str, str]:
+        builder = self._returns.builders[build.builder.name]
+        steps = [step.get_step_factory() for step in build.steps]
+        if list(map(id, steps)) == list(map(id, builder.factory.steps)):
+            return self._definitions[builder.name]
+        # The factory makes steps for each build, or the build is older than the configuration.
+        return define(builder, steps)
+
+    async def _prune(self) -> None:
+        self._running = {id_: one for id_, one in self._running.items() if not one.is_over}
+        if self._definitions or self._has_records:
+            pool = self._master.db.pool
+            self._has_records = bool(await pool.do_with_transaction(self._records.prune))
+
+
+def define(builder: Any, steps: list[Any]) -> dict[str, str]:
+    """Returns hashes of the parts of a builder, by their names for users."""
+    walk, factory = Walk(), builder.factory
+    return {
+        "the number of steps": str(len(steps)),
+        **{f"step {nth} of the factory": walk.digest(step) for nth, step in enumerate(steps, 1)},
+        "the factory": walk.digest((type(factory), factory.buildClass, factory.workdir)),
+        "the builder's env": walk.digest(builder.env),
+    }
