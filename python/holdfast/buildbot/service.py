@@ -18,7 +18,7 @@ from twisted.internet import defer
 from holdfast._engine.credential import NOT_A_PATH, hide_tokens, is_secret
 from holdfast.buildbot import early
 from holdfast.buildbot.core import internals, signatures, versions
-from holdfast.buildbot.core.cluster import ClusterSettings
+from holdfast.buildbot.core.cluster import Plugin
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.separate.layout import Separate
 from holdfast.buildbot.shared import pitfalls
@@ -36,7 +36,7 @@ LEASE_MAX_S = 86_400.0
 GRACE_MAX_S = 86_400
 
 
-class Holdfast(BuildbotService):
+class Holdfast(BuildbotService, Plugin):
     """Lets Buildbot masters fail over to each other, through a cluster.
 
     Args:
@@ -57,11 +57,15 @@ class Holdfast(BuildbotService):
             change sources. ``'shared'`` if all use one database; schedulers and builds then fail
             over, too.
         build_grace: how long a silent master keeps its locks, and on a shared database its builds,
-            after its lease has ended, in seconds: 0 to 86,400.
+            after its lease has ended, in seconds: 0 to 86,400. With a standby: the longest wait for
+            the commands of a dead master.
         resume: the names of the builders whose builds, after their master has died or stopped, skip
             the steps that had succeeded. Only on a shared database.
         silence: the warnings of ``buildbot checkconfig`` to hide, each as ``'KIND'`` or
             ``'KIND:NAME'``.
+        standby: of the masters with this setting, one is active, and the others wait for its role.
+            It needs a shared database, and a restart to change.
+        everywhere: the names of the services that also run on a standby.
     """
 
     name = "Holdfast"
@@ -83,6 +87,8 @@ class Holdfast(BuildbotService):
         build_grace: float | None = None,
         resume: Sequence[str] = (),
         silence: Sequence[str] = (),
+        standby: bool = False,
+        everywhere: Sequence[str] = (),
     ) -> None:
         """Checks the arguments without connecting."""
         super().checkConfig()
@@ -107,8 +113,10 @@ class Holdfast(BuildbotService):
         if poll_limit is not None and not _is_within(poll_limit, 0.001, 1e9):
             config.error(f"Holdfast: poll_limit must be None or seconds above 0, is {poll_limit!r}")
         _check_layout(database, build_grace)
+        _check_standby(database, standby)
         self.is_shared = database == "shared"
         self.resumed_builders = _listed("resume", resume)
+        self.everywhere = _listed("everywhere", everywhere)
         self._silenced = _listed("silence", silence)
 
     def check_site(self, site: Any, filename: str) -> None:
@@ -122,8 +130,7 @@ class Holdfast(BuildbotService):
                 kinds = ", ".join(pitfalls.PITFALLS)
                 config.error(f"Holdfast: silence has {entry!r}; the kinds of warnings are {kinds}")
         if self.is_shared:
-            has_standby = bool(self._config_kwargs.get("standby"))
-            pitfalls.warn(site, filename, self._silenced, has_standby=has_standby)
+            pitfalls.warn(site, filename, self._silenced, has_standby=self.settings().standby)
         elif self.resumed_builders:
             config.error("Holdfast: resume needs database='shared'")
 
@@ -133,6 +140,9 @@ class Holdfast(BuildbotService):
         parts = internals.SHARED if self.is_shared else internals.SEPARATE
         replaced = (signatures.BOTH, signatures.SHARED if self.is_shared else signatures.SEPARATE)
         lack = internals.complaint(parts, sources) or signatures.complaint(replaced, sources)
+        if lack is None and self.settings().standby:
+            lack = internals.complaint([internals.STANDBY], [])
+            lack = lack or signatures.complaint([signatures.STANDBY], [])
         if lack is not None:
             config.error(f"Holdfast: {lack}")
         for source in sources:
@@ -168,13 +178,6 @@ class Holdfast(BuildbotService):
     def stopService(self) -> defer.Deferred[None]:  # noqa: N802
         """Stops the plug-in after the change sources, and releases them."""
         return defer.Deferred.fromCoroutine(self._stop())
-
-    def settings(self) -> ClusterSettings:
-        """The arguments, with their defaults."""
-        given = {name: value for name, value in self._config_kwargs.items() if value is not None}
-        # A change of these needs no new lease.
-        given = {name: given[name] for name in given.keys() - {"resume", "silence"}}
-        return ClusterSettings(*self._config_args, **given)
 
     def owned(self) -> set[str]:
         """The names of the change sources that this master owns now."""
@@ -237,6 +240,13 @@ def _listed(setting: str, names: Any) -> frozenset[str]:
     if names is not None:
         config.error(f"Holdfast: {setting} must be a list of names, is {names!r:.80}")
     return frozenset()
+
+
+def _check_standby(database: Any, standby: Any) -> None:
+    if not isinstance(standby, bool):
+        config.error(f"Holdfast: standby must be True or False, is {standby!r}")
+    elif standby and database == "separate":
+        config.error("Holdfast: standby=True needs database='shared'")
 
 
 def _shown(database: Any) -> str:

@@ -18,6 +18,7 @@ SHARED = [
     "shared.failover",
     "shared.reports",
     "shared.retries",
+    "shared.standby",
     "shared",
 ]
 MAY_IMPORT = {

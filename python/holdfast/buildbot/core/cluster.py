@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred
 
 from holdfast._engine import task
 from holdfast._engine.credential import namespace_of, path_of
+from holdfast.buildbot.core import tether
 from holdfast.buildbot.core.notes import note
 from holdfast.changesources import ChangeSources, Fence
 from holdfast.client import Client
@@ -76,6 +77,28 @@ class ClusterSettings:
     poll_limit: float | None = None
     database: str = "separate"
     build_grace: float = 120.0
+    standby: bool = False
+
+
+class Plugin:
+    """Marks the plug-in among the services of a configuration."""
+
+    everywhere: frozenset[str] = frozenset()
+    """The services that also run on a standby."""
+    _config_args: tuple[Any, ...]
+    _config_kwargs: dict[str, Any]
+
+    def settings(self) -> ClusterSettings:
+        """The arguments, with their defaults."""
+        given = {name: value for name, value in self._config_kwargs.items() if value is not None}
+        # A change of these needs no new lease.
+        given = {name: given[name] for name in given.keys() - {"everywhere", "resume", "silence"}}
+        return ClusterSettings(*self._config_args, **given)
+
+
+def plugins_in(config: Any) -> list[Plugin]:
+    """Returns the plug-in of a configuration, if it has one."""
+    return [one for one in config.services.values() if isinstance(one, Plugin)]
 
 
 @dataclass(frozen=True)
@@ -129,10 +152,10 @@ class Cluster:
         Raises:
             LeaseHeld: another installation holds a live lease under this name.
         """
-        settings = self._settings
-        return self._deferred(
-            LeaseHolder.open(self._context, self.master_name, self._instance, settings.lease, 0.0)
-        )
+        asked = (self._context, self.master_name, self._instance, self._settings.lease)
+        if self._settings.standby and self._settings.lease > tether.GRACE_S:
+            return self._deferred(tether.open_lease(*asked))
+        return self._deferred(LeaseHolder.open(*asked, 0.0))
 
     def lost(self, lease: LeaseHolder) -> Deferred[Loss | None]:
         """Fires with the reason when a lease is lost."""

@@ -80,6 +80,22 @@ SHARED = (
         "/sqlalchemy:Connection": "_commit_impl _rollback_to_savepoint_impl",
     },
 )
+STANDBY = {
+    "locks:RealMasterLock": "lockName maxCount owners waiting _find_waiting _tryWakeUp",
+    "machine.latent:AbstractLatentMachine": "state _stop",
+    "master:BuildMaster": "pbmanager msgmanager masterHeartbeatService reconfig_active",
+    "process.botmaster:BotMaster": "shuttingDown",
+    "process.build:Build": "executedSteps _acquiringLock _is_substantiating _locks_to_acquire",
+    "process.buildrequestdistributor:BuildRequestDistributor": """active activity_lock
+        distribute_only_waited_childs""",
+    "process.buildstep:BuildStep": "_locks_to_acquire",
+    "worker.base:AbstractWorker": "_old_builder_list _pause_reason _paused",
+    "worker.docker:DockerLatentWorker": "client_args masterhash _getDockerClient",
+    "worker.latent:AbstractLatentWorker": "state _soft_disconnect",
+    "worker.local:LocalWorker": "remote_worker",
+    "www.service:WWWService": "port_service",
+}
+"""Needed with ``standby=True``."""
 POLLERS = {
     "changes.gerritchangesource:GerritChangeSource": """_update_last_event_ts _oid _last_event_ts
         _last_event_ts_saved _last_second_event_hashes _last_second_events _queued_stream_events

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, Callable
 
-from twisted.internet import defer
+from twisted.internet import defer, task
 
 from holdfast.buildbot.core.notes import note_failure
 
@@ -21,6 +22,20 @@ def spawn(work: Coroutine[Any, Any, Any], doing: str) -> defer.Deferred[Any]:
     running = Context().run(defer.Deferred.fromCoroutine, work)
     note_failure(running, doing)
     return running
+
+
+async def wait_at_most(reactor: Any, seconds: float, work: defer.Deferred[Any]) -> None:
+    """Waits for work that cannot fail, and lets it go on if it takes longer."""
+    limit: defer.Deferred[None] = task.deferLater(reactor, seconds)
+    await defer.DeferredList([work, limit], fireOnOneCallback=True, consumeErrors=True)
+    limit.cancel()
+
+
+async def wait_until(reactor: Any, is_met: Callable[[], bool], seconds: float = math.inf) -> None:
+    """Waits for a condition that Buildbot announces to nobody, or until the time is over."""
+    until = reactor.seconds() + seconds
+    while not is_met() and reactor.seconds() < until:
+        await task.deferLater(reactor, 0.05)
 
 
 class Loop:
@@ -59,6 +74,10 @@ class Loop:
         self._is_woken = True
         if not self._round.locked:
             self._schedule(0)
+
+    def run_now(self) -> defer.Deferred[None]:
+        """Runs an extra round. Fires when it has ended."""
+        return spawn(self._once(), self._doing)
 
     def stop(self) -> defer.Deferred[None]:
         """Starts no more rounds. Fires when the current one has ended."""

@@ -61,6 +61,7 @@ SEPARATE = {
     },
 }
 SHARED = {
+    "config.master:FileLoader": {"loadConfig": ""},
     "data.buildrequests:BuildRequest": {
         "claimBuildRequests": "brids claimed_at",
         "completeBuildRequests": "brids results complete_at",
@@ -131,6 +132,28 @@ SHARED = {
         "_unclaimService": "",
         "reconfigServiceWithSibling": "sibling",
     },
+}
+STANDBY = {
+    "data.steps:Step": {"set_step_locks_acquired_at": "stepid locks_acquired_at"},
+    "locks:RealMasterLock": {
+        "isAvailable": "requester access",
+        "stopWaitingUntilAvailable": "owner access d",
+    },
+    "process.botmaster:BotMaster": {
+        "cleanShutdown": "quickMode stopReactor",
+        "maybeStartBuildsForAllBuilders": "",
+        "maybeStartBuildsForWorker": "worker_name",
+    },
+    "process.buildrequestdistributor:BasicBuildChooser": {"canStartBuild": "worker breq"},
+    "process.buildrequestdistributor:BuildRequestDistributor": {
+        "createBuildChooser": "bldr master",
+        "maybeStartBuildsOn": "new_builders",
+    },
+    "/twisted.spread.pb:PBServerFactory": {"buildProtocol": "addr"},
+    "util.service:BuildbotServiceManager": {"get_service_config": "new_config"},
+    "worker.base:AbstractWorker": {"startMissingTimer": ""},
+    "worker.latent:AbstractLatentWorker": {"start_instance": "build"},
+    "worker.protocols.manager.base:BaseDispatcher": {"start_listening_port": ""},
 }
 POLLERS = {
     "changes.gerritchangesource:GerritChangeSource": {

@@ -37,6 +37,11 @@ class Watchdog:
         self._showing = task.LoopingCall(self._show)
         self._showing.clock = reactor
 
+    @property
+    def is_biting(self) -> bool:
+        """Whether the reactor counts as dead."""
+        return self._looks > LOOKS
+
     def start(self) -> None:
         """Starts to watch, unless the limit is 0."""
         if self._period > 0:
@@ -57,5 +62,5 @@ class Watchdog:
         # Count checks instead of seconds, so that time spent suspended does not count.
         while not self._is_over.wait(self._period):
             self._looks += 1
-            if self._looks > LOOKS:
+            if self.is_biting:
                 self._bite()

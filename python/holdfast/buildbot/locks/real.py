@@ -26,6 +26,8 @@ class RealLock(RealMasterLock):
     """
 
     maxCount: int  # noqa: N815
+    is_in_cluster = True
+    """Exempts the lock from the rules that a standby has for a ``MasterLock``."""
 
     def updateFromLockId(self, lockid: Any, config_version: int) -> None:  # noqa: N802
         """Applies a new ``maxCount``, including to waiting builds and steps."""

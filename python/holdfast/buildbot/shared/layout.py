@@ -13,6 +13,7 @@ import sqlalchemy as sa
 from buildbot import config
 from twisted.internet import defer
 
+from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.patches import Patches
@@ -22,7 +23,9 @@ from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.database.configured import Bookkeeping, Configured
 from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.heartbeat import Heartbeat
+from holdfast.buildbot.shared.database.leftovers import Remains
 from holdfast.buildbot.shared.database.members import Membership
+from holdfast.buildbot.shared.database.role import RoleRows
 from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.database.scope import AfterWrite, extended, patiently
 from holdfast.buildbot.shared.database.skipped import Skipped
@@ -45,6 +48,7 @@ from holdfast.buildbot.shared.services.holder import RELEASED, Holder
 from holdfast.buildbot.shared.services.registry import CHANGED, Registry
 from holdfast.buildbot.shared.services.scheduler import Scheduler, is_scheduling
 from holdfast.buildbot.shared.services.source import Source
+from holdfast.buildbot.shared.standby.role import Role
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -58,6 +62,7 @@ STOP_S = 20.0
 """How long a stopping master waits for an unreachable database, in seconds."""
 REPORTS_S = 5.0
 """How long a stopping master sends its last reports, in seconds."""
+_NEEDS_RESTART = "Holdfast: a reconfiguration cannot turn standby on or off; restart the master"
 
 
 class Shared:
@@ -71,6 +76,7 @@ class Shared:
         self._configured = Configured()
         self._ids: dict[tuple[Call, str], int] = {}
         self._was_active = False
+        self._role: Role | None = None
         self._handing_over: defer.Deferred[None] | None = None
         self._is_joined = False
         self._is_tidy = True
@@ -83,6 +89,8 @@ class Shared:
             buildbot.config.ConfigErrors: the database cannot check fences.
         """
         master = self._master
+        if self._settings.standby and master.running:
+            raise config.ConfigErrors([_NEEDS_RESTART])
         why = await master.db.pool.do(dialects.unfit, master.db.model.metadata.tables)
         if why is not None:
             raise config.ConfigErrors([f"Holdfast: {why}"])
@@ -103,7 +111,7 @@ class Shared:
         self._is_joined = True
         await master.db.pool.do_with_transaction(self._membership.join)
         self._install()
-        self._heartbeat.start(self._settings.lease)
+        self._heartbeat.start(self._settings)
         await self._registry.load()
         self._resumption.configure(master.config)
         await self._expect(master.config)
@@ -137,7 +145,7 @@ class Shared:
         self._settings = settings
         self._membership.configure(settings)
         self._link = self._new_link()
-        self._heartbeat.start(settings.lease)
+        self._heartbeat.start(settings)
         for service in sources:
             self._link.poll_requests.install(service)
 
@@ -148,6 +156,10 @@ class Shared:
     def lease_id(self) -> int | None:
         """See :class:`.heartbeat.Listener`."""
         return self._link.lease_id
+
+    def is_hung(self) -> bool:
+        """See :class:`.heartbeat.Listener`."""
+        return self._link.is_hung
 
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
         """See :class:`.heartbeat.Listener`."""
@@ -182,11 +194,14 @@ class Shared:
         self._site = await master.db.state.atomicCreateState(
             site.objectid, "id", lambda: secrets.token_hex(8)
         )
-        self._membership = Membership(master, master.masterid, members, fences)
+        remains = Remains(
+            master.db, await Rows.named(master, "footprints"), await Rows.named(master, "role")
+        )
+        self._membership = Membership(master, master.masterid, members, fences, remains.bury)
         self._membership.configure(self._settings)
         self._transactions = Transactions(master.db.pool, self._membership)
         self._heartbeat = Heartbeat(master.reactor, self._membership, self)
-        self._peers = Peers()
+        self._peers = Peers(has_standby=self._settings.standby)
         self._senders = Senders()
         self._claims = Claims(master, claims)
         self._takeovers = Takeovers(
@@ -220,6 +235,12 @@ class Shared:
             self._migration.loop,
             Loop(master.reactor, "storing this master's status", self._describe, 0.5),
         ]
+        if self._settings.standby:
+            rows = RoleRows(
+                master.db, remains.role, members, master.masterid, self._membership.epoch
+            )
+            self._role = Role(master, self._membership, self._peers, self._claims, rows, remains)
+            self._loops.append(self._role.loop)
 
     def _new_link(self) -> Link:
         return Link(self._master, self._settings, self._site, self._membership.epoch, self._senders)
@@ -239,6 +260,7 @@ class Shared:
         patches.wrap(master.data.updates, "expireMasters", patiently)
         patches.wrap(master.data.updates, "masterActive", patiently)
         self._fence.wrap(master.db.masters, "setMasterState", self._set_master_state)
+        patches.wrap(master.config_loader, "loadConfig", self._load)
         patches.wrap(master, "reconfigServiceWithBuildbotConfig", self._apply)
         patches.wrap(master, "stopService", self._stop_master)
         patches.wrap(master.db, "stopService", self._stop_database)
@@ -259,6 +281,8 @@ class Shared:
             (self._feeding.wake, ("schedulers", None, "updated")),
         ):
             await self._master.mq.startConsuming(callback, filter_)
+        if self._role is not None:
+            await self._master.mq.startConsuming(self._role.loop.wake, RELEASED)
 
     async def _withdraw(self) -> None:
         await self._claims.hand_back()
@@ -274,10 +298,14 @@ class Shared:
         try:
             await self._transactions.settled()
             if self._is_tidy:
-                await self._master.db.pool.do_with_transaction(self._membership.leave)
+                await self._master.db.pool.do_with_transaction(self._delete_rows)
         finally:
             self._membership.close()
             await self._link.close()
+
+    def _delete_rows(self, conn: sa.Connection) -> None:
+        if self._membership.leave(conn) and self._role is not None:
+            self._role.leave(conn)
 
     def _hold_scheduler(self, service: Any) -> Holder:
         table = self._claims.schedulers
@@ -326,6 +354,9 @@ class Shared:
             "known_ids": sorted(self._registry.by_master),
             "takeover": self._takeovers.last,
             "skipped": self._skipped.status,
+            "site": self._site,
+            "workers": len(self._master.workers.connections),
+            **(self._role.status() if self._role else {}),
         }
         await self._link.describe(status)
 
@@ -346,6 +377,13 @@ class Shared:
             if (find, service.name) not in self._ids:
                 self._ids[find, service.name] = await find(service.name)
         return frozenset(self._ids[find, service.name] for service in services)
+
+    def _load(self, load: Call) -> Any:
+        """An error here ends a reconfiguration before its first change."""
+        new_config = load()
+        if any(one.settings().standby for one in plugins_in(new_config)) != self._settings.standby:
+            raise config.ConfigErrors([_NEEDS_RESTART])
+        return new_config
 
     async def _apply(self, apply: Call, new_config: Any) -> None:
         self._resumption.configure(new_config)
@@ -394,6 +432,8 @@ class Shared:
             self._handing_over = spawn(self._claims.hand_over(), "handing over")
             distributor = self._master.botmaster.brd
             self._patches.wrap(distributor, "disownServiceParent", self._stop_starting_builds)
+            if self._role is not None:
+                await self._role.stop()
         await stop()
 
     async def _stop_starting_builds(self, stop: Call) -> None:

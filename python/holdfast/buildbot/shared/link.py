@@ -91,6 +91,11 @@ class Link:
         lease = self._lease.lease
         return None if lease is None else lease.lease.id
 
+    @property
+    def is_hung(self) -> bool:
+        """Whether the watchdog has given the reactor up."""
+        return self._watchdog.is_biting
+
     def suspend(self, why: str) -> None:
         """Ends the lease, so that other masters can take over."""
         note(why)

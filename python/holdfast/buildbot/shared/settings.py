@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.shared.one import HoldfastOne
 
 if TYPE_CHECKING:
@@ -23,6 +24,11 @@ def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
             if isinstance(service, HoldfastOne):
                 yield f"util.HoldfastOne({service.name!r}) needs {_PLUGIN}"
         return
+    for name in sorted(plugins_in(config)[0].everywhere):
+        if name not in config.services:
+            yield f"everywhere names {name!r}, but the services are {sorted(config.services)}"
+        elif isinstance(config.services[name], HoldfastOne):
+            yield f"everywhere names {name!r}, but util.HoldfastOne runs it on one master"
     if not config.multiMaster:
         yield "database='shared' needs c['multiMaster'] = True"
     if mq == "simple":

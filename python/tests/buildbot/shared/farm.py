@@ -74,7 +74,7 @@ class Host(Master):
         }
         self.configure(
             f"BuildmasterConfig = configuration(basedir, **{settings!r})\n",
-            base="from tests.buildbot.shared.parts import configuration\n",
+            base=f"from {farm.PARTS} import configuration\n",
         )
 
     def reconfigure(self, **changes):
@@ -136,6 +136,8 @@ class Host(Master):
 
 class Farm:
     """Masters on a new database. ``hosts`` are the options of each master, by name."""
+
+    PARTS = "tests.buildbot.shared.parts"
 
     def __init__(self, site, path, server, cluster, **hosts):
         self.site, self.path, self.server, self.cluster = site, path, server, cluster

@@ -1,4 +1,4 @@
-"""With ``docs/deploy/haproxy.cfg``, workers, hooks and browsers reach a live master.
+"""With ``docs/deploy/haproxy.cfg``, workers, hooks and browsers reach one of two active masters.
 
 The tests share two masters and one worker, and run in order: the last one ends the cluster.
 """
@@ -9,79 +9,45 @@ import contextlib
 import http.client
 import json
 import math
-import os
 import re
-import shutil
 import signal
 import socket
-import subprocess
 import sys
 import time
 import urllib.parse
 
 import pytest
 
+from tests.buildbot.haproxy import SHIPPED, HAProxy
 from tests.buildbot.masters import now
 from tests.support.checkout import ROOT
-from tests.support.cluster import run_cluster, wait_until
-from tests.support.ports import reserved
+from tests.support.cluster import run_cluster
 from tests.support.scale import HANG, bound, report
 
 from .farm import GRACE, LEASE, RETRY, SUCCESS, WORKER
 
-SHIPPED = ROOT / "docs/deploy/haproxy.cfg"
 INTER = 0.5
 """The time between two checks, in seconds."""
 FALL = math.ceil((LEASE + GRACE) / (2 * INTER)) + 1
-"""Computed with the formula in the file."""
+"""Computed with the formula in the manual."""
 
 
-def localized(ports, hosts):
-    """The shipped file with other addresses and times, and without the system's user and log."""
-    text = SHIPPED.read_text()
-    replacements = {
-        "    user haproxy\n    group haproxy\n": "",
-        "log /dev/log": "log stdout",
-        "bind :9989": f"bind 127.0.0.1:{ports[0]}",
-        "bind :8010": f"bind 127.0.0.1:{ports[1]}",
-        "inter 5s fall 14": f"inter {INTER * 1000:.0f}ms fall {FALL}",
-        "inter 1s": f"inter {INTER * 1000:.0f}ms",
-    }
-    for host in hosts:
-        for shipped, port in zip((9989, 8010), host.ports):
-            replacements[f"master-{host.name}.example.org:{shipped}"] = f"127.0.0.1:{port}"
-    for old, new in replacements.items():
-        assert old in text
-        text = text.replace(old, new)
-    assert "example.org" not in text
-    return text
+def for_active_masters():
+    """The shipped file, changed as the manual says, and with shorter times."""
+    page = (ROOT / "docs/buildbot-several-masters.md").read_text()
+    workers = re.search(r"listen workers\n.*?(?=```)", page, re.DOTALL)[0]
+    text = re.sub(r"listen workers\n.*(?=frontend www)", workers, SHIPPED, flags=re.DOTALL)
+    text = text.replace("inter 5s fall 14", f"inter 1s fall {FALL}")
+    return text.replace("inter 1s", f"inter {INTER * 1000:.0f}ms")
 
 
-class Front:
+class Front(HAProxy):
     """HAProxy in front of a farm, and the only worker behind it."""
 
-    def __init__(self, farm, program):
-        self.farm = farm
-        self.ports = farm.owned.enter_context(reserved([0, 1]))
-        config, self._log = farm.path / "haproxy.cfg", farm.path / "haproxy.log"
-        config.write_text(localized(self.ports, farm.hosts))
-        with self._log.open("a") as log:
-            self._spawn([program, "-db", "-f", config], stdout=log, stderr=log)
-        wait_until(self._is_listening, self._log.read_text)
-        self._spawn([sys.executable, "-c", WORKER, "worker-a", str(self.ports[0]), farm.path])
-
-    def _spawn(self, command, **options):
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, **options)
-        self.farm.owned.callback(process.wait)
-        self.farm.owned.callback(process.kill)
-
-    def _is_listening(self):
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self.ports[1])) == 0
-
-    def is_up(self, backend, host):
-        said = re.findall(rf"Server {backend}/{host.name} is (UP|DOWN)", self._log.read_text())
-        return said[-1:] != ["DOWN"]
+    def __init__(self, farm):
+        super().__init__(farm)
+        self.start(for_active_masters())
+        self.spawn([sys.executable, "-c", WORKER, "worker-a", str(self.ports[0]), farm.path])
 
     def wait_up(self):
         both = [(name, host) for name in ("workers", "requests") for host in self.farm.hosts]
@@ -97,7 +63,6 @@ class Front:
         change = {"revision": revision, "project": project, "branch": "main", "repository": "r"}
         query = urllib.parse.urlencode({**change, "author": "me", "comments": "c"})
         connection = self.connection()
-        # Send in one write: HAProxy cannot retry a request that it has forwarded in pieces.
         connection.request("POST", f"/change_hook/base?{query}")
         return connection
 
@@ -136,12 +101,9 @@ class Front:
 
 @pytest.fixture(scope="module")
 def front(new_farm):
-    program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
-    if program is None:
-        pytest.skip("HAProxy is not installed; Debian has the package haproxy")
     with run_cluster(1) as cluster, new_farm(cluster, a={}, b={}) as farm:
         start_masters(farm)
-        yield Front(farm, program)
+        yield Front(farm)
 
 
 def start_masters(farm):

@@ -61,6 +61,9 @@ def test_lines_of_the_docs_load(page):
         (lambda: {"mq": {"type": "simple"}}, "needs messages between the masters"),
         (lambda: {"services": []}, "'holdfast'} needs util.Holdfast(…, database='shared')"),
         (lambda: {"services": [shared(database="separate")]}, "'holdfast'} needs util.Holdfast"),
+        (lambda: {"services": [shared(everywhere="bot")]}, "must be a list of names"),
+        (lambda: {"services": [shared(everywhere=["Bot"]), Bot()]}, "are ['Holdfast', 'bot']"),
+        (lambda: {"services": [shared(everywhere=["bot"]), HoldfastOne(Bot())]}, "on one master"),
         (lambda: {"services": [HoldfastOne(Bot())]}, "util.HoldfastOne('bot') needs"),
         (lambda: {"services": [shared(silence=["lock"])]}, "kinds of warnings are master-lock, "),
         (lambda: {"services": [shared(database="separate", resume=["b"])]}, "resume needs"),
@@ -89,6 +92,8 @@ def test_conflict_is_an_error(changes, reason):
         (lambda: shared(build_grace="120"), "build_grace must be 0 to 86,400 s"),
         (lambda: shared(resume="b"), "resume must be a list of names, is 'b'"),
         (lambda: shared(silence=True), "silence must be a list of names, is True"),
+        (lambda: shared(standby="no"), "standby must be True or False, is 'no'"),
+        (lambda: shared(standby=True, database="separate"), "needs database='shared'"),
         (lambda: shared(poll_limit=0), "poll_limit must be None or seconds above 0"),
         (lambda: HoldfastOne(AnyBranchScheduler("s", builderNames=[])), "already run on one"),
     ],
@@ -128,6 +133,7 @@ TABLES = [
     signatures.BOTH,
     signatures.SEPARATE,
     signatures.SHARED,
+    signatures.STANDBY,
     signatures.POLLERS,
     signatures.LOCKS,
 ]
@@ -180,7 +186,15 @@ def test_all_private_attributes_of_others_are_listed():
             if isinstance(node, ast.Attribute):
                 is_own = isinstance(node.value, ast.Name) and node.value.id == "self"
                 (ours if is_own else used).add(node.attr)
-    listed = str([internals.SHARED, internals.SEPARATE, internals.POLLERS, internals.LOCKS])
+    listed = str(
+        [
+            internals.SHARED,
+            internals.SEPARATE,
+            internals.STANDBY,
+            internals.POLLERS,
+            internals.LOCKS,
+        ]
+    )
     private = {name for name in used - ours if name[0] == "_" and name[1] != "_"}
     # These belong to os and to named tuples.
     assert {name for name in private if name not in listed} == {"_exit", "_replace"}

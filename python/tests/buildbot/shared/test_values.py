@@ -137,6 +137,30 @@ def test_peer_is_silent_only_without_beats_and_without_its_lease():
     assert peers.is_silent(2)
 
 
+@pytest.mark.parametrize(
+    ("lease_id", "lease_ends_s", "after_outage", "due_s"),
+    [
+        (7, 0, False, 2),
+        (7, 7, False, 10),
+        (None, 0, False, 10),
+        (7, 0, True, 20),
+        (7, 30, False, 30),
+    ],
+    ids=["dead", "frozen", "without the cluster", "outage for all", "without the database"],
+)
+def test_standby_follows_only_a_dead_master_early(lease_id, lease_ends_s, after_outage, due_s):
+    peers, web = Peers(has_standby=True), Peers()
+    last = sighting(has_standby=True, lease_s=10, lease_id=lease_id)
+    for one in (peers, web):
+        one.sighted(None if after_outage else [], 0)
+        for still_s in range(due_s + 1):
+            assert not one.is_silent(2)
+            watched(one, 1, {7} if still_s < lease_ends_s else set(), last)
+    assert peers.is_due(peers.by_id[2])
+    assert not web.is_due(web.by_id[2])
+    assert peers.has_beaten("e") != after_outage
+
+
 def test_take_over_is_left_to_its_heir_until_that_is_silent():
     peers, dead = Peers(), sighting(epoch=None, heir="h")
     heir = sighting(epoch="h", masterid=3)

@@ -46,6 +46,13 @@ def driver_warning(driver: str) -> str | None:
     )
 
 
+def now(conn: sa.Connection) -> float:
+    """Returns the server's time in seconds since 1970. The clocks of masters may differ."""
+    is_postgresql = conn.dialect.name == "postgresql"
+    seconds = "EXTRACT(EPOCH FROM clock_timestamp())" if is_postgresql else "UNIX_TIMESTAMP(NOW(3))"
+    return float(conn.scalar(sa.text(f"SELECT {seconds}")))
+
+
 def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle_s: float) -> bool:
     """Replaces a text in ``object_state``; returns whether the row exists.
 

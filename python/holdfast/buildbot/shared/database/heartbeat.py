@@ -1,37 +1,40 @@
-"""Writes this master's beats to the database, and reports when they fail."""
+"""Writes this master's beats to the database, and reports when they fail.
+
+A thread keeps the time, so that a master whose reactor is busy does not look dead.
+"""
 
 from __future__ import annotations
 
+import math
 import threading
-from typing import TYPE_CHECKING, Any, Callable, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, Protocol
 
-import sqlalchemy as sa
-from twisted.internet import defer
-from twisted.python.failure import Failure
-
-from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import cause_of
 
 if TYPE_CHECKING:
+    from holdfast.buildbot.core.cluster import ClusterSettings
     from holdfast.buildbot.shared.database.members import Membership, Sighting
-
-T = TypeVar("T")
 
 BEATS_PER_LEASE = 6
 PERIOD_MAX_S = 2.0
+STANDBY_PERIOD_MAX_S = 0.5
+"""With a standby, a master may count as dead after 2 s without a beat."""
 BEATS_MAX = 10
 """The maximum number of beats in flight. Each takes a thread and a connection."""
 
 
 class Listener(Protocol):
-    """Is notified of the results of beats."""
+    """Is notified of the results of beats, on the reactor's thread."""
 
     def lease_id(self) -> int | None:
-        """Returns the id of this master's lease, if it is live."""
+        """Returns the id of this master's lease, if it is live. Called from any thread."""
+
+    def is_hung(self) -> bool:
+        """Whether the watchdog has given the reactor up. Called from any thread."""
 
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
-        """Receives the other members and the time since the last call; None if the beat failed."""
+        """Receives the other members and the time since the last call; None after an outage."""
 
     def database_changed(self, is_answering: bool) -> None:
         """The database has been silent for a full lease period, or is answering again."""
@@ -48,33 +51,46 @@ class Heartbeat:
         self._reactor = reactor
         self._membership = membership
         self._listener = listener
-        self._loop = Loop(reactor, "beating", self._tick)
+        self._clock = threading.Thread(target=self._run, name="holdfast-beats", daemon=True)
+        self._stopped = threading.Event()
+        self._counting = threading.Lock()
         self._period = PERIOD_MAX_S
         self._lease_s = 0.0
+        self._outage_s = math.inf
+        """An answer that is this late ends an outage, which other masters may have had, too."""
         self._beats = 0
-        self._latest: defer.Deferred[Any] | None = None
+        self._latest: threading.Thread | None = None
         """The newest beat, until it is answered."""
         self._waited_s = 0.0
-        self._is_stopped = False
         self._unanswered_s = 0.0
         self._is_answering = True
         self._has_failed = False
 
-    def start(self, lease_s: float) -> None:
-        """Starts beating, or adapts to a new lease duration."""
-        self._lease_s = max(lease_s, 1.0)
-        self._period = self._loop.period = min(self._lease_s / BEATS_PER_LEASE, PERIOD_MAX_S)
-        self._loop.start()
+    def start(self, settings: ClusterSettings) -> None:
+        """Starts beating, or adapts to new settings."""
+        self._lease_s = max(settings.lease, 1.0)
+        longest = STANDBY_PERIOD_MAX_S if settings.standby else PERIOD_MAX_S
+        self._period = min(self._lease_s / BEATS_PER_LEASE, longest)
+        # TCP doubles its pauses, so another master may need twice as long to get through.
+        self._outage_s = self._lease_s / 2 if settings.standby else math.inf
+        if self._clock.ident is None:
+            self._clock.start()
 
     def stop(self) -> None:
         """Stops beating."""
-        self._is_stopped = True
-        self._loop.stop()
+        self._stopped.set()
 
-    async def _tick(self) -> None:
+    def _run(self) -> None:
+        while not self._stopped.is_set():
+            if not self._listener.is_hung():
+                with self._counting:
+                    self._tick()
+            self._stopped.wait(self._period)
+
+    def _tick(self) -> None:
         if self._is_answering and self._unanswered_s >= self._lease_s:
             self._is_answering = False
-            self._listener.database_changed(False)
+            self._tell(self._listener.database_changed, False)
         self._unanswered_s += self._period
         self._waited_s += self._period
         # A connection may hang for minutes after the network is back. A new one would not.
@@ -82,48 +98,40 @@ class Heartbeat:
         if self._latest is None or is_overdue:
             self._beats += 1
             self._waited_s = 0.0
-            lease_id = self._listener.lease_id()
-            self._latest = _in_thread(self._reactor, lambda: self._beat(lease_id))
-            self._latest.addBoth(self._beaten, self._latest)
+            self._latest = threading.Thread(target=self._beat, name="holdfast-beat", daemon=True)
+            try:
+                self._latest.start()
+            except RuntimeError as error:
+                self._beaten(self._latest, error)
 
-    def _beat(self, lease_id: int | None) -> list[Sighting]:
+    def _beat(self) -> None:
+        result: list[Sighting] | Exception
         try:
-            return self._membership.beat(lease_id)
-        except sa.exc.DBAPIError:
+            result = self._membership.beat(self._listener.lease_id())
+        except Exception as error:
+            result = error
             # The connection may lead to a former primary.
             self._membership.close()
-            raise
+        with self._counting:
+            self._beaten(threading.current_thread(), result)
 
-    def _beaten(self, result: list[Sighting] | Failure, beat: defer.Deferred[Any]) -> None:
+    def _beaten(self, beat: threading.Thread, result: list[Sighting] | Exception) -> None:
         self._beats -= 1
-        if self._is_stopped or beat is not self._latest:
+        if beat is not self._latest:
             return
         self._latest = None
-        if isinstance(result, Failure):
-            if not self._has_failed and result.value is not None:
-                note(f"no beat in the database, retrying: {cause_of(result.value)}")
+        if isinstance(result, Exception):
+            if not self._has_failed:
+                self._tell(note, f"no beat in the database, retrying: {cause_of(result)}")
             self._has_failed = True
-            self._listener.sighted(None, 0.0)
+            self._tell(self._listener.sighted, None, 0.0)
             return
-        self._has_failed = False
-        self._unanswered_s = 0.0
+        if not self._is_answering or self._unanswered_s > self._outage_s:
+            self._tell(self._listener.sighted, None, 0.0)
         if not self._is_answering:
-            self._is_answering = True
-            # The other masters may have had the same problem.
-            self._listener.sighted(None, 0.0)
-            self._listener.database_changed(True)
-        self._listener.sighted(result, self._period)
+            self._tell(self._listener.database_changed, True)
+        self._has_failed, self._is_answering, self._unanswered_s = False, True, 0.0
+        self._tell(self._listener.sighted, result, self._period)
 
-
-def _in_thread(reactor: Any, function: Callable[[], T]) -> defer.Deferred[T]:
-    """Calls a function in a thread that does not keep the process alive if the call hangs."""
-    done: defer.Deferred[T] = defer.Deferred()
-
-    def run() -> None:
-        try:
-            reactor.callFromThread(done.callback, function())
-        except Exception as error:
-            reactor.callFromThread(done.errback, error)
-
-    threading.Thread(target=run, name="holdfast-beat", daemon=True).start()
-    return done
+    def _tell(self, function: Callable[..., object], *arguments: Any) -> None:
+        self._reactor.callFromThread(lambda: self._stopped.is_set() or function(*arguments))

@@ -21,14 +21,14 @@ import os
 import secrets
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Callable, NoReturn
 
 import sqlalchemy as sa
 from buildbot.db import enginestrategy
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database import dialects
-from holdfast.buildbot.shared.database.rows import Rows
+from holdfast.buildbot.shared.database.rows import Rows, parsed
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -65,6 +65,10 @@ class Member:
     """The epoch of the master that cleans up."""
     sends_epoch: bool = False
     """Whether its messages name its epoch. Release 0.3.0 lacks this field."""
+    has_standby: bool = False
+    """Whether it says ``standby=True``."""
+    is_ready: bool = False
+    """Whether it stands by, and would take the role at once."""
 
     @property
     def text(self) -> str:
@@ -84,9 +88,20 @@ class Sighting:
 
 
 class Membership:
-    """This master's rows, and its view of the others. Methods that take ``conn`` block."""
+    """This master's rows, and its view of the others. Methods that take ``conn`` block.
 
-    def __init__(self, master: BuildMaster, masterid: int, members: Rows, fences: Rows) -> None:
+    ``bury`` runs in each transaction that ends the epoch of a master that has not left by itself.
+    """
+
+    def __init__(
+        self,
+        master: BuildMaster,
+        masterid: int,
+        members: Rows,
+        fences: Rows,
+        bury: Callable[[sa.Connection, Member], None],
+    ) -> None:
+        self._bury = bury
         self._master = master
         self.masterid = masterid
         self.epoch = secrets.token_hex(8)
@@ -121,21 +136,31 @@ class Membership:
             name=settings.master_name or self._master.name,
             lease_s=settings.lease,
             build_grace_s=settings.build_grace,
+            has_standby=settings.standby,
         )
+
+    def set_ready(self, is_ready: bool) -> None:
+        """Sets :attr:`Member.is_ready` for the next beat."""
+        self._me = replace(self._me, is_ready=is_ready)
 
     def join(self, conn: sa.Connection) -> None:
         """Writes this master's rows, which ends its previous epoch and any heir's work."""
+        before = self._members.get(conn, str(self.masterid))
         self._members.put(conn, str(self.masterid), self._me.text)
         self._fences.clear(conn, f"{self.masterid}/")
+        if before is not None:
+            self._bury(conn, parsed(Member, before))
         self._fences.add(conn, dict.fromkeys(self.fences, "0"))
         self.copy_last_active(conn)
 
-    def leave(self, conn: sa.Connection) -> None:
-        """Deletes this master's rows, unless they belong to a later epoch."""
+    def leave(self, conn: sa.Connection) -> bool:
+        """Deletes this master's rows. Returns false if its epoch had ended."""
         self._has_left = True
         text = self._members.get(conn, str(self.masterid), lock=True)
-        if text is not None and json.loads(text)["epoch"] == self.epoch:
-            self.remove(conn, self.masterid, text)
+        if text is None or json.loads(text)["epoch"] != self.epoch:
+            return False
+        self.remove(conn, self.masterid, text)
+        return True
 
     def close(self) -> None:
         """Closes the idle beat connections. The next beat opens a new one."""
@@ -157,7 +182,7 @@ class Membership:
             active = dict(conn.execute(query).all()) if ids else {}
         return [
             Sighting(
-                _member(texts[str(id_)]),
+                parsed(Member, texts[str(id_)]),
                 texts[str(id_)],
                 # ``buildbot upgrade-master`` writes 0 for all masters.
                 is_stock=str(active.get(id_)) not in (texts.get(f"{id_}{_ACTIVE}"), "0"),
@@ -183,6 +208,7 @@ class Membership:
         if not self._members.swap(conn, str(masterid), seen.text, text):
             return None
         self._fences.clear(conn, f"{masterid}/")
+        self._bury(conn, seen.member)
         return text
 
     def remove(self, conn: sa.Connection, masterid: int, text: str) -> None:
@@ -231,7 +257,7 @@ class Membership:
         while True:
             beats, known = self._beats, dict(self.commits)
             counts, texts = self._counts(conn), self._members.all(conn)
-            stored = _member(texts[name]) if name in texts else None
+            stored = parsed(Member, texts[name]) if name in texts else None
             if stored is None or stored.epoch != self.epoch:
                 if self._has_left:
                     return texts
@@ -257,8 +283,3 @@ def member_ids(conn: sa.Connection, members: Rows) -> set[int]:
 
 def _is_behind(counts: Mapping[str, int], known: Mapping[str, int]) -> bool:
     return any(counts.get(fence, 0) < count for fence, count in known.items())
-
-
-def _member(text: str) -> Member:
-    fields = json.loads(text)
-    return Member(**{name: fields[name] for name in Member.__dataclass_fields__ if name in fields})

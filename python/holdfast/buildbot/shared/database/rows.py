@@ -5,12 +5,15 @@ They belong to objects whose class begins with ``holdfast.buildbot.``. Stock Bui
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import json
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import sqlalchemy as sa
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
+
+T = TypeVar("T")
 
 CLASS_NAME = "holdfast.buildbot.Shared"
 VALUE_BYTES_MAX = 60_000
@@ -81,3 +84,9 @@ class Rows:
 
     def _under(self, prefix: str) -> Any:
         return self._mine & self._table.c.name.startswith(prefix) if prefix else self._mine
+
+
+def parsed(kind: type[T], text: str) -> T:
+    """Reads a row into a dataclass, without the fields that a later release has added."""
+    known = vars(kind)["__dataclass_fields__"]
+    return kind(**{name: value for name, value in json.loads(text).items() if name in known})

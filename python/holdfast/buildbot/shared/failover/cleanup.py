@@ -24,19 +24,33 @@ if TYPE_CHECKING:
 async def clean_up(master: BuildMaster, masterid: int, name: str) -> list[int]:
     """Ends the builds of a master whose claims were freed; returns the requests to rebuild."""
     db, updates = master.db, master.data.updates
+    # First, because the housekeeping frees all requests of the master that runs it.
+    unbuilt = await requests.settle(master, masterid)
+    await updates.deconfigureAllWorkersForMaster(masterid)
+    builders = await db.pool.do_with_transaction(_remove_builders, db.model, masterid)
+    masters = master.data.rtypes.master
+    await masters._masterDeactivatedHousekeeping(masterid, name)
+    await requests.free(master, masterid, unbuilt)
+
+    for builderid, builder in builders:
+        stopped = {"builderid": builderid, "masterid": masterid, "name": builder}
+        master.mq.produce(("builders", str(builderid), "stopped"), stopped)
     workers = db.model.connected_workers
     connected = sa.select(workers.c.workerid).where(workers.c.masterid == masterid)
     for workerid in await db.pool.do(lambda conn: list(conn.scalars(connected))):
         await updates.workerDisconnected(workerid=workerid, masterid=masterid)
-
-    # First, because the housekeeping frees all requests of the master that runs it.
-    unbuilt = await requests.settle(master, masterid)
-    masters = master.data.rtypes.master
-    await masters._masterDeactivatedHousekeeping(masterid, name)
-    await requests.free(master, masterid, unbuilt)
     if await db.masters.setMasterState(masterid=masterid, active=False):
         masters.produceEvent({"masterid": masterid, "name": name, "active": False}, "stopped")
     return unbuilt
+
+
+def _remove_builders(conn: sa.Connection, model: Any, masterid: int) -> list[Any]:
+    """The housekeeping would do this row by row, before it ends the first build."""
+    links, builders = model.builder_masters, model.builders.c
+    query = sa.select(builders.id, builders.name).join(links).where(links.c.masterid == masterid)
+    found = list(conn.execute(query))
+    conn.execute(links.delete().where(links.c.masterid == masterid))
+    return found
 
 
 async def retry_running_builds(master: BuildMaster) -> None:

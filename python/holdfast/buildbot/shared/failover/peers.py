@@ -1,7 +1,11 @@
 """Decides which other masters are silent. It has no clock and does no IO.
 
 A master is *silent* when its beats have stopped and its lease has ended. Both are needed: a master
-that has lost only the cluster still beats, and one whose reactor is busy still has its lease.
+that has lost only the cluster still beats, and one that has lost only the database keeps its lease
+for a while.
+
+With ``standby=True``, silence costs a master its builds, so it gets its whole lease. But if the
+lease ends before it could expire, the master's connection has closed, and it is dead.
 """
 
 from __future__ import annotations
@@ -18,6 +22,11 @@ STILL_MIN_S = 1.0
 WITHOUT_CLUSTER_S = 600.0
 """After this time without a beat, a master is silent even if the cluster is unreachable. Buildbot
 itself expires a master after ten minutes."""
+DEAD_S = 2.0
+"""A master whose connection has closed is dead after this time without a beat."""
+PING_S = 9.0
+"""After this time, a node may have closed the connection of a master that is only frozen."""
+LEASES_AFTER_OUTAGE = 2
 
 
 @dataclass
@@ -25,6 +34,8 @@ class Peer:
     """Another member."""
 
     seen: Sighting
+    is_excused: bool = False
+    """Whether it has not beaten since this master's start or outage, which it may have shared."""
     still_s: float = 0.0
     """How long this master has seen the same row."""
     silent_s: float | None = None
@@ -35,16 +46,27 @@ class Peer:
     @property
     def is_suspect(self) -> bool:
         """Whether only its lease could still show that it is alive."""
+        member = self.seen.member
         # It has missed four beats, and its lease may end at any moment.
-        limit = max(STILL_MIN_S, self.seen.member.lease_s * 2 / 3)
-        return self.silent_s is None and self.still_s >= limit
+        expiry_s = member.lease_s * 2 / 3
+        if self.silent_s is not None or self.still_s < STILL_MIN_S:
+            return False
+        if not member.has_standby:
+            return self.still_s >= expiry_s
+        if self.is_excused:
+            return self.still_s >= LEASES_AFTER_OUTAGE * member.lease_s
+        is_early = member.lease_id is not None and DEAD_S <= self.still_s < min(expiry_s, PING_S)
+        return is_early or self.still_s >= member.lease_s
 
 
 class Peers:
-    """The other members, as this master has seen them."""
+    """The other members, as this master has seen them. ``has_standby`` is its own setting."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_standby: bool = False) -> None:
         self.by_id: dict[int, Peer] = {}
+        self._has_standby = has_standby
+        self._was_blind = True
+        self._beaten: set[str] = set()
 
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
         """Records the result of a database read. A failed read (None) resets all timers."""
@@ -52,12 +74,24 @@ class Peers:
         for seen in others or ():
             peer = before.get(seen.member.masterid)
             if peer is None or peer.seen != seen:
-                peer = Peer(seen)
+                if not self._was_blind and seen.member.epoch is not None:
+                    self._beaten.add(seen.member.epoch)
+                peer = Peer(seen, is_excused=self._was_blind)
             else:
                 peer.still_s += seconds
                 if peer.silent_s is not None:
                     peer.silent_s += seconds
             self.by_id[seen.member.masterid] = peer
+        self._was_blind = others is None
+
+    def has_beaten(self, epoch: str) -> bool:
+        """Whether this master has ever seen an epoch write to this database."""
+        return epoch in self._beaten
+
+    def is_lively(self, masterid: int) -> bool:
+        """Whether a member has just beaten."""
+        peer = self.by_id.get(masterid)
+        return peer is not None and not peer.is_excused and peer.still_s < DEAD_S
 
     def suspects(self) -> list[Peer]:
         """Returns the peers whose leases must be checked in the cluster."""
@@ -82,7 +116,9 @@ class Peers:
         """Whether a peer's builds must be taken over now."""
         member = peer.seen.member
         if member.epoch is not None:
-            return peer.silent_s is not None and peer.silent_s >= member.build_grace_s
+            # Only a master that can take the role gains by ending the epoch at once.
+            grace_s = 0 if member.has_standby and self._has_standby else member.build_grace_s
+            return peer.silent_s is not None and peer.silent_s >= grace_s
         # A take-over has begun. It is due again if the heir is gone or is this master.
         return not any(
             other.seen.member.epoch == member.heir and other.silent_s is None

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar
 from buildbot.util.service import ClusteredBuildbotService
 from twisted.internet import defer
 
-from holdfast.buildbot.core.activity import claim_now, running
+from holdfast.buildbot.core.activity import claim_now, running, wake
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.shared.database.claim_tables import ClaimTable
 from holdfast.buildbot.shared.services.holder import RELEASED, Holder
@@ -44,7 +44,7 @@ class Claims:
         self.ones = ClaimTable(state.name, state.value_json, str, objectid=rows.objectid)
         self._tables = (self.schedulers, self.sources, self.ones)
         self._holders: list[Holder] = []
-        self._is_leaving = False
+        self._is_resting = False
         self.loop = Loop(master.reactor, "checking the claims", self._sweep)
 
     def holders(self, kind: type[H]) -> list[H]:
@@ -65,7 +65,7 @@ class Claims:
         def keep(service: Any) -> Holder | None:
             holder = holder_of(service) if isinstance(service, ClusteredBuildbotService) else None
             if holder is not None:
-                holder.is_resting = self._is_leaving
+                holder.is_resting = self._is_resting
                 self._holders.append(holder)
             return holder
 
@@ -85,11 +85,27 @@ class Claims:
         Schedulers go last, after the changes of the last polls: the next master to run them may be
         stock Buildbot, which does not look for such changes.
         """
-        self._is_leaving = True
+        self._is_resting = True
         for holder in self._holders:
             holder.is_resting = True
         await _all(self._in(self.sources, self.ones), lambda one: one.hand_over(), "handing over")
         await _all(self._in(self.schedulers), lambda one: one.leave(), "handing over")
+
+    def rest(self) -> None:
+        """Releases each service as soon as it is idle, and claims nothing until :meth:`resume`."""
+        self._is_resting = True
+        for holder in self.holders(Holder):
+            spawn(holder.hand_over(), f"handing over {holder.service.name!r}")
+
+    def resume(self) -> None:
+        """Claims the free services. No service may be starting or stopping."""
+        self._is_resting = False
+        for holder in self.holders(Holder):
+            holder.is_resting = False
+            # Otherwise it is still stepping down, and wakes itself.
+            if holder.tenure is None:
+                wake(holder.service)
+        self.loop.wake()
 
     async def hand_back(self) -> None:
         """Returns control of all services to Buildbot. No poll runs while the schedulers change."""
@@ -125,7 +141,7 @@ class Claims:
             owner = owners[holder.table].get(holder.service.serviceid)
             if tenure is not None and owner != me:
                 holder.lost(tenure)
-            elif tenure is None and owner in (None, me):
+            elif tenure is None and owner in (None, me) and not holder.is_resting:
                 claim_now(holder.service)
 
 

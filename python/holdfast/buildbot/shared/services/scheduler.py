@@ -17,9 +17,9 @@ from buildbot.schedulers.basic import BaseBasicScheduler
 from buildbot.schedulers.dependent import Dependent
 from buildbot.schedulers.forcesched import ForceScheduler
 from buildbot.schedulers.timed import NightlyTriggerable, Timed
-from twisted.internet import defer, task
+from twisted.internet import defer
 
-from holdfast.buildbot.core.loops import Loop, spawn
+from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import cause_of, is_outage
 from holdfast.buildbot.shared.database import scope
@@ -145,10 +145,8 @@ class Scheduler(Holder):
             async with self.turn:
                 await self.catch_up()
 
-        limit: defer.Deferred[None] = task.deferLater(self.master.reactor, LEAVING_S)
         working = spawn(catch_up(), f"feeding {self.service.name!r}")
-        await defer.DeferredList([working, limit], fireOnOneCallback=True, consumeErrors=True)
-        limit.cancel()
+        await wait_at_most(self.master.reactor, LEAVING_S, working)
         await super().leave()
 
     async def hand_back(self) -> None:

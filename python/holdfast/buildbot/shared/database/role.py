@@ -1,0 +1,119 @@
+"""The rows that say which master is the active one, and what a draining master still has.
+
+Each row names its writer's epoch, and counts only while that epoch lasts. So the role is free in
+the same commit that fences its holder out, and never earlier.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+import sqlalchemy as sa
+
+from holdfast.buildbot.shared.database import dialects
+from holdfast.buildbot.shared.database.leftovers import PREFIX, Leftover, Units
+from holdfast.buildbot.shared.database.members import Member
+from holdfast.buildbot.shared.database.rows import Rows, parsed
+
+_ACTIVE = "active"
+DRAIN = "drain"
+HEIR = "heir"
+
+
+@dataclass(frozen=True)
+class Share:
+    """What the draining master or its heir has during a drain."""
+
+    epoch: str
+    locks: Units = field(default_factory=dict)
+    turn: str | None = None
+    """The heir asks for a turn with a new name. The draining master lends it by repeating that."""
+    workers: list[int] = field(default_factory=list)
+    siblings: list[int] = field(default_factory=list)
+    """The workers of its running latent machines."""
+
+
+@dataclass(frozen=True)
+class View:
+    """All rows at one moment."""
+
+    claim: str | None = None
+    """The text of the role's row, which may name an epoch that has ended."""
+    active: Member | None = None
+    drain: Share | None = None
+    heir: Share | None = None
+    leftovers: dict[str, Leftover] = field(default_factory=dict)
+    members: dict[str, Member] = field(default_factory=dict)
+    """By epoch."""
+    now: float = 0.0
+    """The database's time, if there are leftovers."""
+
+    @property
+    def lost_by(self) -> int | None:
+        """The master that has died in the role, until another one claims it."""
+        return None if self.active or not self.claim else int(json.loads(self.claim)["masterid"])
+
+
+@dataclass(frozen=True)
+class RoleRows:
+    """The rows, as one master reads and writes them. The methods block."""
+
+    db: Any
+    rows: Rows
+    members: Rows
+    masterid: int
+    epoch: str
+
+    def read(self, conn: sa.Connection) -> View:
+        """Reads these rows and the member rows in one statement."""
+        state, ours = self.db.model.object_state.c, self.rows.objectid
+        query = sa.select(state.objectid, state.name, state.value_json)
+        found = conn.execute(query.where(state.objectid.in_([ours, self.members.objectid]))).all()
+        texts = {name: text for objectid, name, text in found if objectid == ours}
+        everyone = (parsed(Member, text) for _, name, text in found if name.isdigit())
+        members = {one.epoch: one for one in everyone if one.epoch is not None}
+        shares = {name: parsed(Share, texts[name]) for name in (DRAIN, HEIR) if name in texts}
+        live = {name: one for name, one in shares.items() if one.epoch in members}
+        leftovers = {n: parsed(Leftover, text) for n, text in texts.items() if n.startswith(PREFIX)}
+        claim = texts.get(_ACTIVE)
+        active = members.get(json.loads(claim)["epoch"]) if claim else None
+        now = dialects.now(conn) if leftovers else 0.0
+        return View(claim, active, live.get(DRAIN), live.get(HEIR), leftovers, members, now)
+
+    def claim(self, conn: sa.Connection, view: View) -> None:
+        """Claims a free role unless its row has changed, and commits. That ends an own drain."""
+        try:
+            if view.claim is None:
+                self.rows.add(conn, {_ACTIVE: self._claim})
+            elif not self.rows.swap(conn, _ACTIVE, view.claim, self._claim):
+                return
+            self.end_drain(conn)
+            conn.commit()
+        except sa.exc.IntegrityError:
+            conn.rollback()
+
+    def begin_drain(self, conn: sa.Connection, share: Share) -> None:
+        """Frees the role, and says what this master keeps."""
+        self.release(conn)
+        self.rows.delete(conn, HEIR)
+        self.publish(conn, DRAIN, share)
+
+    def publish(self, conn: sa.Connection, name: str, share: Share) -> None:
+        """Writes this master's share."""
+        self.rows.put(conn, name, json.dumps(asdict(share)))
+
+    def end_drain(self, conn: sa.Connection) -> None:
+        """Deletes the row of a drain, if it is this master's."""
+        text = self.rows.get(conn, DRAIN)
+        if text is not None and parsed(Share, text).epoch == self.epoch:
+            self.rows.swap(conn, DRAIN, text, None)
+
+    def release(self, conn: sa.Connection) -> None:
+        """Frees the role, if this master has it."""
+        self.rows.swap(conn, _ACTIVE, self._claim, None)
+
+    @property
+    def _claim(self) -> str:
+        return json.dumps({"masterid": self.masterid, "epoch": self.epoch})

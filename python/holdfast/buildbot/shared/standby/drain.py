@@ -1,0 +1,148 @@
+"""Shares workers and locks between a draining master and its heir.
+
+Buildbot enters a lock without a chance to ask the database. So the two masters take *turns*. Only
+the one with the turn enters locks, and it counts what the other one held when the turn passed. The
+draining master has the turn, and lends it for a moment when the heir asks. So a build waits only
+for a lock that is really held, and the heir's queue cannot prolong the drain.
+
+Invariant: a master stops entering locks before it reads what it holds, and publishes that in the
+write that passes the turn.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from typing import TYPE_CHECKING, Any
+
+import sqlalchemy as sa
+
+from holdfast.buildbot.core.loops import wait_until
+from holdfast.buildbot.shared.database.role import DRAIN, HEIR, Share
+from holdfast.buildbot.shared.standby.builds import running_builds
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.database.role import RoleRows, View
+    from holdfast.buildbot.shared.standby.builds import Builds
+    from holdfast.buildbot.shared.standby.locks import Locks
+    from holdfast.buildbot.shared.standby.workers import Workers
+
+TURN_S = 2.0
+"""How long a master keeps the turn for requests that it is still looking at, in seconds."""
+ENTRY_S = 30.0
+"""How long it keeps the turn for builds that have started and are about to enter, in seconds."""
+BUILDS_SHOWN_MAX = 20
+
+
+class Drain:
+    """This master's side of a drain, if there is one."""
+
+    def __init__(
+        self, master: BuildMaster, rows: RoleRows, workers: Workers, builds: Builds, locks: Locks
+    ) -> None:
+        self._master = master
+        self._rows = rows
+        self._workers = workers
+        self._builds = builds
+        self._locks = locks
+        self._lent: str | None = None
+        self._asked: str | None = None
+        self._is_woken = False
+        """Whether waiters have been woken, and have yet to use the turn."""
+        self._since = 0
+        self.is_waiting = False
+        """Whether a build of the draining master waits for another build."""
+
+    async def begin(self) -> None:
+        """Frees the role. This master must have stopped starting instances."""
+        self._since, self._lent = int(time.time()), None
+        await self._master.db.pool.do_with_transaction(self._rows.begin_drain, self._kept())
+
+    def count_locks(self, view: View) -> None:
+        """Tells the locks what others hold, and who has the turn."""
+        other, has_turn = view.drain, True
+        if view.drain is None:
+            self._asked = None
+        elif view.drain.epoch == self._rows.epoch:
+            other = view.heir
+            if other is None or other.turn != self._lent:
+                self._lent = None
+            has_turn = self._lent is None
+        else:
+            has_turn = self._asked is not None and view.drain.turn == self._asked
+        foreign = [one.locks for one in view.leftovers.values()] + ([other.locks] if other else [])
+        self._is_woken = self._locks.update(foreign, has_turn=has_turn)
+        if self._is_woken:
+            self._builds.wake()
+
+    async def as_draining(self, view: View) -> None:
+        """Lets idle workers go, lends the turn, and publishes what is left."""
+        master = self._master
+        ids = [build.buildid for build in running_builds(master)]
+        has_children = await master.db.pool.do(self._has_children, ids)
+        self.is_waiting = has_children or self._locks.has_waiters()
+        if view.active is not None:
+            async with master.botmaster.brd.activity_lock:
+                if master.running:
+                    self._workers.release_idle()
+        if view.heir and view.heir.turn and self._locks.has_turn and not self._is_woken:
+            await self._stop_entering()
+            self._lent = view.heir.turn
+        await self._publish(DRAIN, self._kept(), view.drain)
+
+    async def as_heir(self, view: View) -> None:
+        """Asks for the turn or gives it back, and publishes what this master holds."""
+        if self._locks.has_turn and not self._is_woken:
+            await self._stop_entering()
+            self._asked = None
+        elif self._locks.wants_turn and self._asked is None:
+            self._asked = secrets.token_hex(8)
+        share = Share(self._rows.epoch, self._locks.held(), self._asked)
+        await self._publish(HEIR, share, view.heir)
+
+    def status(self) -> dict[str, Any]:
+        """Returns what this master's drain waits for, for operators."""
+        builds = [one for one in running_builds(self._master) if one.number is not None]
+        names = [f"{one.builder.name} #{one.number} on {one.workername}" for one in builds]
+        return {"since": self._since, "count": len(names), "builds": names[:BUILDS_SHOWN_MAX]}
+
+    def _kept(self) -> Share:
+        return Share(
+            self._rows.epoch,
+            # Otherwise the heir's counting accesses could overlap for ever.
+            {**self._locks.held(), **self._locks.next_exclusive()},
+            self._lent,
+            [one.workerid for one in self._workers.kept()],
+            [one.workerid for machine in self._workers.machines() for one in machine.workers],
+        )
+
+    async def _publish(self, name: str, share: Share, stored: Share | None) -> None:
+        if share != stored:
+            await self._master.db.pool.do_with_transaction(self._rows.publish, name, share)
+
+    async def _stop_entering(self) -> None:
+        """Buildbot retries a build whose worker's lock is refused after its start."""
+        master = self._master
+        await wait_until(master.reactor, lambda: not self._builds.is_choosing, TURN_S)
+        async with master.botmaster.brd.activity_lock:
+            await wait_until(
+                master.reactor, lambda: not any(map(_is_entering, running_builds(master))), ENTRY_S
+            )
+            self._locks.has_turn = False
+
+    def _has_children(self, conn: sa.Connection, buildids: list[int]) -> bool:
+        model = self._master.db.model
+        requests, buildsets = model.buildrequests.c, model.buildsets.c
+        query = sa.select(requests.id).join(model.buildsets, buildsets.id == requests.buildsetid)
+        awaited = (requests.complete == 0, requests.waited_for == 1)
+        mine = query.where(*awaited, buildsets.parent_buildid.in_(buildids))
+        return conn.scalar(mine.limit(1)) is not None
+
+
+def _is_entering(build: Any) -> bool:
+    """Whether a build has started, and will ask for its locks in a moment."""
+    if build.finished or build.executedSteps or build._is_substantiating or build._acquiringLock:
+        return False
+    return bool(build.locks or getattr(build.workerforbuilder.worker, "locks", None))

@@ -1,0 +1,103 @@
+"""Ends the wait for a dead master's commands and latent instances, as soon as they are gone.
+
+A remote PB worker has one connection, and kills its commands when that ends. So its login here
+shows that they are over. A local or msgpack worker lets them run on, and a latent one never comes
+back, so only the removal of its instance counts. All other leftovers last for the grace.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Callable
+
+from buildbot.worker.protocols import pb
+from twisted.internet import task
+
+from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.shared.standby import latent
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.database.leftovers import Leftover
+    from holdfast.buildbot.shared.database.role import View
+    from holdfast.buildbot.shared.database.rows import Rows
+
+TRIES = 3
+PAUSE_S = 5.0
+REMOVAL_S = 60.0
+"""How long a removal that is under way may extend the grace, in seconds."""
+
+
+class Leftovers:
+    """Settles the leftovers.
+
+    Args:
+        master: the master.
+        rows: has the leftovers.
+        has_beaten: whether this master has seen an epoch alive in this database. In a copy of a
+            database, the instances belong to a master that is alive on the original.
+    """
+
+    def __init__(self, master: BuildMaster, rows: Rows, has_beaten: Callable[[str], bool]) -> None:
+        self._master = master
+        self._rows = rows
+        self._has_beaten = has_beaten
+        self._removals: dict[tuple[str, str], bool | None] = {}
+        """Whether the instance of an epoch and a worker is known to be gone; None meanwhile."""
+
+    async def settle(self, view: View, *, is_active: bool) -> bool:
+        """Deletes the leftovers that are over; returns whether there were any."""
+        keys = {(one.epoch, one.worker) for one in view.leftovers.values()}
+        self._removals = {key: done for key, done in self._removals.items() if key in keys}
+        for one in view.leftovers.values():
+            self._begin_removal(one, is_active)
+        ends = {name: self._end(one, view, is_active) for name, one in view.leftovers.items()}
+        over = [name for name, why in ends.items() if why is not None]
+        if over:
+            await self._master.db.pool.do_with_transaction(self._delete, over)
+        for name in over:
+            one = view.leftovers[name]
+            what = "the instance" if one.instance else f"build {one.buildid}"
+            note(f"no longer waiting for {what} of {one.master} on {one.worker!r}: {ends[name]}")
+        return bool(over)
+
+    def _delete(self, conn: sa.Connection, names: list[str]) -> None:
+        for name in names:
+            self._rows.delete(conn, name)
+
+    def _end(self, one: Leftover, view: View, is_active: bool) -> str | None:
+        """Returns why the wait for a leftover is over, or None."""
+        key, worker = (one.epoch, one.worker), self._master.workers.workers.get(one.worker)
+        if self._removals.get(key):
+            return "the instance is removed"
+        if not is_active:
+            return None
+        if worker and not latent.is_latent(worker) and isinstance(worker.conn, pb.Connection):
+            return "the worker has logged in here"
+        is_removing = self._removals.get(key, False) is None
+        is_late = view.now >= one.until + (REMOVAL_S if is_removing else 0)
+        if one.instance and (is_late or self._removals.get(key) is False):
+            return "its removal is not confirmed. If it still runs, remove it by hand"
+        return "the grace is over" if is_late else None
+
+    def _begin_removal(self, one: Leftover, is_active: bool) -> None:
+        key, worker = (one.epoch, one.worker), self._master.workers.workers.get(one.worker)
+        if one.instance is None or key in self._removals or not latent.is_latent(worker):
+            return
+        if latent.is_own(worker, one.instance) or (is_active and self._has_beaten(one.epoch)):
+            self._removals[key] = None
+            spawn(self._remove(key, worker, one.instance), f"removing {one.worker!r}")
+
+    async def _remove(self, key: tuple[str, str], worker: Any, instance: dict[str, Any]) -> None:
+        for _ in range(TRIES):
+            if key not in self._removals or latent.has_instance(worker):
+                break
+            try:
+                self._removals[key] = await latent.remove(worker, instance)
+                return
+            except Exception as error:
+                note(f"cannot remove the old instance of {worker.name!r}: {error!r}")
+            await task.deferLater(self._master.reactor, PAUSE_S)
+        self._removals[key] = False

@@ -1,0 +1,113 @@
+"""Makes each ``MasterLock`` count what another master holds: a dead one, or during a drain."""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from buildbot.locks import RealMasterLock
+
+from holdfast.buildbot.shared.database.leftovers import EXCLUSIVE, Units
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.shared.database.scope import Call
+
+
+class Locks:
+    """The ``MasterLock`` objects of one master."""
+
+    def __init__(self, master: BuildMaster, patches: Patches) -> None:
+        self._patches = patches
+        self._all: list[Any] = []
+        self.foreign: Units = {}
+        """What other masters hold, at most."""
+        self.has_turn = True
+        """Whether this master may enter locks; see :mod:`.drain`."""
+        self.wants_turn = False
+        patches.wrap(master.botmaster, "addService", self._add)
+
+    def update(self, foreign: Iterable[Units], *, has_turn: bool) -> bool:
+        """Sets what decides an entry. Returns whether a refused one may now succeed."""
+        before, self.foreign = self.foreign, dict(sum(map(Counter, foreign), Counter[str]()))
+        self.has_turn = has_turn
+        is_freer = any(self.foreign.get(name, 0) < units for name, units in before.items())
+        if not (is_freer or (has_turn and self.wants_turn)):
+            return False
+        self.wants_turn = False
+        for lock in self._all:
+            lock._tryWakeUp()
+        return True
+
+    def held(self) -> Units:
+        """Returns what this master holds."""
+        return {str(one.lockName): _taken(one) for one in self._all if one.owners}
+
+    def next_exclusive(self) -> Units:
+        """Returns the exclusive accesses that wait for nothing on this master."""
+        return {
+            str(one.lockName): EXCLUSIVE
+            for one in self._all
+            if not one.owners and one.waiting and one.waiting[0][1].mode == "exclusive"
+        }
+
+    def has_waiters(self) -> bool:
+        """Whether a build or step waits for a lock."""
+        return any(one.waiting for one in self._all)
+
+    def _add(self, add: Call, lock: Any) -> Any:
+        if _is_local(lock):
+            self._all.append(lock)
+            self._patches.wrap(lock, "isAvailable", functools.partial(self._is_available, lock))
+            self._patches.wrap(lock, "stopWaitingUntilAvailable", functools.partial(_leave, lock))
+        return add(lock)
+
+    def _is_available(self, lock: Any, is_available: Call, requester: Any, access: Any) -> bool:
+        if not is_available(requester, access):
+            return False
+        if not access.count:
+            return True
+        foreign = self.foreign.get(str(lock.lockName), 0)
+        if foreign and foreign + _taken(lock) + _units(access) > min(lock.maxCount, EXCLUSIVE):
+            return False
+        self.wants_turn |= not self.has_turn
+        return self.has_turn
+
+
+def units_of(build: Any) -> Units:
+    """Returns what a build holds, with its worker and its current step."""
+    step, worker = build.currentStep, build.workerforbuilder.worker
+    units: Counter[str] = Counter()
+    for owner, locks in (
+        (build, build._locks_to_acquire),
+        (step, getattr(step, "_locks_to_acquire", ())),
+        (worker, getattr(worker, "locks", ())),
+    ):
+        for lock, access in locks:
+            if _is_local(lock) and lock.isOwner(owner, access):
+                units[str(lock.lockName)] += _units(access)
+    return dict(units)
+
+
+def _leave(lock: Any, leave: Call, owner: Any, access: Any, _woken: Any) -> None:
+    """A step that was woken in vain leaves once for each wait, which Buildbot's lock refuses."""
+    place = lock._find_waiting(owner)
+    if place is not None:
+        leave(owner, access, lock.waiting[place][2])
+
+
+def _is_local(lock: Any) -> bool:
+    return isinstance(lock, RealMasterLock) and not getattr(lock, "is_in_cluster", False)
+
+
+def _taken(lock: Any) -> int:
+    return sum(_units(access) for _, access in lock.owners)
+
+
+def _units(access: Any) -> int:
+    return EXCLUSIVE if access.mode == "exclusive" else int(access.count)

@@ -1,0 +1,87 @@
+"""Keeps the ports for workers, Try and ``sendchange`` closed unless this master is active.
+
+The port is closed because a refused login would end the worker's process.
+
+The port also answers the proxy's question whether it may cut the workers off all other masters. A
+PB server greets with the list of its dialects, and clients ignore those that they do not know.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import TYPE_CHECKING, Any, Callable
+
+from twisted.internet.error import CannotListenError
+from twisted.spread.pb import PBServerFactory
+
+from holdfast.buildbot.core.notes import note
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.shared.database.scope import Call
+
+SOLE = b"holdfast-sole"
+"""Part of the greeting while no other master may have workers."""
+
+
+class _Closed:
+    """Takes the place of a listening port."""
+
+    def stopListening(self) -> None:  # noqa: N802
+        pass
+
+
+class Ports:
+    """The ports of one master."""
+
+    def __init__(self, master: BuildMaster, patches: Patches, is_sole: Callable[[], bool]) -> None:
+        self._managers = (master.pbmanager, master.msgmanager)
+        self._patches = patches
+        self._is_sole = is_sole
+        self._is_open = False
+        self._failing: set[str] = set()
+        for manager in self._managers:
+            patches.wrap(manager, "addService", self._add)
+
+    def open(self) -> None:
+        """Opens the ports that are closed. On one machine, the last master may still have them."""
+        self._is_open = True
+        for dispatcher in self._dispatchers():
+            if isinstance(dispatcher.port, _Closed):
+                dispatcher.port = dispatcher.start_listening_port()
+
+    def close(self) -> None:
+        """Refuses new connections, and keeps the open ones."""
+        self._is_open = False
+        for dispatcher in self._dispatchers():
+            port, dispatcher.port = dispatcher.port, _Closed()
+            port.stopListening()
+
+    def _dispatchers(self) -> list[Any]:
+        return [one for manager in self._managers for one in manager if one.port is not None]
+
+    def _add(self, add: Call, dispatcher: Any) -> Any:
+        listen = functools.partial(self._listen, dispatcher.portstr)
+        self._patches.wrap(dispatcher, "start_listening_port", listen)
+        if isinstance(dispatcher.serverFactory, PBServerFactory):
+            self._patches.wrap(dispatcher.serverFactory, "buildProtocol", self._greet)
+        return add(dispatcher)
+
+    def _listen(self, address: str, listen: Call) -> Any:
+        try:
+            port = listen() if self._is_open else _Closed()
+        except CannotListenError as error:
+            if address not in self._failing:
+                note(f"cannot open a port of the active master, retrying: {error}")
+            self._failing.add(address)
+            return _Closed()
+        self._failing.discard(address)
+        return port
+
+    def _greet(self, build: Call, address: Any) -> Any:
+        broker = build(address)
+        if self._is_sole():
+            broker.knownDialects = [*broker.knownDialects, SOLE]
+        return broker

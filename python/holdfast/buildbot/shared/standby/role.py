@@ -1,0 +1,340 @@
+"""Claims the role of the active master, opens and closes the gates, and hands the role over.
+
+Each round reads all rows, and makes this master agree with them.
+
+Invariants:
+
+- A gate opens only after a read that shows both the claim and the leftovers of its last holder.
+- The role is freed in the write that says what this master still has.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+import time
+from typing import TYPE_CHECKING, Any
+
+import sqlalchemy as sa
+
+from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most, wait_until
+from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.patches import Patches
+from holdfast.buildbot.shared.database.role import RoleRows, View
+from holdfast.buildbot.shared.services.holder import RELEASED
+from holdfast.buildbot.shared.standby import configuration, latent, status, web
+from holdfast.buildbot.shared.standby.builds import Builds, Rules, running_builds
+from holdfast.buildbot.shared.standby.drain import Drain
+from holdfast.buildbot.shared.standby.footprints import Footprints
+from holdfast.buildbot.shared.standby.leftovers import Leftovers
+from holdfast.buildbot.shared.standby.locks import Locks
+from holdfast.buildbot.shared.standby.ports import Ports
+from holdfast.buildbot.shared.standby.services import Services
+from holdfast.buildbot.shared.standby.workers import Workers
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.database.leftovers import Remains
+    from holdfast.buildbot.shared.database.members import Membership
+    from holdfast.buildbot.shared.database.scope import Call
+    from holdfast.buildbot.shared.failover.peers import Peers
+    from holdfast.buildbot.shared.services.claims import Claims
+
+PERIOD_S = 1.0
+BUSY_PERIOD_S = 0.25
+"""The time between rounds while builds may be waiting for one, in seconds."""
+RETURN_S = 3.0
+"""How long a master that has died in the role leaves it to the others, in seconds."""
+FRESH_S = 5.0
+"""How long a read lets this master tell the proxy that it is the only one, in seconds."""
+HAND_OVER_S = 5.0
+"""How long a stop waits for the role to be handed over first, in seconds."""
+
+
+class State(enum.Enum):
+    """What a master does."""
+
+    STANDBY = "standby"
+    ACTIVE = "active"
+    DRAINING = "draining"
+
+
+class Role:
+    """The work of ``standby=True`` on one master. It is made before the master is configured."""
+
+    def __init__(
+        self,
+        master: BuildMaster,
+        membership: Membership,
+        peers: Peers,
+        claims: Claims,
+        rows: RoleRows,
+        remains: Remains,
+    ) -> None:
+        self._master = master
+        self._membership = membership
+        self._peers = peers
+        self._claims = claims
+        self._rows = rows
+        self._state = State.STANDBY
+        self._view = View()
+        self._sole_at = -math.inf
+        self._configured_at = math.inf
+        self._is_stopping = False
+        self._is_standing_in = False
+        """Whether its heir has died. The clean stop then waits for another one."""
+        self._clean_stops = 0
+        # Never undone, because only a restart changes the setting.
+        patches = Patches()
+        self._ports = Ports(master, patches, lambda: time.monotonic() < self._sole_at + FRESH_S)
+        self._services = Services(master, patches)
+        self._workers = Workers(master, patches)
+        self._builds = Builds(master, patches, remains, self._workers.leaving)
+        self._drain = Drain(master, rows, self._workers, self._builds, Locks(master, patches))
+        self._footprints = Footprints(master, patches, remains.footprints)
+        self._leftovers = Leftovers(master, rows.rows, peers.has_beaten)
+        self._digest: str | None = None
+        patches.wrap(master, "reconfigServiceWithBuildbotConfig", self._configure)
+        patches.wrap(master.botmaster, "cleanShutdown", self._shut_down)
+        claims.rest()
+        self.loop = Loop(master.reactor, "following the role", self._round, BUSY_PERIOD_S)
+
+    async def stop(self) -> None:
+        """Hands the role to a ready heir, before Buildbot begins to stop."""
+        reactor = self._master.reactor
+        self._is_stopping = True
+        self._apply()
+        closing = spawn(web.close(self._master), "closing the web port")
+        await wait_at_most(reactor, HAND_OVER_S, self.loop.run_now())
+        await closing
+
+    def leave(self, conn: sa.Connection) -> None:
+        """Deletes this master's rows when all its services have stopped. Blocks."""
+        self._footprints.clear(conn)
+        self._rows.end_drain(conn)
+        self._rows.release(conn)
+
+    def status(self) -> dict[str, Any]:
+        """Returns this master's part in the site, for operators."""
+        is_active = self._state is State.ACTIVE
+        return {
+            "role": self._state.value,
+            "configuration": self._digest,
+            "drain": self._drain.status() if self._state is State.DRAINING else None,
+            "held": status.held(self._master, self._view) if is_active else [],
+        }
+
+    async def _configure(self, apply: Call, new_config: Any) -> None:
+        # An error leaves the digest unknown, and does not stop the configuration.
+        digesting = configuration.digest(self._master, new_config, self._rows.rows.objectid)
+        digest = await spawn(digesting, "digesting the configuration")
+        await apply(new_config)
+        self._digest = digest
+
+    async def _round(self) -> None:
+        master = self._master
+        # Buildbot starts this service last, and only if the configuration was applied.
+        if master.masterHeartbeatService.parent is None:
+            return
+        self._configured_at = min(self._configured_at, time.monotonic())
+        await self._read()
+        if self._state is State.ACTIVE and self._view.active and not self._has_claim:
+            self._membership.exit("another master has become the active one")
+        if self._should_promote():
+            async with master.initLock:
+                await self._promote()
+        elif self._should_drain():
+            async with master.initLock:
+                await self._begin_drain()
+        if self._state is State.ACTIVE:
+            await self._as_active()
+        elif self._state is State.DRAINING:
+            await self._as_draining()
+        if await self._leftovers.settle(self._view, is_active=self._state is State.ACTIVE):
+            self.loop.wake()
+        await self._footprints.write()
+        is_quiet = self._view.active and not (self._view.drain or self._view.leftovers)
+        self.loop.period = PERIOD_S if is_quiet else BUSY_PERIOD_S
+
+    async def _read(self) -> None:
+        self._view = await self._master.db.pool.do(self._rows.read)
+        self._drain.count_locks(self._view)
+        self._apply()
+
+    @property
+    def _has_claim(self) -> bool:
+        return self._view.active is not None and self._view.active.epoch == self._rows.epoch
+
+    @property
+    def _is_leaving(self) -> bool:
+        return self._is_stopping or bool(self._master.botmaster.shuttingDown)
+
+    @property
+    def _has_heir(self) -> bool:
+        """Whether a drain could begin. Only one master drains at a time."""
+        # The proxy cuts the workers off a lost heir only while no master drains.
+        is_early = self._is_standing_in and self._view.leftovers and not self._is_stopping
+        return self._view.drain is None and not is_early and self._has_ready_peer
+
+    @property
+    def _has_ready_peer(self) -> bool:
+        members = self._view.members.values()
+        return any(one.is_ready and self._peers.is_lively(one.masterid) for one in members)
+
+    def _should_promote(self) -> bool:
+        view = self._view
+        if self._is_stopping:
+            return False
+        if view.active is not None:
+            return self._has_claim and self._state is not State.ACTIVE
+        if self._state is not State.STANDBY:
+            return view.lost_by is not None or not self._has_ready_peer
+        if self._is_leaving or (view.drain and view.lost_by is not None):
+            return False
+        is_back = view.lost_by == self._master.masterid
+        has_others = sum(one.has_standby for one in view.members.values()) > 1
+        return not (is_back and has_others and time.monotonic() < self._configured_at + RETURN_S)
+
+    def _should_drain(self) -> bool:
+        if not (self._state is State.ACTIVE and self._is_leaving and self._has_heir):
+            return False
+        # An instance that is starting would log in at the heir.
+        workers = (build.workerforbuilder.worker for build in running_builds(self._master))
+        return self._is_stopping or not any(map(latent.needs_login, workers))
+
+    async def _promote(self) -> None:
+        if not self._should_promote():
+            return
+        if not self._has_claim:
+            # An heir that has stopped in good order is no reason to stay.
+            is_lost = self._view.lost_by is not None or any(
+                one.is_ready for one in self._view.members.values()
+            )
+            self._is_standing_in = self._state is State.DRAINING and is_lost
+            await self._master.db.pool.do(self._rows.claim, self._view)
+            await self._read()
+        if not self._has_claim:
+            return
+        await self._workers.read_pauses()
+        await self._services.open()
+        if self._is_stopping:
+            return
+        note("this master is the active one")
+        if self._is_standing_in and self._is_leaving:
+            note("its heir is lost, so the clean stop waits for a standby. Stop again not to wait")
+        self._state = State.ACTIVE
+        self._claims.resume()
+        self._ports.open()
+        self._workers.open()
+        self._apply()
+
+    async def _begin_drain(self) -> None:
+        master = self._master
+        async with master.botmaster.brd.activity_lock:
+            if not (master.running and self._should_drain()):
+                return
+            self._state, self._sole_at = State.DRAINING, -math.inf
+            self._apply()
+        self._ports.close()
+        self._workers.close()
+        if not self._is_stopping:
+            self._claims.rest()
+        await self._services.close()
+        await self._drain.begin()
+        master.mq.produce(RELEASED, {})
+        note(f"handed the role over; builds that still run here: {len(running_builds(master))}")
+        await self._read()
+
+    async def _as_active(self) -> None:
+        self._ports.open()
+        if self._view.drain is not None:
+            await self._drain.as_heir(self._view)
+        elif self._has_claim and not await self._shares_workers():
+            self._sole_at = time.monotonic()
+
+    async def _as_draining(self) -> None:
+        master = self._master
+        await self._drain.as_draining(self._view)
+        has_work = running_builds(master) or self._workers.kept() or self._workers.machines()
+        if not (self._is_leaving or has_work):
+            # The clean stop was cancelled.
+            self._state = State.STANDBY
+            await master.db.pool.do_with_transaction(self._rows.end_drain)
+        self._apply()
+
+    async def _shares_workers(self) -> bool:
+        """Whether a master without the setting has one of this master's workers."""
+        plain = [one.masterid for one in self._view.members.values() if not one.has_standby]
+        if not plain:
+            return False
+        connected = self._master.db.model.connected_workers.c
+        query = sa.select(connected.workerid).where(connected.masterid.in_(plain))
+        theirs = await self._master.db.pool.do(lambda conn: set(conn.scalars(query)))
+        return any(one.workerid in theirs for one in self._master.workers)
+
+    def _apply(self) -> None:
+        """Tells the other masters whether this one is ready, and sets which builds may start."""
+        is_free = not (self._is_leaving or self._master.reconfig_active)
+        self._membership.set_ready(self._state is State.STANDBY and is_free)
+        self._builds.update(self._rules())
+
+    def _rules(self) -> Rules:
+        if self._is_stopping or self._state is State.STANDBY:
+            return Rules()
+        leftovers, drain = list(self._view.leftovers.values()), self._view.drain
+        if self._state is State.DRAINING:
+            # Any triggered build may be one that its own builds wait for, through other builds.
+            return Rules(
+                is_open=self._drain.is_waiting,
+                only_children=True,
+                starts_instances=False,
+                leftovers=leftovers,
+                is_shared=True,
+            )
+        return Rules(
+            is_open=True,
+            only_children=self._is_leaving and not (self._has_heir or self._is_standing_in),
+            starts_instances=not (self._is_leaving and self._has_heir),
+            leftovers=leftovers,
+            is_shared=drain is not None,
+            foreign_workers=drain.workers if drain else (),
+            foreign_siblings=drain.siblings if drain else (),
+        )
+
+    async def _shut_down(
+        self,
+        shut_down: Call,
+        quickMode: bool = False,  # noqa: N803
+        stopReactor: bool = True,  # noqa: N803
+    ) -> None:
+        """Replaces ``buildbot stop --clean``. Buildbot's own would ignore a later SIGTERM."""
+        botmaster, reactor = self._master.botmaster, self._master.reactor
+        if quickMode:
+            botmaster.shuttingDown = False
+            await shut_down(quickMode, stopReactor)
+            return
+        note("stopping when the running builds have ended")
+        botmaster.shuttingDown, self._is_standing_in = True, False
+        self._clean_stops += 1
+        nth = self._clean_stops
+        self._apply()
+        self.loop.wake()
+
+        def is_void() -> bool:
+            return self._is_stopping or not botmaster.shuttingDown or nth != self._clean_stops
+
+        await wait_until(reactor, lambda: is_void() or self._is_finished())
+        if stopReactor and not is_void():
+            self._is_stopping = True
+            self._apply()
+            reactor.stop()
+
+    def _is_finished(self) -> bool:
+        if running_builds(self._master) or self._master.botmaster.brd.active:
+            return False
+        if self._state is State.DRAINING:
+            heir = self._view.active
+            is_lively = heir is not None and self._peers.is_lively(heir.masterid)
+            return is_lively and not self._workers.machines()
+        return self._state is State.STANDBY or not self._is_standing_in

@@ -1,0 +1,92 @@
+"""Runs the site's bots and other services only on the active master."""
+
+from __future__ import annotations
+
+import collections
+from typing import TYPE_CHECKING, Any
+
+from buildbot.reporters.base import ReporterBase
+from twisted.internet import defer
+
+from holdfast.buildbot.core.cluster import Plugin, plugins_in
+from holdfast.buildbot.core.loops import spawn, wait_at_most
+from holdfast.buildbot.shared.services import restart
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.shared.database.scope import Call
+
+START_S = 10.0
+STOP_S = 1.0
+"""How long a change of the role waits for the services, in seconds. They go on afterwards."""
+
+
+class _Named(dict[str, Any]):
+    """The running services. Steps of draining builds can also look up the stopped ones."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.stopped: dict[str, Any] = {}
+
+    def __missing__(self, name: str) -> Any:
+        return self.stopped[name]
+
+    def get(self, name: str, default: Any = None) -> Any:
+        return super().get(name, self.stopped.get(name, default))
+
+
+class Services:
+    """The services of one master. Call the methods under Buildbot's ``initLock``."""
+
+    def __init__(self, master: BuildMaster, patches: Patches) -> None:
+        self._master = master
+        self._manager = master.service_manager
+        self._named = self._manager.namedServices = _Named()
+        self._is_open = False
+        self._changing: dict[str, defer.DeferredLock] = collections.defaultdict(defer.DeferredLock)
+        patches.wrap(self._manager, "get_service_config", self._configured)
+
+    async def open(self) -> None:
+        """Starts the services."""
+        self._is_open = True
+        await self._follow_all(START_S)
+
+    async def close(self) -> None:
+        """Stops the services."""
+        self._is_open = False
+        await self._follow_all(STOP_S)
+
+    def _configured(self, get: Call, config: Any) -> dict[str, Any]:
+        held = () if self._is_open else _only_if_active(config)
+        return {name: one for name, one in get(config).items() if name not in held}
+
+    async def _follow_all(self, seconds: float) -> None:
+        verb = "starting" if self._is_open else "stopping"
+        names = _only_if_active(self._master.config)
+        changing = [spawn(self._follow(name), f"{verb} the service {name!r}") for name in names]
+        await wait_at_most(self._master.reactor, seconds, defer.DeferredList(changing))
+
+    async def _follow(self, name: str) -> None:
+        async with self._changing[name]:
+            if self._is_open and name not in self._named:
+                service = self._master.config.services[name]
+                service.parent = None
+                await restart.start(service, self._manager)
+                self._named.stopped.pop(name, None)
+            elif not self._is_open and name in self._named:
+                service = self._named.stopped[name] = self._named[name]
+                await restart.stop(service)
+                # A service finds its master through its parent.
+                service.parent = self._manager
+
+
+def _only_if_active(config: Any) -> list[str]:
+    """Reporters are exempt, because the database gives each event to one of them."""
+    everywhere = plugins_in(config)[0].everywhere
+    return [
+        name
+        for name, one in config.services.items()
+        if name not in everywhere and not isinstance(one, (Plugin, ReporterBase))
+    ]

@@ -1,0 +1,31 @@
+"""Says what the active master holds back, for operators."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+    from holdfast.buildbot.shared.database.role import View
+
+LINES_MAX = 20
+
+
+def held(master: BuildMaster, view: View) -> list[str]:
+    """Returns a sentence for each cause for which builds may wait."""
+    lines = []
+    for one in view.leftovers.values():
+        if one.instance is not None:
+            lines.append(f"builds on {one.worker!r} wait for the removal of its old instance")
+        cause = f"a command of {one.master} may still run on {one.worker!r}"
+        lines += [f"request {request} waits: {cause}" for request in one.requests]
+        lines += [f"the lock {name!r} stays taken: {cause}" for name in one.locks]
+    if view.drain is not None:
+        ids = {*view.drain.workers, *view.drain.siblings}
+        needs = [f"the lock {name!r}" for name in view.drain.locks]
+        needs += [f"the worker {one.name!r}" for one in master.workers if one.workerid in ids]
+        lines += [f"builds that need {need} may wait: the draining master has it" for need in needs]
+    if len(lines) > LINES_MAX:
+        lines[LINES_MAX - 1 :] = [f"and {len(lines) - LINES_MAX + 1:,} more"]
+    return lines

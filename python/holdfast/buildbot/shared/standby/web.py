@@ -1,0 +1,55 @@
+"""Closes the web port of a stopping master without losing a hook.
+
+Buildbot closes the port together with all other services, and exits without waiting for requests.
+The proxy can send a hook elsewhere only if its connection is refused.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet import task, tcp
+from twisted.web.http import HTTPChannel
+
+from holdfast.buildbot.core.loops import wait_until
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+ARRIVAL_S = 0.3
+"""How long a request may take to follow its connection, in seconds."""
+ANSWER_S = 10.0
+"""How long a stop waits for the requests in hand, in seconds."""
+
+
+async def close(master: BuildMaster) -> None:
+    """Refuses new connections, and waits until no ``POST`` is being handled."""
+    www, reactor = master.www, master.reactor
+    if www.port_service is None:
+        return
+    for port in reactor.getReaders():
+        if isinstance(port, tcp.Port) and port.factory is www.site:
+            _accept_the_rest(port)
+    service, www.port_service = www.port_service, None
+    service.disownServiceParent()
+    await task.deferLater(reactor, ARRIVAL_S)
+    await wait_until(reactor, lambda: not any(map(_is_posting, reactor.getReaders())), ANSWER_S)
+
+
+def _accept_the_rest(port: Any) -> None:
+    """Twisted closes a port in a later turn, which resets the connections that wait there."""
+    port.doRead()
+    # Only Linux can end the listening in this way.
+    with contextlib.suppress(OSError):
+        port.socket.shutdown(socket.SHUT_RD)
+
+
+def _is_posting(connection: Any) -> bool:
+    protocol = getattr(connection, "protocol", None)
+    channel = getattr(getattr(protocol, "wrappedProtocol", protocol), "_channel", None)
+    # A request has no method until its body is complete.
+    return isinstance(channel, HTTPChannel) and any(
+        one.method != b"GET" for one in channel.requests
+    )
