@@ -23,7 +23,10 @@ class Locks:
     """The ``MasterLock`` objects of one master."""
 
     def __init__(self, master: BuildMaster, patches: Patches) -> None:
+        self._master = master
         self._patches = patches
+        self._refusing: set[Any] = set()
+        """The locks that have kept a request from starting."""
         self._all: list[Any] = []
         self.foreign: Units = {}
         """What other masters hold, at most."""
@@ -65,11 +68,22 @@ class Locks:
             self._all.append(lock)
             self._patches.wrap(lock, "isAvailable", functools.partial(self._is_available, lock))
             self._patches.wrap(lock, "stopWaitingUntilAvailable", functools.partial(_leave, lock))
+            lock.subscribeToReleases(functools.partial(self._released, lock))
         return add(lock)
 
+    def _released(self, lock: Any) -> None:
+        """Buildbot looks at requests when a build leaves a lock, but not when a step does."""
+        if lock in self._refusing:
+            self._refusing.remove(lock)
+            self._master.botmaster.maybeStartBuildsForAllBuilders()
+
     def _is_available(self, lock: Any, is_available: Call, requester: Any, access: Any) -> bool:
-        if not is_available(requester, access):
-            return False
+        may_enter = is_available(requester, access) and self._allows(lock, access)
+        if requester is None and not may_enter:
+            self._refusing.add(lock)
+        return bool(may_enter)
+
+    def _allows(self, lock: Any, access: Any) -> bool:
         if not access.count:
             return True
         foreign = self.foreign.get(str(lock.lockName), 0)
