@@ -175,6 +175,24 @@ def test_watchdog_gives_the_role_away(rig):
     old.write_config(plugin=rig.plugin)
 
 
+def test_master_without_the_setting_keeps_its_workers_while_the_site_moves_to_a_standby(rig):
+    plain, first = rig.hosts
+    for host in rig.hosts:
+        host.stop()
+    plain.write_config(plugin={**rig.plugin, "standby": False})
+    rig.start(plain)
+    with rig.building("locked", "moving"):
+        rig.start(first)
+        first.wait_log("this master is the active one")
+        # Longer than the proxy needs to cut workers off.
+        time.sleep(4)
+        plain.signal(signal.SIGUSR1)
+    assert plain.process.wait(HANG) == 0
+    assert rig.wait_results("moving", SUCCESS) == [plain]
+    plain.write_config(plugin=rig.plugin)
+    assert rig.pair() == (first, plain)
+
+
 @pytest.mark.full
 def test_large_site_builds_again_within_seconds(new_rig, postgresql):
     large, names = {"many": (1000, 50)}, [f"w{nth}" for nth in range(50)]
