@@ -41,6 +41,7 @@ from holdfast.buildbot.shared.one import HoldfastOne
 from holdfast.buildbot.shared.reports.delivery import Reports
 from holdfast.buildbot.shared.reports.events import QUEUED, Events
 from holdfast.buildbot.shared.reports.missing import Absences
+from holdfast.buildbot.shared.retries.orphans import ORPHANED, Orphans
 from holdfast.buildbot.shared.retries.resume import Resumption
 from holdfast.buildbot.shared.services import hooks, migration
 from holdfast.buildbot.shared.services.claims import Claims
@@ -218,6 +219,7 @@ class Shared:
         self._resumption = Resumption(
             master, await Rows.named(master, "progress"), lambda: self._settings.build_grace
         )
+        self._orphans = Orphans(master, has_standby=self._settings.standby)
         self._waits = Waits(master)
         self._backlog = Backlog(master, fences)
         self._migration = migration.Migration(
@@ -230,6 +232,7 @@ class Shared:
             self._skipped.loop,
             self._registry.loop,
             *self._resumption.loops,
+            self._orphans.loop,
             self._waits.loop,
             self._backlog.loop,
             self._migration.loop,
@@ -253,6 +256,7 @@ class Shared:
         self._events.install(patches)
         self._absences.install(patches)
         self._resumption.install(patches)
+        self._orphans.install(patches)
         self._backlog.install(patches)
         patches.set(master.data.updates, "masterStopped", self._master_stopped)
         patches.set(master.data.updates, "expireMasters", self._takeovers.expire)
@@ -276,6 +280,8 @@ class Shared:
             (self._registry.loop.wake, CHANGED),
             (self._reports.loop.wake, QUEUED),
             (self._takeovers.taken_over, TAKEN_OVER),
+            (self._orphans.stop_builds, ORPHANED),
+            (self._orphans.loop.wake, ("buildrequests", None, "unclaimed")),
             (self._feeding.wake, ("changes", None, "new")),
             (self._feeding.wake, ("buildsets", None, "complete")),
             (self._feeding.wake, ("schedulers", None, "updated")),

@@ -9,7 +9,9 @@ import os
 from buildbot.plugins import schedulers, secrets, steps, util, worker
 from buildbot.process.build import Build
 from buildbot.worker import AbstractLatentWorker
-from twisted.internet import defer
+from twisted.internet import defer, task
+
+from holdfast.buildbot.shared.retries import directories
 
 SECRET = "open-sesame"
 GATE = 'touch "$2"; echo "$2" >>"$0/ran-$1"; while [ -e "$0/hold-$1-$2" ]; do sleep 0.3; done'
@@ -71,6 +73,19 @@ async def recall(step):
     step.setProperty("recalled", [data.value.decode(), results, tests], "recall")
 
 
+async def pause(step):
+    """Waits on the master, so that a test can fail the worker between two commands."""
+    site = os.path.dirname(step.master.basedir)
+    os.mkdir(f"{site}/paused-{step.getProperty('buildnumber')}")
+    while os.path.exists(f"{site}/hold-pause"):
+        await task.deferLater(step.master.reactor, 0.1)
+
+
+async def survey(step):
+    found = await directories.survey(step.build, [f"build/{nth}" for nth in range(1, 18)])
+    step.setProperty("surveyed", [len(found), len(found["build/1"]["names"])], "survey")
+
+
 def add(c, site, port, names, version=1):
     """Adds these builders. A hook starts the one that its project names."""
 
@@ -111,6 +126,8 @@ def add(c, site, port, names, version=1):
         "stamps": [one, Do(lambda step: setattr(step.build.sources[0], "branch", "b")), two],
         "number": [gate("one", **number), gate("two", **number)],
         "outside": [gate("one", workdir="../common"), two],
+        "pause": [one, Do(pause), two],
+        "wide": [shell("mkdir $(seq 17) && cd 1 && touch $(seq 201)"), Do(survey)],
         "tidy": [one, two, shell("true", alwaysRun=True)],
     }
     database = util.MasterLock("database").access("counting")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.buildbot.mocks import SmtpServer
 
 PAST_TIMERS = """
@@ -39,3 +41,29 @@ def test_each_absence_gives_one_mail(new_farm):
         a.kill()
         assert_mails(3)
         assert not b.errors()
+
+
+@pytest.mark.full
+def test_web_master_that_lists_the_workers_adds_no_mail_to_those_of_a_standby_site(new_farm):
+    with SmtpServer() as smtp, new_farm(a={}, b={}, web={"is_engine": False}) as farm:
+        a, b, web = farm.hosts
+        for host in farm.hosts:
+            plugin = {**farm.plugin, "standby": host is not web}
+            host.write_config(smtp=smtp.port, workers=["worker-a"], plugin=plugin)
+
+        def assert_mails(count):
+            farm.wait(lambda: len(smtp.mails) >= count, "the mail is sent")
+            web.ask(PAST_TIMERS)
+            farm.settle()
+            assert len(smtp.mails) == count
+
+        a.start().wait_log("this master is the active one")
+        farm.wait(lambda: smtp.mails, "the first absence is reported")
+        farm.start(a)
+        for host in [b.start(), web.start()]:
+            host.wait_running()
+        assert_mails(1)
+
+        a.kill()
+        b.wait_log("this master is the active one")
+        assert_mails(2)

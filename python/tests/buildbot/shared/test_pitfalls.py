@@ -110,3 +110,7 @@ def test_each_kind_can_be_silenced(kind):
 def test_one_name_can_be_silenced():
     found = warned(silence=["master-lock:of-step"])
     assert found == {**FOUND, "master-lock": FOUND["master-lock"] - {"of-step"}}
+
+
+def test_only_the_masters_files_remain_with_a_standby():
+    assert set(warned(standby=True)) == {"master-files", "master-command"}

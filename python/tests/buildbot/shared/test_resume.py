@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import signal
 import subprocess
 import sys
 
 import pytest
 from buildbot.process.results import FAILURE, WARNINGS
 
+from holdfast.buildbot.shared.retries import directories
 from tests.buildbot.masters import Repository
+from tests.support.scale import NEVER
 
 from .farm import BUILDBOTS_RACE, RETRY, SUCCESS, WORKER
 from .resuming import SECRET, notice, prepare, properties, ran, steps_of
@@ -41,15 +44,15 @@ UNSAFE = {
     "latent": "the worker is latent",
 }
 KILLED = [*UNSAFE, "rich", "queue"]
-NAMES = [*KILLED, "plain", "tidy", "lost", "key"]
+NAMES = [*KILLED, "plain", "tidy", "lost", "key", "pause", "wide"]
 RECORDS = (
     "SELECT value_json FROM object_state JOIN objects o ON id = objectid AND o.name = 'progress'"
 )
 
 
-def start_worker(farm, name):
-    (farm.path / name).mkdir()
-    arguments = [name, str(farm.hosts[0].ports[0]), farm.path / name]
+def start_worker(farm, name, nth=0):
+    (farm.path / name).mkdir(exist_ok=True)
+    arguments = [name, str(farm.hosts[nth].ports[0]), farm.path / name]
     process = subprocess.Popen([sys.executable, "-c", WORKER, *arguments])
     farm.owned.callback(process.wait)
     farm.owned.callback(process.kill)
@@ -170,6 +173,35 @@ def test_build_that_lost_its_worker_starts_over(stopped):
     assert notice(stopped, retry_of(stopped, "lost")).endswith("the worker has disconnected")
 
 
+def test_survey_of_directories_is_limited(stopped):
+    stopped.hosts[0].hook("wide", "wide")
+    stopped.wait(lambda: stopped.results("wide") == [SUCCESS], "it is built")
+    assert properties(stopped, stopped.builds("wide")[0][0])["surveyed"][0] == [16, 200]
+
+
+def test_worker_that_fails_between_two_steps_hangs_no_build(stopped):
+    farm, [host] = stopped, stopped.hosts
+
+    def freeze_worker(revision, number, answer_s):
+        with farm.holding("pause"):
+            host.hook(revision, "pause")
+            farm.wait((farm.path / f"paused-{number}").exists, "the build pauses")
+            host.worker.send_signal(signal.SIGSTOP)
+            host.ask(f"import {directories.__name__} as d; d.ANSWER_S = {answer_s}")
+            host.forget_log()
+        host.wait_log("RemoteCommand 'stat'")
+
+    freeze_worker("dies", 1, NEVER)
+    host.stop_worker()
+    farm.start()
+    assert notice(farm, retry_of(farm, "dies")).endswith("the worker has disconnected")
+
+    freeze_worker("slow", 3, 1)
+    farm.wait(lambda: "did not answer within 1 s" in str(farm.sql(RECORDS)), "the build goes on")
+    host.worker.send_signal(signal.SIGCONT)
+    farm.wait(lambda: farm.results("slow") == [SUCCESS], "it succeeds")
+
+
 def test_records_end_with_their_requests(stopped):
     [host] = stopped.hosts
     stopped.settle()
@@ -178,3 +210,18 @@ def test_records_end_with_their_requests(stopped):
     # Buildbot logs the lost connections of workers.
     assert "[holdfast] while" not in host.log()
     assert "Traceback (most recent" not in BUILDBOTS_RACE.sub("", host.log())
+
+
+@pytest.mark.full
+def test_second_active_master_keeps_the_directory_through_the_grace(new_farm):
+    with new_farm(a={}, b={}) as farm:
+        prepare(farm, ["queue"])
+        a, b = [host.wait_running() for host in [host.start() for host in farm.hosts]]
+        worker = start_worker(farm, "worker-a")
+        with inside_step_two(farm, ["queue"]):
+            b.hook("rival", "queue")
+            a.kill()
+            worker.kill()
+        start_worker(farm, "worker-a", 1)
+        assert notice(farm, retry_of(farm, "queue")) == "resumes #1 after step 1"
+        farm.wait(lambda: farm.results("rival") == [SUCCESS], "the other request is built")

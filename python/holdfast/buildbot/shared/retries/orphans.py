@@ -43,11 +43,11 @@ def awaited(model: Any) -> Any:
 
 
 class Orphans:
-    """Cancels orphans while ``is_on()`` is true. Always stops those that another master names."""
+    """Cancels orphans. A master without a standby only stops those that another master names."""
 
-    def __init__(self, master: BuildMaster, is_on: Callable[[], bool]) -> None:
+    def __init__(self, master: BuildMaster, *, has_standby: bool) -> None:
         self._master = master
-        self._is_on = is_on
+        self._has_standby = has_standby
         self.loop = Loop(master.reactor, "cancelling triggered builds", self._sweep, PERIOD_S)
 
     def install(self, patches: Patches) -> None:
@@ -80,12 +80,12 @@ class Orphans:
                 return False
             return await defer.maybeDeferred(stock, worker, request)
 
-        if self._is_on() and hasattr(chooser, "canStartBuild"):
+        if self._has_standby:
             Patches().wrap(chooser, "canStartBuild", can_start)
         return chooser
 
     async def _sweep(self) -> None:
-        if self._is_on():
+        if self._has_standby:
             orphans = sorted(await self._master.db.pool.do(self._read))
             claimed = [one for one in orphans if not await patiently(self._cancel, one)]
             if claimed:
