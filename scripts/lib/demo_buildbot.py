@@ -1,4 +1,4 @@
-"""Kills a Buildbot master during a build, and shows the other master take over.
+"""Kills a Buildbot master during a build, and shows its standby resume the build.
 
 ``scripts/demo-buildbot`` runs it in Buildbot's environment, with the path of ``holdfast`` as its
 argument, and with ``initdb`` and ``haproxy`` in ``PATH``.
@@ -10,7 +10,6 @@ import contextlib
 import http.client
 import importlib.metadata
 import json
-import math
 import os
 import re
 import secrets
@@ -30,11 +29,10 @@ Command = Sequence[Union[str, Path]]
 
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = Path(sys.executable).parent
-LEASE_S, GRACE_S = 3, 10
 STEP_S = 90
 """The limit of each step, in seconds. It only ends a hang."""
-SUCCESS, RETRY = 0, 5
-PORTS = ("database", "pb", "www", "a-pb", "a-www", "b-pb", "b-www")
+SUCCESS, SKIPPED, RETRY = 0, 3, 5
+PORTS = ("database", "pb", "www", "verdict", "a-pb", "a-www", "b-pb", "b-www")
 
 MASTER_CFG = """\
 import os
@@ -44,8 +42,8 @@ c = BuildmasterConfig = {{}}
 c['db'] = {{'db_url': {url!r}}}
 c['multiMaster'] = True
 c['mq'] = {{'type': 'holdfast'}}
-c['services'] = [util.Holdfast({endpoints!r}, database='shared', lease={lease},
-                               build_grace={grace}, master_name=os.path.basename(basedir))]
+c['services'] = [util.Holdfast({endpoints!r}, database='shared', standby=True,
+                               resume=['tests'], master_name=os.path.basename(basedir))]
 
 # The masters share a machine here, so each has its own ports.
 c['protocols'] = {{'pb': {{'port': 'tcp:%(PB_PORT)s:interface=127.0.0.1' % os.environ}}}}
@@ -54,10 +52,15 @@ c['www'] = {{'port': 'tcp:%(WWW_PORT)s:interface=127.0.0.1' % os.environ,
 c['buildbotURL'] = 'http://127.0.0.1:{www}/'
 c['buildbotNetUsageData'] = None
 
-step = steps.ShellCommand(command=['sh', '-c', 'while [ -e "$0" ]; do sleep 0.1; done', {hold!r}])
+wait = ['sh', '-c', 'touch "$0.began"; while [ -e "$0" ]; do sleep 0.1; done', {hold!r}]
+factory = util.BuildFactory([
+    steps.ShellCommand(name='checkout', command='echo source >app.c'),
+    steps.ShellCommand(name='compile', command='cp app.c app'),
+    steps.ShellCommand(name='test', command=wait, descriptionDone='passed'),
+    steps.ShellCommand(name='package', command='tar cf app.tar app', descriptionDone='packed'),
+])
 c['workers'] = [worker.Worker('worker', {password!r})]
-c['builders'] = [util.BuilderConfig(name='tests', workernames=['worker'],
-                                    factory=util.BuildFactory([step]))]
+c['builders'] = [util.BuilderConfig(name='tests', workernames=['worker'], factory=factory)]
 c['schedulers'] = [schedulers.AnyBranchScheduler(name='commits', builderNames=['tests']),
                    schedulers.Nightly(name='nightly', builderNames=['tests'], hour=3,
                                       onlyIfChanged=True)]
@@ -208,8 +211,8 @@ class Site:
         first = self.path / "master-a"
         first.mkdir(mode=0o700)
         self.processes.run([TOOLS / "buildbot", "create-master", "-r", "--db", url, first])
-        values = {"lease": LEASE_S, "grace": GRACE_S, "www": self.ports["www"]}
-        values.update(url=url, endpoints=endpoints, hold=str(self.hold), password=self._password)
+        values = {"url": url, "endpoints": endpoints, "www": self.ports["www"]}
+        values.update(hold=str(self.hold), password=self._password)
         (first / "master.cfg").write_text(MASTER_CFG.format(**values))
         shutil.copytree(first, self.path / "master-b")
 
@@ -222,11 +225,10 @@ class Site:
         self.processes.wait_log(name, "BuildMaster is running")
 
     def start_haproxy(self) -> None:
-        """Runs the configuration of the guide, with this site's addresses and times."""
+        """Runs the configuration of the guide, with this site's addresses."""
         text = (ROOT / "docs/deploy/haproxy.cfg").read_text()
         text = re.sub(r"(?m)^ +(user|group) haproxy\n", "", text).replace("/dev/log", "stdout")
-        fall = math.ceil((LEASE_S + GRACE_S) / 2) + 1
-        text = re.sub(r"inter 5s fall \d+", f"inter 1s fall {fall}", text)
+        text = text.replace("9988", str(self.ports["verdict"]))
         for kind, port in (("pb", 9989), ("www", 8010)):
             text = text.replace(f"bind :{port}", f"bind 127.0.0.1:{self.ports[kind]}")
             for letter in "ab":
@@ -306,21 +308,20 @@ def main(binary: str) -> int:
 
 
 def set_up(site: Site) -> None:
-    """Starts everything. ``master-a`` comes first, so it gets the schedulers and the worker."""
+    """Starts everything. ``master-a`` comes first, so it is the active master."""
     endpoints = site.start_cluster()
     say(f"  Holdfast    {endpoints}")
     url = site.start_database()
     say(f"  PostgreSQL  127.0.0.1:{site.ports['database']}")
     site.create_masters(endpoints, url)
     site.start_master("a")
-    say(f"  master-a    database='shared', lease={LEASE_S}, build_grace={GRACE_S}")
+    say("  master-a    database='shared', standby=True, resume=['tests']")
     site.start_haproxy()
     say(f"  HAProxy     http://127.0.0.1:{site.ports['www']}/")
     site.start_worker()
     say(f"  worker      connected through HAProxy at 127.0.0.1:{site.ports['pb']}")
     site.start_master("b")
-    for backend in ("workers", "requests"):
-        site.processes.wait_log("haproxy", f"Server {backend}/b is UP")
+    site.processes.wait_log("haproxy", "Server requests/b is UP")
     say("  master-b    the same master.cfg")
 
 
@@ -343,22 +344,27 @@ def fail_over(site: Site) -> None:
     site.hold.touch()
     site.hook("c0ffee")
     wait("build 1", lambda: has_builds(("master-a", None)) and has_schedulers("master-a"))
-    site.processes.wait_log("worker", "RunProcess._startCommand")
-    say("A web hook reported a commit. master-a has the schedulers, and runs build 1.")
+    wait("the step 'test'", site.hold.with_suffix(".began").exists)
+    say("A web hook reported a commit. master-a is active, and build 1 is in its third step.")
     show_status(site)
 
     site.processes.kill("master-a")
     killed = time.monotonic()
     tell("master-a is killed with SIGKILL.")
+    wait("the schedulers to move", lambda: has_schedulers("master-b"))
+    tell("master-b is active, and runs the schedulers.")
     site.processes.wait_log("master-b", "attaching from")
     tell("The worker has connected to master-b.")
-    wait("the schedulers to move", lambda: has_schedulers("master-b"))
-    tell("master-a's lease has ended. master-b runs the schedulers.")
     wait("build 2", lambda: has_builds(("master-a", RETRY), ("master-b", None)))
-    tell("The grace has ended. Build 1 is marked RETRY, and master-b runs it again as build 2.")
+    tell("Build 1 is marked RETRY, and master-b continues it as build 2.")
     site.hold.unlink()
     wait("build 2 to succeed", lambda: has_builds(("master-a", RETRY), ("master-b", SUCCESS)))
-    tell("Build 2 has succeeded.")
+    tell("Build 2 has succeeded:\n")
+    steps = site.get("builds/2/steps")
+    for step in steps:
+        say(f"         {step['name']:20}{step['state_string']}")
+    if [step["name"] for step in steps if step["results"] == SKIPPED] != ["checkout", "compile"]:
+        raise Failed("build 2 has not skipped the finished steps")
     wait("the take-over in the status", lambda: '"builds"' in site.holdfast("status", "-o", "json"))
     show_status(site)
 
