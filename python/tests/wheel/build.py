@@ -42,7 +42,7 @@ def build(*environments: Path) -> Path:
 
 def _fingerprint() -> str:
     package = ROOT / "python"
-    files = [Path(binary()), ROOT / "Cargo.toml", package / "pyproject.toml"]
+    files = [Path(binary()), ROOT / "Cargo.toml", ROOT / "Cargo.lock", package / "pyproject.toml"]
     files += [*package.glob("LICENSE-*"), *package.glob("data/**/*"), *package.glob("building/*")]
     files += package.glob("holdfast/**/*")
     found = [

@@ -53,6 +53,7 @@ def test_wheels_differ_only_in_the_command(wheels: pathlib.Path) -> None:
     def content(pattern: str) -> set[object]:
         (wheel,) = wheels.glob(pattern)
         (found,) = importlib.metadata.distributions(path=[str(wheel)])
+        assert found.metadata["Description-Content-Type"].startswith("text/markdown")
         return {
             # maturin also lists the crates of the command.
             *(str(file) for file in found.files if "sboms" not in file.parts),
@@ -62,7 +63,8 @@ def test_wheels_differ_only_in_the_command(wheels: pathlib.Path) -> None:
         }
 
     assert content(LINUX) ^ content(PURE) == {
-        f"holdfast_cluster-{holdfast.__version__}.data/scripts/holdfast"
+        f"holdfast_cluster-{holdfast.__version__}.data/scripts/holdfast",
+        f"holdfast_cluster-{holdfast.__version__}.dist-info/licenses/LICENSE-THIRD-PARTY",
     }
 
 
