@@ -88,7 +88,8 @@ STANDBY = {
     "process.build:Build": "executedSteps _acquiringLock _is_substantiating _locks_to_acquire",
     "process.buildrequestdistributor:BuildRequestDistributor": """active activity_lock
         distribute_only_waited_childs""",
-    "process.buildstep:BuildStep": "_locks_to_acquire",
+    "process.buildstep:BuildStep": "_locks_to_acquire _waitingForLocks",
+    "/twisted.internet.tcp:Port": "_shouldShutdown",
     "worker.base:AbstractWorker": "_old_builder_list _pause_reason _paused",
     "worker.docker:DockerLatentWorker": "client_args masterhash _getDockerClient",
     "worker.latent:AbstractLatentWorker": "state _soft_disconnect",

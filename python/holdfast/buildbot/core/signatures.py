@@ -138,7 +138,9 @@ STANDBY = {
     "locks:RealMasterLock": {
         "isAvailable": "requester access",
         "stopWaitingUntilAvailable": "owner access d",
+        "waitUntilMaybeAvailable": "owner access",
     },
+    "machine.latent:AbstractLatentMachine": {"stop_machine": ""},
     "process.botmaster:BotMaster": {
         "cleanShutdown": "quickMode stopReactor",
         "maybeStartBuildsForAllBuilders": "",

@@ -212,7 +212,9 @@ class Shared:
         self._skipped = Skipped(master, await Rows.named(master, "skipped"))
         self._feeding = Loop(master.reactor, "looking for changes", self._feed_schedulers)
         books = Bookkeeping(master.db, registry, members, ledgers, self._marks, self._skipped.rows)
-        self._registry = Registry(master, books, known, self._peers.is_silent)
+        self._registry = Registry(
+            master, books, known, self._peers.is_silent, self._peers.has_died_beside
+        )
         self._reports = Reports(master, self._membership, self._peers, self._registry)
         self._events = Events(master, self._registry, self._reports)
         self._absences = Absences(master, await Rows.named(master, "absences"))

@@ -100,7 +100,7 @@ class Link:
         """Ends the lease, so that other masters can take over."""
         note(why)
         spawn(self._lease.suspend(), "ending the lease")
-        spawn(self._cluster.tell(why), "telling why this master has no lease")
+        spawn(self._tell(why), "telling why this master has no lease")
 
     def resume(self) -> None:
         """Holds a lease again."""
@@ -127,3 +127,9 @@ class Link:
         """Deletes the last messages of a departed master."""
         if self._bus is not None:
             await self._bus.forget(str(masterid))
+
+    async def _tell(self, why: str) -> None:
+        try:
+            await self._cluster.tell(why)
+        except HoldfastError as error:
+            note(f"the cluster was not told why this master has no lease: {error}")

@@ -158,7 +158,7 @@ def test_standby_follows_only_a_dead_master_early(lease_id, lease_ends_s, after_
             watched(one, 1, {7} if still_s < lease_ends_s else set(), last)
     assert peers.is_due(peers.by_id[2])
     assert not web.is_due(web.by_id[2])
-    assert peers.has_beaten("e") != after_outage
+    assert peers.has_beaten("e") == peers.has_died_beside(2) != after_outage
 
 
 def test_take_over_is_left_to_its_heir_until_that_is_silent():

@@ -62,10 +62,10 @@ def configuration(basedir, *, url, ports, plugin, front=0, blocks_s=0, **options
             worker.LocalWorker("local"),
             Container("box", "secret", "unix:///mock", "worker", masterFQDN=f"127.0.0.1:{front}"),
         ],
-        "builders": _builders(site),
-        "services": [Probe(), Told(), Own(blocks_s)],
+        "builders": [one for one in _builders(site) if one.name != options.get("without")],
+        "services": [Probe(), Told(), Own(blocks_s), util.FailingBuildsetCanceller("cancel", [])],
     }
-    c["schedulers"] = [_scheduler(one.name) for one in c["builders"]]
+    c["schedulers"] = [_scheduler(one.name) for one in _builders(site)]
     c["schedulers"] += [
         schedulers.Triggerable(name="children", builderNames=["rival", "beside"]),
         schedulers.Triggerable(name="latent", builderNames=["boxed"]),

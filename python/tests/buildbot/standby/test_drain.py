@@ -101,6 +101,16 @@ def test_parent_gets_its_children_during_the_drain(rig, victim):
         assert old.process.wait(HANG) == (-signal.SIGKILL if victim == "old" else 0)
 
 
+def test_child_whose_builder_the_heir_lacks_runs_on_the_draining_master(rig):
+    old, heir = rig.pair()
+    heir.reconfigure(without="rival")
+    with rig.building("parent", "retired"):
+        rig.drain(old, heir)
+    assert rig.wait_results("retired", *[SUCCESS] * 4).count(old) == 3
+    assert old.process.wait(HANG) == 0
+    heir.reconfigure(without=None)
+
+
 def test_draining_build_waits_for_the_heirs_lock_and_goes_before_its_queue(rig):
     old, heir = rig.pair()
     with contextlib.ExitStack() as later:

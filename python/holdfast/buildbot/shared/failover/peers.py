@@ -67,6 +67,7 @@ class Peers:
         self._has_standby = has_standby
         self._was_blind = True
         self._beaten: set[str] = set()
+        self._died: set[int] = set()
 
     def sighted(self, others: list[Sighting] | None, seconds: float) -> None:
         """Records the result of a database read. A failed read (None) resets all timers."""
@@ -76,6 +77,8 @@ class Peers:
             if peer is None or peer.seen != seen:
                 if not self._was_blind and seen.member.epoch is not None:
                     self._beaten.add(seen.member.epoch)
+                if peer is not None and seen.member.epoch is None:
+                    self._note_death(peer)
                 peer = Peer(seen, is_excused=self._was_blind)
             else:
                 peer.still_s += seconds
@@ -106,6 +109,11 @@ class Peers:
                 is_silent = peer.seen.member.lease_id not in leases
             if is_silent:
                 peer.silent_s = 0.0
+                self._note_death(peer)
+
+    def has_died_beside(self, masterid: int) -> bool:
+        """Whether a master with a standby has run beside this one, and has then fallen silent."""
+        return masterid in self._died
 
     def is_silent(self, masterid: int) -> bool:
         """Whether a member is silent, or its epoch has ended."""
@@ -124,3 +132,8 @@ class Peers:
             other.seen.member.epoch == member.heir and other.silent_s is None
             for other in self.by_id.values()
         )
+
+    def _note_death(self, peer: Peer) -> None:
+        member = peer.seen.member
+        if member.has_standby and member.epoch in self._beaten:
+            self._died.add(member.masterid)

@@ -30,6 +30,7 @@ class Registry:
         books: has the rows.
         known: the names of all masters in the database before this one started, by id.
         is_silent: whether the member with an id has stopped beating.
+        is_partner: whether a master is known to be no predecessor, and is expected back.
     """
 
     def __init__(
@@ -38,11 +39,13 @@ class Registry:
         books: Bookkeeping,
         known: Mapping[int, str],
         is_silent: Callable[[int], bool],
+        is_partner: Callable[[int], bool],
     ) -> None:
         self._master = master
         self._books = books
         self._rows = books.configured
         self._is_silent = is_silent
+        self._is_partner = is_partner
         self._is_first_run = master.name not in known.values()
         self._candidates = succession.candidates(master.name, known)
         self._predecessors: set[int] = set()
@@ -103,7 +106,7 @@ class Registry:
         pool = self._master.db.pool
         members = await pool.do(self._books.member_ids)
         for masterid in sorted(self._predecessors):
-            row = self.by_master.get(masterid)
+            row = None if self._is_partner(masterid) else self.by_master.get(masterid)
             if row is None or time.monotonic() > self._configured_at + succession.overlap_s(row):
                 self._predecessors.discard(masterid)
             elif masterid not in members or self._is_silent(masterid):

@@ -2,7 +2,8 @@
 
 Buildbot's IRC bot (4.3.0) expects the process to end after its stop. It takes the closed connection
 for a lost one, and reconnects. It also keeps a client for each configuration that it has had, and a
-second start would connect them all.
+second start would connect them all. The cancellers of builds never mark themselves as stopped, and
+``StatsService`` registers its back ends again at each start.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from __future__ import annotations
 from typing import Any
 
 from buildbot.reporters.irc import IRC, IrcStatusFactory
+from buildbot.statistics.stats_service import StatsService
+from buildbot.util.service import AsyncMultiService
 
 
 async def start(service: Any, parent: Any) -> None:
@@ -19,15 +22,28 @@ async def start(service: Any, parent: Any) -> None:
     service.objectid = await parent.master.db.state.getObjectId(service.name, name)
     # A service subscribes when it is configured, and unsubscribes when it stops.
     service.configured = False
-    await service.setServiceParent(parent)
+    try:
+        await service.setServiceParent(parent)
+    except Exception:
+        # Otherwise its parent would fail to stop it, and no reconfiguration would start it.
+        if not service.running:
+            del parent.namedServices[service.name]
+            parent.services.remove(service)
+            service.parent = None
+        raise
 
 
 async def stop(service: Any) -> None:
     """Stops a service, and removes it from its parent."""
     spent = _hang_up(service) if isinstance(service, IRC) else []
     await service.disownServiceParent()
+    if service.running:
+        await AsyncMultiService.stopService(service)
     for child in spent:
         service.services.remove(child)
+    for storage in service.registeredStorageServices if isinstance(service, StatsService) else ():
+        for capture in storage.captures:
+            capture.parent_svcs.clear()
 
 
 def _hang_up(bot: Any) -> list[Any]:

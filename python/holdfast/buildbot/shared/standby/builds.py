@@ -105,7 +105,9 @@ class Builds:
         return set(conn.scalars(sa.select(builders.name).where(builders.id.in_(waiting))))
 
     def _if_open(self, start: Call, new_builders: list[str]) -> Any:
-        return start(new_builders) if self._rules.is_open else defer.succeed(None)
+        # A draining master needs passes to leave the queues of each HoldfastLock.
+        has_passes = self._rules.is_open or self._rules.is_shared
+        return start(new_builders) if has_passes else defer.succeed(None)
 
     def _chooser(self, create: Call, builder: Any, master: BuildMaster) -> Any:
         chooser = create(builder, master)

@@ -16,6 +16,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
+from buildbot.schedulers.triggerable import Triggerable
 
 from holdfast.buildbot.core.loops import wait_until
 from holdfast.buildbot.shared.database.role import DRAIN, HEIR, Share
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.standby.locks import Locks
     from holdfast.buildbot.shared.standby.workers import Workers
 
-TURN_S = 2.0
+TURN_S = 20.0
 """How long a master keeps the turn for requests that it is still looking at, in seconds."""
 ENTRY_S = 30.0
 """How long it keeps the turn for builds that have started and are about to enter, in seconds."""
@@ -60,8 +61,8 @@ class Drain:
         self._since, self._lent = int(time.time()), None
         await self._master.db.pool.do_with_transaction(self._rows.begin_drain, self._kept())
 
-    def count_locks(self, view: View) -> None:
-        """Tells the locks what others hold, and who has the turn."""
+    def follow(self, view: View) -> None:
+        """Tells the locks and machines what others hold, and who has the turn."""
         other, has_turn = view.drain, True
         if view.drain is None:
             self._asked = None
@@ -72,6 +73,7 @@ class Drain:
             has_turn = self._lent is None
         else:
             has_turn = self._asked is not None and view.drain.turn == self._asked
+        self._workers.foreign_siblings = other.siblings if other else ()
         foreign = [one.locks for one in view.leftovers.values()] + ([other.locks] if other else [])
         self._is_woken = self._locks.update(foreign, has_turn=has_turn)
         if self._is_woken:
@@ -82,11 +84,12 @@ class Drain:
         master = self._master
         ids = [build.buildid for build in running_builds(master)]
         has_children = await master.db.pool.do(self._has_children, ids)
-        self.is_waiting = has_children or self._locks.has_waiters()
+        self.is_waiting = has_children or any(map(_waits_for_lock, running_builds(master)))
         if view.active is not None:
+            needed = await self._needed_for_children(view.active.masterid)
             async with master.botmaster.brd.activity_lock:
                 if master.running:
-                    self._workers.release_idle()
+                    self._workers.release_idle(needed)
         if view.heir and view.heir.turn and self._locks.has_turn and not self._is_woken:
             await self._stop_entering()
             self._lent = view.heir.turn
@@ -99,7 +102,9 @@ class Drain:
             self._asked = None
         elif self._locks.wants_turn and self._asked is None:
             self._asked = secrets.token_hex(8)
-        share = Share(self._rows.epoch, self._locks.held(), self._asked)
+        share = Share(
+            self._rows.epoch, self._locks.held(), self._asked, [], self._workers.siblings()
+        )
         await self._publish(HEIR, share, view.heir)
 
     def status(self) -> dict[str, Any]:
@@ -115,7 +120,7 @@ class Drain:
             {**self._locks.held(), **self._locks.next_exclusive()},
             self._lent,
             [one.workerid for one in self._workers.kept()],
-            [one.workerid for machine in self._workers.machines() for one in machine.workers],
+            self._workers.siblings(),
         )
 
     async def _publish(self, name: str, share: Share, stored: Share | None) -> None:
@@ -132,6 +137,29 @@ class Drain:
             )
             self._locks.has_turn = False
 
+    async def _needed_for_children(self, heirid: int) -> set[str]:
+        """Returns the workers of the builders that can be triggered, and that the heir lacks."""
+        master, builders = self._master, self._master.botmaster.builders
+        lists = (
+            one.builderNames for one in master.scheduler_manager if isinstance(one, Triggerable)
+        )
+        names = {
+            name
+            for one in lists
+            if isinstance(one, (list, tuple))
+            for name in one
+            if isinstance(name, str)
+        }
+        if not (names and running_builds(master)):
+            return set()
+        links = master.db.model.builder_masters
+        query = (
+            sa.select(master.db.model.builders.c.name).join(links).where(links.c.masterid == heirid)
+        )
+        lacking = names - await master.db.pool.do(lambda conn: set(conn.scalars(query)))
+        configs = (one.config for name, one in builders.items() if name in lacking and one.config)
+        return {worker for one in configs for worker in one.workernames}
+
     def _has_children(self, conn: sa.Connection, buildids: list[int]) -> bool:
         model = self._master.db.model
         requests, buildsets = model.buildrequests.c, model.buildsets.c
@@ -139,6 +167,10 @@ class Drain:
         awaited = (requests.complete == 0, requests.waited_for == 1)
         mine = query.where(*awaited, buildsets.parent_buildid.in_(buildids))
         return conn.scalar(mine.limit(1)) is not None
+
+
+def _waits_for_lock(build: Any) -> bool:
+    return bool(build._acquiringLock or (build.currentStep and build.currentStep._waitingForLocks))
 
 
 def _is_entering(build: Any) -> bool:

@@ -7,6 +7,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from buildbot.locks import RealMasterLock
+from twisted.internet import defer
 
 from holdfast.buildbot.shared.database.leftovers import EXCLUSIVE, Units
 
@@ -33,6 +34,8 @@ class Locks:
         self.has_turn = True
         """Whether this master may enter locks; see :mod:`.drain`."""
         self.wants_turn = False
+        self._before_turn: dict[int, defer.Deferred[None]] = {}
+        """The builds and steps that wait only for the turn, by their ``id``."""
         patches.wrap(master.botmaster, "addService", self._add)
 
     def update(self, foreign: Iterable[Units], *, has_turn: bool) -> bool:
@@ -45,6 +48,9 @@ class Locks:
         self.wants_turn = False
         for lock in self._all:
             lock._tryWakeUp()
+        waiting, self._before_turn = self._before_turn, {}
+        for one in waiting.values():
+            one.callback(None)
         return True
 
     def held(self) -> Units:
@@ -59,15 +65,14 @@ class Locks:
             if not one.owners and one.waiting and one.waiting[0][1].mode == "exclusive"
         }
 
-    def has_waiters(self) -> bool:
-        """Whether a build or step waits for a lock."""
-        return any(one.waiting for one in self._all)
-
     def _add(self, add: Call, lock: Any) -> Any:
         if _is_local(lock):
             self._all.append(lock)
-            self._patches.wrap(lock, "isAvailable", functools.partial(self._is_available, lock))
-            self._patches.wrap(lock, "stopWaitingUntilAvailable", functools.partial(_leave, lock))
+            self._patches.set(lock, "isAvailable", functools.partial(self._is_available, lock))
+            self._patches.wrap(
+                lock, "stopWaitingUntilAvailable", functools.partial(self._leave, lock)
+            )
+            self._patches.wrap(lock, "waitUntilMaybeAvailable", functools.partial(self._wait, lock))
             lock.subscribeToReleases(functools.partial(self._released, lock))
         return add(lock)
 
@@ -77,20 +82,34 @@ class Locks:
             self._refusing.remove(lock)
             self._master.botmaster.maybeStartBuildsForAllBuilders()
 
-    def _is_available(self, lock: Any, is_available: Call, requester: Any, access: Any) -> bool:
-        may_enter = is_available(requester, access) and self._allows(lock, access)
-        if requester is None and not may_enter:
-            self._refusing.add(lock)
-        return bool(may_enter)
-
-    def _allows(self, lock: Any, access: Any) -> bool:
-        if not access.count:
+    def _is_available(self, lock: Any, requester: Any, access: Any) -> bool:
+        fits = self._fits(lock, requester, access)
+        if fits and (self.has_turn or not access.count):
             return True
-        foreign = self.foreign.get(str(lock.lockName), 0)
+        self.wants_turn |= fits
+        if requester is None:
+            self._refusing.add(lock)
+        return False
+
+    def _fits(self, lock: Any, requester: Any, access: Any) -> bool:
+        foreign = self.foreign.get(str(lock.lockName), 0) if access.count else 0
         if foreign and foreign + _taken(lock) + _units(access) > min(lock.maxCount, EXCLUSIVE):
             return False
-        self.wants_turn |= not self.has_turn
-        return self.has_turn
+        return bool(type(lock).isAvailable(lock, requester, access))
+
+    def _wait(self, lock: Any, wait: Call, owner: Any, access: Any) -> Any:
+        if self._is_available(lock, owner, access) or not self._fits(lock, owner, access):
+            return wait(owner, access)
+        # A place in a free lock's queue would block it while the owner waits for its next lock.
+        return self._before_turn.setdefault(id(owner), defer.Deferred())
+
+    def _leave(self, lock: Any, leave: Call, owner: Any, access: Any, _woken: Any) -> None:
+        """A step that was woken in vain leaves once for each wait, which Buildbot refuses."""
+        place = lock._find_waiting(owner)
+        if place is not None:
+            leave(owner, access, lock.waiting[place][2])
+        if id(owner) in self._before_turn:
+            self._before_turn.pop(id(owner)).callback(None)
 
 
 def units_of(build: Any) -> Units:
@@ -106,13 +125,6 @@ def units_of(build: Any) -> Units:
             if _is_local(lock) and lock.isOwner(owner, access):
                 units[str(lock.lockName)] += _units(access)
     return dict(units)
-
-
-def _leave(lock: Any, leave: Call, owner: Any, access: Any, _woken: Any) -> None:
-    """A step that was woken in vain leaves once for each wait, which Buildbot's lock refuses."""
-    place = lock._find_waiting(owner)
-    if place is not None:
-        leave(owner, access, lock.waiting[place][2])
 
 
 def _is_local(lock: Any) -> bool:

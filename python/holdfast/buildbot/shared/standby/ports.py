@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any, Callable
 
-from twisted.internet.error import CannotListenError
+from twisted.internet import endpoints
 from twisted.spread.pb import PBServerFactory
 
 from holdfast.buildbot.core.notes import note
@@ -37,6 +37,7 @@ class Ports:
     """The ports of one master."""
 
     def __init__(self, master: BuildMaster, patches: Patches, is_sole: Callable[[], bool]) -> None:
+        self._reactor = master.reactor
         self._managers = (master.pbmanager, master.msgmanager)
         self._patches = patches
         self._is_sole = is_sole
@@ -63,6 +64,8 @@ class Ports:
         return [one for manager in self._managers for one in manager if one.port is not None]
 
     def _add(self, add: Call, dispatcher: Any) -> Any:
+        # A wrong address or a missing key must fail now, not when this master is needed.
+        endpoints.serverFromString(self._reactor, dispatcher.portstr)  # type: ignore[no-untyped-call]
         listen = functools.partial(self._listen, dispatcher.portstr)
         self._patches.wrap(dispatcher, "start_listening_port", listen)
         if isinstance(dispatcher.serverFactory, PBServerFactory):
@@ -72,7 +75,7 @@ class Ports:
     def _listen(self, address: str, listen: Call) -> Any:
         try:
             port = listen() if self._is_open else _Closed()
-        except CannotListenError as error:
+        except Exception as error:
             if address not in self._failing:
                 note(f"cannot open a port of the active master, retrying: {error}")
             self._failing.add(address)

@@ -119,7 +119,8 @@ class Role:
         """Returns this master's part in the site, for operators."""
         is_active = self._state is State.ACTIVE
         return {
-            "role": self._state.value,
+            # Operators stop the active master when they see a standby.
+            "role": self._state.value if self._configured_at < math.inf else None,
             "configuration": self._digest,
             "drain": self._drain.status() if self._state is State.DRAINING else None,
             "held": status.held(self._master, self._view) if is_active else [],
@@ -159,7 +160,7 @@ class Role:
 
     async def _read(self) -> None:
         self._view = await self._master.db.pool.do(self._rows.read)
-        self._drain.count_locks(self._view)
+        self._drain.follow(self._view)
         self._apply()
 
     @property
@@ -294,7 +295,7 @@ class Role:
             )
         return Rules(
             is_open=True,
-            only_children=self._is_leaving and not (self._has_heir or self._is_standing_in),
+            only_children=self._is_leaving and not (self._has_ready_peer or self._is_standing_in),
             starts_instances=not (self._is_leaving and self._has_heir),
             leftovers=leftovers,
             is_shared=drain is not None,

@@ -31,6 +31,10 @@ class _Named(dict[str, Any]):
         self.stopped: dict[str, Any] = {}
 
     def __missing__(self, name: str) -> Any:
+        if name not in self.stopped:
+            raise KeyError(
+                f"{name}: a master that is not active has only the services of everywhere=[…]"
+            )
         return self.stopped[name]
 
     def get(self, name: str, default: Any = None) -> Any:

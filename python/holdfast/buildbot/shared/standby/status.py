@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from holdfast.buildbot.shared.standby import latent
+
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
@@ -16,8 +18,8 @@ def held(master: BuildMaster, view: View) -> list[str]:
     """Returns a sentence for each cause for which builds may wait."""
     lines = []
     for one in view.leftovers.values():
-        if one.instance is not None:
-            lines.append(f"builds on {one.worker!r} wait for the removal of its old instance")
+        if latent.is_latent(master.workers.workers.get(one.worker)):
+            lines.append(f"builds on {one.worker!r} wait: its old instance may still run")
         cause = f"a command of {one.master} may still run on {one.worker!r}"
         lines += [f"request {request} waits: {cause}" for request in one.requests]
         lines += [f"the lock {name!r} stays taken: {cause}" for name in one.locks]
@@ -26,6 +28,7 @@ def held(master: BuildMaster, view: View) -> list[str]:
         needs = [f"the lock {name!r}" for name in view.drain.locks]
         needs += [f"the worker {one.name!r}" for one in master.workers if one.workerid in ids]
         lines += [f"builds that need {need} may wait: the draining master has it" for need in needs]
+    lines = list(dict.fromkeys(lines))
     if len(lines) > LINES_MAX:
         lines[LINES_MAX - 1 :] = [f"and {len(lines) - LINES_MAX + 1:,} more"]
     return lines

@@ -30,7 +30,8 @@ async def close(master: BuildMaster) -> None:
     if www.port_service is None:
         return
     for port in reactor.getReaders():
-        if isinstance(port, tcp.Port) and port.factory is www.site:
+        # A socket from systemd stays open for the next start.
+        if isinstance(port, tcp.Port) and port.factory is www.site and port._shouldShutdown:
             _accept_the_rest(port)
     service, www.port_service = www.port_service, None
     service.disownServiceParent()

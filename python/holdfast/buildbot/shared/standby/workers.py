@@ -15,6 +15,8 @@ from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.shared.standby import latent
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.core.patches import Patches
@@ -30,7 +32,10 @@ class Workers:
         self._is_open = False
         self.leaving: set[str] = set()
         """The workers that are being disconnected."""
+        self.foreign_siblings: Collection[int] = ()
+        """The workers of the latent machines that another master uses."""
         patches.wrap(master.workers, "addService", self._add)
+        patches.wrap(master.machine_manager, "addService", self._add_machine)
 
     async def read_pauses(self) -> None:
         """Buildbot reads them only at its start, and this master may have missed a message."""
@@ -72,9 +77,13 @@ class Workers:
             if isinstance(one, AbstractLatentMachine) and one.state is not MachineStates.STOPPED
         ]
 
-    def release_idle(self) -> None:
-        """Lets each idle worker go. The distributor must not be choosing one meanwhile."""
-        for worker in self.kept():
+    def siblings(self) -> list[int]:
+        """Returns the ids of those machines' workers."""
+        return [one.workerid for machine in self.machines() for one in machine.workers]
+
+    def release_idle(self, needed: Collection[str]) -> None:
+        """Lets the other idle workers go. The distributor must not be choosing one meanwhile."""
+        for worker in (one for one in self.kept() if one.name not in needed):
             # A login that is cut off slows down all later ones of that worker.
             is_logging_in = worker.conn is not None and worker._old_builder_list is None
             if not (worker.name in self.leaving or is_logging_in or _is_busy(worker)):
@@ -104,6 +113,15 @@ class Workers:
         if isinstance(worker, LocalWorker):
             self._patches.wrap(worker, "addService", functools.partial(self._add_child, worker))
         return add(worker)
+
+    def _add_machine(self, add: Call, machine: Any) -> Any:
+        def stop_unless_shared(stop: Call) -> Any:
+            is_shared = any(one.workerid in self.foreign_siblings for one in machine.workers)
+            return None if is_shared else stop()
+
+        if isinstance(machine, AbstractLatentMachine):
+            self._patches.wrap(machine, "stop_machine", stop_unless_shared)
+        return add(machine)
 
     def _if_open(self, start: Call) -> Any:
         return start() if self._is_open else None
