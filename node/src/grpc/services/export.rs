@@ -2,12 +2,21 @@
 //!
 //! An export streams one snapshot of the state, page by page; see [`super::feed`].
 
+use std::time::Duration;
+
 use holdfast_machine::import::{self, Row};
 use holdfast_machine::{State, changesources, masters, values};
 use holdfast_proto::v1;
 
 use super::feed::{self, Feed};
 use crate::grpc::call::{Call, Result, namespace};
+use crate::runtime;
+
+/// The longest time that an import waits for the store. A little later, its client would send the rows again.
+const YIELD_MAX: Duration = Duration::from_millis(250);
+/// It also waits for at most this fraction of its timeout: half of what a deadline leaves for the answer.
+const YIELD_SHARE: u32 = 40;
+const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 pub(super) type ExportStream = feed::Responses<v1::ExportResponse>;
 
@@ -20,8 +29,18 @@ pub(super) async fn import(call: Call, request: v1::ImportRequest) -> Result<v1:
     let rows: Option<Vec<_>> = request.rows.into_iter().map(from_wire).collect();
     let rows = rows.ok_or_else(|| call.node.bad_request("rows: a row is empty"))?;
     let command = import::Command { namespace: namespace(request.namespace), rows };
+    let timeout = call.deadline().saturating_duration_since(runtime::now());
+    yield_to_store(|| call.node.store.is_behind(), timeout).await;
     let (import::Reply { written }, header) = call.write(request.context, command).await?;
     Ok(v1::ImportResponse { header, written })
+}
+
+/// Slows an import to the pace of sled. Otherwise it fills the store's queue, and then every write waits.
+async fn yield_to_store(is_behind: impl Fn() -> bool, timeout: Duration) {
+    let end = runtime::now() + YIELD_MAX.min(timeout / YIELD_SHARE);
+    while is_behind() && runtime::now() < end {
+        runtime::sleep(LOOK_EVERY).await;
+    }
 }
 
 /// Streams the rows of `namespace`, as read from the snapshot `state`.
@@ -96,4 +115,20 @@ fn from_wire(row: v1::Row) -> Option<Row> {
             Row::Item { object, name, value: value.into() }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_import_waits_only_for_a_store_that_is_behind_and_only_briefly() {
+        assert!(yield_to_store(|| false, Duration::MAX).now_or_never().is_some());
+        assert!(yield_to_store(|| true, Duration::ZERO).now_or_never().is_some());
+        let began = runtime::now();
+        yield_to_store(|| true, Duration::MAX).await;
+        assert!(began.elapsed() >= YIELD_MAX);
+    }
 }

@@ -201,6 +201,11 @@ impl StateStore {
         self.0.shared.queue.is_full(QUEUE_BYTES_MAX)
     }
 
+    /// Whether the queue is half full, so that bulk work should wait.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.0.shared.queue.is_full(QUEUE_BYTES_MAX / 2)
+    }
+
     /// Total size in bytes of the rows and bodies that wait for the disk. Excludes the few that are already collected
     /// for the next checkpoint.
     pub fn unsynced_bytes(&self) -> u64 {

@@ -19,6 +19,9 @@ const CHECKPOINT_CHANGES: usize = 1 << 16;
 /// Batches must be small: while sled applies one, small bodies cannot be read and sled frees no memory.
 const CHECKPOINT_ROWS: usize = 4096;
 const CHECKPOINT_BYTES: usize = 2 << 20;
+/// New rows have a lower limit. They split sled's pages, and a batch keeps every replaced page in memory. Overwrites
+/// gain from waiting instead, because only a row's last value is written.
+const CHECKPOINT_NEW_ROWS: usize = 1000;
 /// How many bytes the removal of a body adds to a checkpoint. This is an estimate: the body's size is unknown here.
 const REMOVED_BODY_BYTES: usize = 4 << 10;
 const CONTAINER_BYTES: usize = 64;
@@ -42,6 +45,8 @@ pub(super) struct Pending {
     pub(super) bodies: BTreeMap<Hash, Body>,
     pub(super) bytes: usize,
     changes: usize,
+    /// How many of `rows` are absent from the database.
+    new_rows: usize,
     /// What the database has of the bodies that go, in bytes, as far as it was looked up.
     stored: BTreeMap<Hash, usize>,
     pub(super) applied_index: Option<u64>,
@@ -77,6 +82,7 @@ pub(super) enum Came {
 impl Pending {
     pub(super) fn is_large(&self) -> bool {
         self.rows.len() + self.bodies.len() >= CHECKPOINT_ROWS
+            || self.new_rows >= CHECKPOINT_NEW_ROWS
             || self.bytes >= CHECKPOINT_BYTES
             || self.changes >= CHECKPOINT_CHANGES
     }
@@ -134,6 +140,7 @@ impl Pending {
     /// Notes that a new generation has the pending rows, so that their later removal must not be dropped.
     pub(super) fn note_copied(&mut self) {
         self.rows.values_mut().for_each(|row| row.is_new = false);
+        self.new_rows = 0;
     }
 
     /// Adds the changes to those that a new generation lacks.
@@ -181,12 +188,14 @@ impl Pending {
         self.bytes += row_weight(&key, value.as_deref());
         match self.rows.entry(key) {
             Entry::Vacant(entry) => {
+                self.new_rows += usize::from(is_new);
                 entry.insert(NewRow { value, is_new, stored: None });
             }
             Entry::Occupied(mut entry) => {
                 self.bytes -= row_weight(entry.key(), entry.get().value.as_deref());
                 if value.is_none() && entry.get().is_new {
                     let (key, _) = entry.remove_entry();
+                    self.new_rows -= 1;
                     self.bytes -= row_weight(&key, None);
                 } else {
                     entry.get_mut().value = value;
@@ -216,4 +225,25 @@ impl Came {
 /// The memory cost of a queued row, including overhead for its containers.
 pub(super) fn row_weight(key: &[u8], value: Option<&[u8]>) -> usize {
     key.len() + value.map_or(0, <[u8]>::len) + CONTAINER_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_rows_that_remain_bring_a_checkpoint_forward() {
+        let mut pending = Pending::default();
+        let mut is_due_after = |key: usize, value: Option<&[u8]>, is_new| {
+            let (key, value) = (Arc::from(key.to_be_bytes()), value.map(Arc::from));
+            pending.add_row(RowChange { key, value, is_new });
+            pending.is_large()
+        };
+        for key in 1..CHECKPOINT_NEW_ROWS {
+            assert!(!is_due_after(key, Some(b"new"), true));
+            assert!(!is_due_after(CHECKPOINT_NEW_ROWS + key, Some(b"overwritten"), false));
+        }
+        assert!(is_due_after(0, Some(b"new"), true));
+        assert!(!is_due_after(0, None, false));
+    }
 }
