@@ -50,7 +50,8 @@ pub(crate) struct Etcd {
     /// The client that asks the nodes for their status.
     asker: Client,
     _peers: Vec<Port>,
-    _dir: TempDir,
+    /// Contains the data directories.
+    pub(crate) dir: TempDir,
 }
 
 impl Drop for Etcd {
@@ -64,7 +65,7 @@ impl Drop for Etcd {
 }
 
 impl Etcd {
-    pub(crate) async fn start(size: usize) -> anyhow::Result<Etcd> {
+    pub(crate) async fn start(size: usize, batch_keys: u64) -> anyhow::Result<Etcd> {
         let dir = tempfile::Builder::new().prefix("beside-etcd-").tempdir()?;
         let (clients, peers) = (ports::reserve(size)?, ports::reserve(size)?);
         let url = |port: &Port| format!("http://{}", port.address());
@@ -85,11 +86,12 @@ impl Etcd {
             command.args(["--listen-peer-urls", &url(peer)]);
             command.args(["--initial-advertise-peer-urls", &url(peer)]);
             command.args(["--initial-cluster", &members.join(",")]);
+            command.args(["--max-txn-ops", &batch_keys.to_string()]);
             command.args(["--log-level", "error"]).stdout(Stdio::null()).stderr(Stdio::null());
             nodes.push((command.spawn()?, client));
         }
         let asker = Client::new(&endpoints, 0);
-        let etcd = Etcd { nodes, endpoints, asker, _peers: peers, _dir: dir };
+        let etcd = Etcd { nodes, endpoints, asker, _peers: peers, dir };
         etcd.client(etcd.leader().await?).put("started".into(), Vec::new()).await?;
         Ok(etcd)
     }
@@ -158,6 +160,18 @@ impl Client {
 
     pub(crate) async fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> anyhow::Result<()> {
         let _: Nothing = self.unary("/etcdserverpb.KV/Put", PutRequest { key, value }).await?;
+        Ok(())
+    }
+
+    /// Writes the keys in one transaction.
+    pub(crate) async fn put_all(
+        &mut self,
+        keys: impl Iterator<Item = (String, Vec<u8>)>,
+    ) -> anyhow::Result<()> {
+        let puts = keys.map(|(key, value)| PutRequest { key: key.into(), value });
+        let success = puts.map(|put| Op { range: None, put: Some(put) }).collect();
+        let request = TxnRequest { success, ..TxnRequest::default() };
+        let _: Nothing = self.unary("/etcdserverpb.KV/Txn", request).await?;
         Ok(())
     }
 

@@ -10,6 +10,7 @@ mod delays;
 mod etcd;
 mod figure;
 mod idle;
+mod load;
 mod rates;
 mod system;
 
@@ -30,6 +31,8 @@ enum Kind {
     Lock,
     Idle,
     Frozen,
+    /// A bulk load. It has one round, because it needs an empty cluster.
+    Load,
     /// The put rate of this many clients, while other keys are being watched.
     Watches(u64),
     /// The rate of a workload with this many clients.
@@ -39,7 +42,7 @@ enum Kind {
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 19] = [
+const ROWS: [Row; 20] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock hand-over", Kind::Lock),
@@ -51,14 +54,15 @@ const ROWS: [Row; 19] = [
     ("put", "put", Kind::Rate(Workload::Put, 16)),
     ("put", "put", Kind::Rate(Workload::Put, 64)),
     ("put", "put", Kind::Rate(Workload::Put, 256)),
-    ("put-new", "put of new keys", Kind::Rate(Workload::PutNew, 1)),
-    ("put-new", "put of new keys", Kind::Rate(Workload::PutNew, 16)),
-    ("put-new", "put of new keys", Kind::Rate(Workload::PutNew, 64)),
-    ("put-new", "put of new keys", Kind::Rate(Workload::PutNew, 256)),
+    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, 1)),
+    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, 16)),
+    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, 64)),
+    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, 256)),
     ("get", "get", Kind::Rate(Workload::Get, 1)),
     ("get", "get", Kind::Rate(Workload::Get, 64)),
     ("create", "create once", Kind::Rate(Workload::CreateOnce, 64)),
     ("add", "add to one number", Kind::Rate(Workload::Add, 64)),
+    ("load", "load of a million keys", Kind::Load),
 ];
 /// The default rows when comparing with another Holdfast cluster. Every release supports these operations.
 const ROWS_OF_RELEASES: &str = "put,put-new,get";
@@ -89,7 +93,9 @@ async fn main() -> anyhow::Result<()> {
             Kind::Watches(clients) | Kind::Rate(_, clients) => {
                 format!("{title}, {clients} clients")
             }
-            Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
+            Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen | Kind::Load => {
+                title.to_owned()
+            }
         };
         eprintln!("bench: {title}");
         let [ours, theirs] = compare(&plan, kind).await.with_context(|| title.clone())?;
@@ -115,7 +121,7 @@ impl Plan {
             }
         }
         let rows = names.map_or(Ok(ROWS.to_vec()), |names| rows_named(&names))?;
-        let duration = Duration::from_secs(numbers.first().copied().unwrap_or(3));
+        let duration = Duration::from_secs(numbers.first().copied().unwrap_or(5));
         Ok(Plan { other, duration, rounds: numbers.get(1).copied().unwrap_or(5), rows })
     }
 
@@ -145,7 +151,8 @@ fn rows_named(names: &str) -> anyhow::Result<Vec<Row>> {
 async fn compare(plan: &Plan, kind: Kind) -> anyhow::Result<[Vec<Vec<Figure>>; 2]> {
     let systems = [System::holdfast(Options::default()).await?, plan.start_other().await?];
     let mut found = [Vec::new(), Vec::new()];
-    for round in 0..plan.rounds {
+    let rounds = if matches!(kind, Kind::Load) { 1 } else { plan.rounds };
+    for round in 0..rounds {
         for turn in 0..2 {
             let which = usize::from((round + turn) % 2 == 1);
             found[which].push(measure(&systems[which], kind, round, plan.duration).await?);
@@ -168,6 +175,7 @@ async fn measure(
         Kind::Lock => delays::hand_over(system, duration).await,
         Kind::Idle => idle::cost(system, duration).await,
         Kind::Frozen => delays::freeze(system).await,
+        Kind::Load => load::million(system).await,
         Kind::Watches(clients) => rates::with_watches(system, clients, round, duration).await,
         Kind::Rate(workload, clients) => {
             rates::rate(system, workload, clients, round, duration).await

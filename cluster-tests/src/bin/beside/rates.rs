@@ -21,7 +21,7 @@ const WATCHES: usize = 1_000;
 pub(crate) enum Workload {
     /// Each client writes its own keys.
     Put,
-    /// Each write has a new key.
+    /// Each write has a new, random key.
     PutNew,
     /// Each client reads its own key, linearizably.
     Get,
@@ -145,7 +145,7 @@ async fn call(
     let value = || value(client, number);
     match workload {
         Workload::Put => caller.put(&format!("{client}/{}", number % KEYS), value()).await,
-        Workload::PutNew => caller.put(&format!("{client}/{number}"), value()).await,
+        Workload::PutNew => caller.put(&format!("{:016x}", rand::random::<u64>()), value()).await,
         Workload::Get => caller.get(&client.to_string()).await,
         Workload::CreateOnce => caller.create(&format!("once {number}"), value()).await,
         Workload::Add => caller.add_one("number").await,

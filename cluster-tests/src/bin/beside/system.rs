@@ -1,13 +1,15 @@
 //! Holdfast and etcd behind one interface, so that the same code measures both.
 
 use anyhow::{Context as _, ensure};
-use holdfast_client::{Client, Event, HeldLock, Role, Watch, WatchFilter, WatchOptions};
-use holdfast_cluster_tests::{Cluster, Options};
+use holdfast_client::{Client, Event, HeldLock, Role, Row, Watch, WatchFilter, WatchOptions};
+use holdfast_cluster_tests::{Cluster, Options, bytes_below};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::etcd::{self, Etcd};
 
 pub(crate) const NODES: usize = 3;
+/// The keys in one call of a bulk load: the most that Holdfast imports at once.
+pub(crate) const BATCH_KEYS: u64 = 1_000;
 const VALUE_BYTES: usize = 200;
 
 /// A running cluster. In Holdfast, all keys belong to one object.
@@ -47,7 +49,7 @@ impl System {
     }
 
     pub(crate) async fn etcd() -> anyhow::Result<System> {
-        Ok(System::Etcd(Etcd::start(NODES).await?))
+        Ok(System::Etcd(Etcd::start(NODES, BATCH_KEYS).await?))
     }
 
     /// Returns the process ids of the nodes, ordered by node index.
@@ -57,6 +59,16 @@ impl System {
                 (0..NODES).filter_map(|node| cluster.pid(node)).collect()
             }
             System::Etcd(etcd) => etcd.pids(),
+        }
+    }
+
+    /// The disk space of all data directories.
+    pub(crate) fn disk_bytes(&self) -> std::io::Result<u64> {
+        match self {
+            System::Holdfast { cluster, .. } => {
+                (0..NODES).map(|node| bytes_below(&cluster.data_dir(node))).sum()
+            }
+            System::Etcd(etcd) => bytes_below(etcd.dir.path()),
         }
     }
 
@@ -147,6 +159,20 @@ impl Caller {
         match self {
             Caller::Holdfast { .. } => self.put(key, value).await,
             Caller::Etcd(client) => client.put_at_any_node(key.into(), value).await,
+        }
+    }
+
+    /// Writes up to `BATCH_KEYS` new keys atomically.
+    pub(crate) async fn load(
+        &mut self,
+        keys: impl Iterator<Item = (String, Vec<u8>)>,
+    ) -> anyhow::Result<()> {
+        match self {
+            Caller::Holdfast { client, object } => {
+                let rows = keys.map(|(name, bytes)| Row::Value { object: *object, name, bytes });
+                Ok(client.state().import(rows.collect()).await.map(drop)?)
+            }
+            Caller::Etcd(client) => client.put_all(keys).await,
         }
     }
 
