@@ -147,3 +147,68 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its log."
           help: Check the program that reads the standard error of the node.
+
+  # ../monitoring-buildbot.md says what to do. Only ready nodes count, because the others may have an old state.
+  - name: holdfast-buildbot
+    rules:
+      - alert: HoldfastBuildbotNoMaster
+        expr: |
+          max by (job, namespace, site) (
+            holdfast_buildbot_masters_active == 0
+            and on (job, instance) holdfast_ready == 1
+          )
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Buildbot has no active master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          help: Start a master. If the site is retired, run holdfast master forget --down.
+
+      - alert: HoldfastBuildbotNoSpare
+        expr: |
+          max by (job, namespace, site) (
+            holdfast_buildbot_spares == 0
+            and holdfast_buildbot_masters_active > 0
+            and on (job, instance) holdfast_ready == 1
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Buildbot has no spare master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          help: Run holdfast status, and start the master that is down.
+
+      - alert: HoldfastBuildbotUnowned
+        expr: |
+          max by (job, namespace, site) (
+            holdfast_buildbot_changesources_unowned + holdfast_buildbot_schedulers_unowned > 0
+            and holdfast_buildbot_masters_active > 0
+            and on (job, instance) holdfast_ready == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A change source or scheduler runs on no master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          help: Run holdfast status for its name, and start a master that configures it.
+
+      - alert: HoldfastBuildbotPollOverdue
+        expr: |
+          max by (job, namespace, site) (
+            holdfast_buildbot_polls_overdue > 0
+            and on (job, instance) holdfast_ready == 1
+          )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A poll hangs in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          help: Run holdfast status for its master, and end the command that hangs there.
+
+      - alert: HoldfastBuildbotSkippedChange
+        expr: |
+          max by (job, namespace, site) (
+            holdfast_buildbot_skipped_changes > 0
+            and on (job, instance) holdfast_ready == 1
+          )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A scheduler has skipped a change in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          help: Fix the error in twistd.log, then run python -m holdfast.buildbot.admin retry.

@@ -1,9 +1,11 @@
-//! `holdfast master`: shows which masters are alive and what they own. `expire` ends a master's lease and its claims.
+//! `holdfast master`: shows which masters are alive and what they own. `expire` ends a master's lease and its claims,
+//! and `forget` deletes what its Buildbot plug-in has stored.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use holdfast_client::{ChangeSource, Master};
+use holdfast_node::plugin::{IDLE_KEY, MASTER_CLASS, STATUS_KEY};
 use holdfast_node::schema;
 use serde_json::{Value, json};
 
@@ -26,7 +28,7 @@ pub(crate) struct MasterArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MasterVerb {
-    /// List the masters; for Buildbot masters, also show the layout, schedulers and last take-over
+    /// List the masters; for Buildbot masters, also show the role, layout, schedulers and last take-over
     #[command(visible_alias = "ls")]
     List {
         /// Also show masters that have been inactive for more than a day; JSON always has them
@@ -48,6 +50,15 @@ pub(crate) enum MasterVerb {
         /// Name of the master
         name: String,
     },
+    /// End the warnings and alerts about a retired Buildbot master, until it starts again
+    Forget {
+        /// Name of the master
+        #[arg(required_unless_present = "down")]
+        name: Option<String>,
+        /// Forget all masters of the namespace that have no lease
+        #[arg(long, conflicts_with = "name")]
+        down: bool,
+    },
 }
 
 /// Runs `holdfast master …`.
@@ -62,6 +73,7 @@ pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
             show(&connection.reading(read.local), name, output).await
         }
         MasterVerb::Expire { name } => expire(&connection, name, output).await,
+        MasterVerb::Forget { name, .. } => forget(&connection, name.as_deref(), output).await,
     };
     connection.close().await;
     done.map(|()| Exit::Done)
@@ -72,6 +84,8 @@ async fn list(connection: &Connection, inactive_max: Duration, output: Output) -
     let reports = connection.call(plugin::read::masters(&connection.client, &masters)).await?;
     let has_status = reports.iter().any(MasterReport::has_status);
     let mut header = vec!["MASTER", "STATE", "LEASE LEFT", "OWNS", "LAST ACTIVE"];
+    let has_roles = plugin::text::has_roles(&reports);
+    header.extend(has_roles.then_some("ROLE"));
     if has_status {
         header.extend(plugin::text::MASTER_COLUMNS);
     }
@@ -88,6 +102,7 @@ async fn list(connection: &Connection, inactive_max: Duration, output: Output) -
             plugin::text::owns(report),
             or_dash(last_active(master)),
         ];
+        cells.extend(has_roles.then(|| plugin::text::role(report)));
         if has_status {
             cells.extend(plugin::text::master_cells(report, now));
         }
@@ -98,6 +113,9 @@ async fn list(connection: &Connection, inactive_max: Duration, output: Output) -
     if !hidden.is_empty() {
         let hidden = counted(hidden.len(), "master");
         output.note(&format!("not shown: {hidden}, inactive for more than a day; add --all"));
+    }
+    for line in plugin::text::site_warnings(&plugin::site::sites(&reports, [])) {
+        output.note(&line);
     }
     Ok(())
 }
@@ -159,6 +177,43 @@ async fn expire(connection: &Connection, name: &str, output: Output) -> Outcome<
         })
     });
     Ok(())
+}
+
+/// Deletes the plug-in's records of the named master, or of all masters without a lease.
+async fn forget(connection: &Connection, name: Option<&str>, output: Output) -> Outcome<()> {
+    let masters = match name {
+        Some(name) => vec![find(connection, name).await?],
+        None => connection.call(connection.client.masters().list()).await?,
+    };
+    if let Some(name) = name
+        && masters.iter().any(|master| master.lease.is_some())
+    {
+        return Err(Failure::new(Code::LeaseHeld, format!("master {name} is alive"))
+            .help("stop the master first, or wait until its lease has ended"));
+    }
+    let mut forgotten = Vec::new();
+    for master in masters.iter().filter(|master| master.lease.is_none()) {
+        if delete_records(connection, &master.name).await? {
+            forgotten.push(master.name.as_str());
+        }
+    }
+    let text = match forgotten[..] {
+        [] => "nothing to forget".to_owned(),
+        [name] => format!("forgot {name}"),
+        _ => format!("forgot {} masters", forgotten.len()),
+    };
+    output.answer(&text, || json!({ "schema": "holdfast.master.forget/v1", "masters": forgotten }));
+    Ok(())
+}
+
+/// Returns whether the master had a record.
+async fn delete_records(connection: &Connection, master: &str) -> Outcome<bool> {
+    let state = connection.client.state();
+    let Some(object) = connection.call(state.find_object_id(master, MASTER_CLASS)).await? else {
+        return Ok(false);
+    };
+    let was_idle = connection.call(state.delete(object, IDLE_KEY)).await?;
+    Ok(connection.call(state.delete(object, STATUS_KEY)).await? || was_idle)
 }
 
 async fn find(connection: &Connection, name: &str) -> Outcome<Master> {
@@ -247,10 +302,11 @@ mod tests {
     fn json_of_a_master() {
         assert_eq!(
             master_json(&master(None, true), &no_records()).to_string(),
-            "{\"claims\":1,\"id\":\"3\",\"idle\":null,\"last_active_unix_ms\":\"0\",\
+            "{\"claims\":1,\"drain\":null,\"held\":[],\"id\":\"3\",\
+             \"idle\":null,\"last_active_unix_ms\":\"0\",\
              \"last_takeover\":null,\"layout\":null,\"lease\":null,\
-             \"lease_remaining_ms\":null,\"master\":\"master-a\",\"schedulers\":null,\
-             \"shared_changesources\":null,\"state\":\"active\"}"
+             \"lease_remaining_ms\":null,\"master\":\"master-a\",\"role\":null,\"schedulers\":null,\
+             \"shared_changesources\":null,\"site\":null,\"state\":\"active\",\"workers\":null}"
         );
     }
 }

@@ -64,7 +64,7 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
                     (report, backup.unwrap_or_default())
                 }
             };
-            let mut lines = vec![text(&assessment)];
+            let mut lines = vec![text(&assessment, site_sources(report.as_ref()))];
             lines.extend(security_line(security));
             lines.extend(backup.map(backup_line));
             lines.extend(condition.map(|c| format!("network  {c}")));
@@ -102,6 +102,13 @@ async fn plugin_report(probe: &Probe, assessment: &Assessment, namespace: &str) 
     // Ask only the nodes that have answered, so that we do not wait for the others a second time.
     let client = probe.client(&assessment.answering).with_namespace(namespace).with_local_reads();
     plugin::read::report(&client, probe.patience()).await
+}
+
+/// If the namespace has a Buildbot site, counts its owned change sources and all, as the page does.
+fn site_sources(report: Option<&Report>) -> Option<(usize, usize)> {
+    let report = report.filter(|report| !report.sources.is_empty())?;
+    let sites = report.sites();
+    (!sites.is_empty()).then(|| plugin::site::count_sources(&sites, &report.sources))
 }
 
 fn plugin_lines(report: Option<&Report>) -> Vec<String> {
@@ -154,7 +161,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
             Format::Text => {
                 let text = match assessment.failure() {
                     Some(failure) => failure.to_text(),
-                    None => text(&assessment),
+                    None => text(&assessment, site_sources(report.as_ref())),
                 };
                 // `print_styled` passes control characters through. That is safe, as `text` is already escaped.
                 print_styled(&format!("{}{text}", if redraws { CLEAR } else { "" }));

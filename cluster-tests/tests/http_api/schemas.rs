@@ -26,7 +26,8 @@ const SITE: &str = r#"
     holdfast changesource claim git --as a --ttl 1h
     holdfast state set o other 1
     holdfast state set holdfast.buildbot.Master/a status '{"layout": "shared", "schedulers": ["all"],
-        "change_sources": ["svn"], "takeover": {"from": "b", "at": 1, "what": "claims"}}'
+        "change_sources": ["svn"], "takeover": {"from": "b", "at": 1, "what": "claims"},
+        "site": "x", "role": "draining", "workers": 1, "drain": {"since": 1, "count": 1, "builds": ["b"]}}'
     for source in git svn; do
         holdfast state set holdfast.buildbot.Poll/$source poll '{"master": "a", "finished_at": 1, "limit": 600}'
     done"#;

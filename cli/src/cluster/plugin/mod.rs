@@ -11,5 +11,5 @@ pub(crate) mod read;
 mod tests;
 pub(crate) mod text;
 
-pub(crate) use holdfast_node::plugin::{MasterReport, Report, SourceReport};
+pub(crate) use holdfast_node::plugin::{MasterReport, Report, SourceReport, site};
 pub(crate) use holdfast_node::schema::plugin as json;

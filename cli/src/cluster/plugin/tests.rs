@@ -84,6 +84,14 @@ svn           -      never
 docs          b      12 s ago
 hook          b      -
 
+warning: no master runs 1 scheduler: all
+   help: start a master that has them in its master.cfg, or read its twistd.log
+warning: no master runs 1 change source: svn
+   help: start a master that has them in its master.cfg, or read its twistd.log
+warning: 1 master down: a
+   help: start the master, or read its twistd.log. If it is retired: holdfast master forget NAME
+warning: no spare master can take over from b
+   help: start another master before you stop this one
 warning: git gets no new changes: its poll on b has run for 12 min (limit 10 min)
    help: on that master, end the command that hangs (such as git), or restart the master.
          A first clone may only need more time. With poll_limit set in master.cfg, another master takes over.";
@@ -99,11 +107,13 @@ fn json_has_the_names_and_no_lists_of_a_master_without_a_lease() {
         {
             "master": "a", "alive": false, "layout": "shared",
             "schedulers": null, "shared_changesources": null, "last_takeover": null,
+            "site": null, "role": null, "workers": null, "drain": null, "held": [],
         },
         {
             "master": "b", "alive": true, "layout": "shared",
             "schedulers": ["s000", "s001"], "shared_changesources": ["docs", "git", "hook"],
             "last_takeover": { "from": "a", "what": "claims", "at_unix_ms": "9820000" },
+            "site": null, "role": null, "workers": null, "drain": null, "held": [],
         },
     ]);
     assert_eq!(buildbot["masters"], masters);
@@ -235,4 +245,82 @@ fn skipped_changes_count_once_and_only_from_live_masters() {
     super::json::add_to_status(&mut status, Some(&report));
     assert_eq!(status["buildbot"]["skipped_changes"], 2);
     assert_eq!(status["buildbot"]["skipped_newest"][0]["what"], "changes/7");
+}
+
+/// The warnings about masters `m0`, `m1` and so on, which share a database unless their records say otherwise.
+fn checks(masters: &[(Option<u64>, &Value)]) -> String {
+    let masters = masters.iter().enumerate().map(|(nth, (lease, own))| {
+        let mut status = json!({ "layout": "shared", "site": "x", "id": nth });
+        status.as_object_mut().unwrap().extend(own.as_object().unwrap().clone());
+        master(&format!("m{nth}"), *lease, Some(status))
+    });
+    let sites =
+        report(masters.collect(), &[("git", None), ("removed", None)], Polls::new()).sites();
+    let warnings = sites.iter().flat_map(|site| site.warnings());
+    warnings.map(|it| format!("{} {}", it.check, it.names.join(" "))).collect::<Vec<_>>().join(", ")
+}
+
+// D14
+#[test]
+fn only_a_standby_is_a_spare_for_an_active_master() {
+    let [active, standby, draining] =
+        ["active", "standby", "draining"].map(|role| json!({ "role": role, "configuration": "1" }));
+    let web = json!({ "workers": 0, "schedulers": ["force"], "is_scheduling": false });
+    assert_eq!(checks(&[(LEASE, &active), (LEASE, &standby), (LEASE, &web)]), "");
+    assert_eq!(checks(&[(LEASE, &active), (LEASE, &draining), (LEASE, &web)]), "no-spare m0");
+    assert_eq!(checks(&[(None, &active), (LEASE, &standby), (LEASE, &web)]), "no-master m1 m2 m0");
+    let upgraded =
+        json!({ "role": "standby", "configuration": "2", "configured": { "schedulers": ["new"] } });
+    assert_eq!(checks(&[(LEASE, &active), (LEASE, &upgraded)]), "configuration-differs m1");
+    for rival in [json!({ "workers": 1 }), json!({ "schedulers": ["all"] })] {
+        assert_eq!(
+            checks(&[(LEASE, &active), (LEASE, &standby), (LEASE, &rival)]),
+            "competing-master m2"
+        );
+    }
+}
+
+// D14
+#[test]
+fn a_dead_master_is_missed_until_its_database_forgets_it() {
+    let dead = json!({ "configured": { "schedulers": ["own"] } });
+    let beside = |alive: Value| checks(&[(None, &dead), (LEASE, &alive), (LEASE, &alive)]);
+    let missed = "unowned-schedulers own, master-down m0";
+    assert_eq!(beside(json!({ "known_ids": [0, 1, 2] })), missed);
+    assert_eq!(beside(json!({ "known_ids": [1, 2] })), "");
+    assert_eq!(beside(json!({ "site": null })), missed, "an older plug-in of the same site");
+    assert_eq!(beside(json!({ "site": "y", "known_ids": [1, 2] })), "no-master m0");
+    assert_eq!(beside(json!({ "schedulers": numbered("a", NAMES_MAX - 1) })), missed);
+    assert_eq!(beside(json!({ "schedulers": numbered("a", NAMES_MAX) })), "master-down m0");
+}
+
+// D14
+#[test]
+fn only_a_configured_source_needs_an_owner() {
+    for layout in ["shared", "separate"] {
+        let status = json!({ "layout": layout, "configured": { "change_sources": ["git"] } });
+        assert_eq!(checks(&[(LEASE, &status), (LEASE, &status)]), "unowned-changesources git");
+    }
+}
+
+#[test]
+fn status_shows_roles_and_what_a_drain_waits_for() {
+    let drain = json!({ "since": 9_820, "count": 30, "builds": numbered("b", 20) });
+    let masters = vec![
+        master("a", LEASE, Some(json!({ "layout": "shared", "role": "draining", "drain": drain }))),
+        master(
+            "b",
+            LEASE,
+            Some(json!({ "layout": "shared", "role": "active", "held": ["x\nwaits"] })),
+        ),
+    ];
+    let expected = r"
+MASTER  LAYOUT  SCHEDULERS  CHANGE SOURCES  ROLE
+a       shared  -           0               draining
+b       shared  -           0               active
+a: draining for 3 min, waits for 30 builds: b000, b001, b002, b003, b004, …
+b: x\nwaits
+";
+    let said = status_text(&report(masters, &[], Polls::new()));
+    assert!(said.starts_with(expected), "{said}");
 }

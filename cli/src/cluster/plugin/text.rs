@@ -5,8 +5,9 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use holdfast_node::plugin::site::Site;
 use holdfast_node::plugin::text::{self, OVERDUE_HELP, Overdue, SKIPPED_HELP, WARNINGS_MAX, count};
-use holdfast_node::plugin::{self, Layout, Skip, Takeover};
+use holdfast_node::plugin::{self, Layout, Role, Skip, Takeover, Warning};
 use holdfast_node::words::ago;
 
 use super::{MasterReport, Report, SourceReport};
@@ -35,7 +36,7 @@ pub(crate) fn status_lines(report: &Report, now: Duration) -> Vec<String> {
         Some(format!("master {} is idle: {}", one_line(&m.name), one_line(reason)))
     });
     let mut lines: Vec<String> = idle.collect();
-    let mut warnings = warnings(&report.sources, now);
+    let mut warnings = [site_warnings(&report.sites()), warnings(&report.sources, now)].concat();
     if !report.has_all_polls && report.masters.iter().any(MasterReport::has_status) {
         let unread = "warning: not all polls could be read in time; see holdfast changesource list";
         warnings.push(unread.to_owned());
@@ -64,12 +65,32 @@ pub(crate) fn master_lines(report: &MasterReport, now: Duration) -> Vec<String> 
     let lines = [
         ("idle", report.idle.clone()),
         ("layout", report.layout().map(|layout| layout.name().to_owned())),
+        ("role", report.role().map(|role| role.name().to_owned())),
+        ("workers", report.workers().map(|count| count.to_string())),
         ("schedulers", report.schedulers().map(names_text)),
         ("change sources", report.change_sources().map(names_text)),
         ("last take-over", report.takeover().map(|t| takeover_text(t, now))),
     ];
-    let lines = lines.into_iter();
-    lines.filter_map(|(label, text)| Some(format!("  {label}: {}", one_line(&text?)))).collect()
+    let lines = lines.into_iter().filter_map(|(label, text)| Some(format!("{label}: {}", text?)));
+    lines.chain(text::waits(report, now)).map(|line| format!("  {}", one_line(&line))).collect()
+}
+
+/// Whether a table of these masters needs the column of [`role`].
+pub(crate) fn has_roles(masters: &[MasterReport]) -> bool {
+    masters.iter().any(|master| master.role().is_some())
+}
+
+/// A master's cell in the column `ROLE`.
+pub(crate) fn role(report: &MasterReport) -> String {
+    or_dash(report.role().map(Role::name))
+}
+
+/// Two lines for each warning about the sites: what is wrong, and the advice.
+pub(crate) fn site_warnings(sites: &[Site]) -> Vec<String> {
+    let lines = |Warning { what, names, help, .. }| {
+        [one_line(&format!("warning: {what} {}", names_text(&names))), format!("   help: {help}")]
+    };
+    sites.iter().flat_map(Site::warnings).flat_map(lines).collect()
 }
 
 /// When the source was last polled: "12 s ago", "never", or "14 min ago (overdue)".
@@ -117,16 +138,25 @@ fn skipped_warnings(masters: &[MasterReport]) -> Vec<String> {
     lines
 }
 
-/// Returns lines that list the live masters and the most recent take-over by any master.
+/// Returns lines that list the live masters, what they wait for, and the most recent take-over by any master.
 fn masters_block(masters: &[MasterReport], now: Duration) -> Vec<String> {
     let alive: Vec<_> = masters.iter().filter(|m| m.has_status() && m.lease.is_some()).collect();
+    let has_roles = has_roles(masters);
     let rows = alive.iter().take(MASTERS_MAX).map(|report| {
         let [layout, schedulers, _] = master_cells(report, now);
         [report.name.clone(), layout, schedulers, owns(report)]
+            .into_iter()
+            .chain(has_roles.then(|| role(report)))
     });
-    let table = Table::new(&["MASTER", "LAYOUT", "SCHEDULERS", "CHANGE SOURCES"], rows);
+    let mut header = vec!["MASTER", "LAYOUT", "SCHEDULERS", "CHANGE SOURCES"];
+    header.extend(has_roles.then_some("ROLE"));
+    let table = Table::new(&header, rows);
     let mut lines = Vec::from_iter((!alive.is_empty()).then(|| table.text()));
     lines.extend(left_out(alive.len(), MASTERS_MAX, "master", "master list"));
+    for report in alive {
+        let waits = text::waits(report, now).into_iter();
+        lines.extend(waits.map(|wait| one_line(&format!("{}: {wait}", report.name))));
+    }
     let takeovers = masters.iter().filter_map(|m| Some((&m.name, m.takeover()?)));
     lines.extend(takeovers.max_by_key(|(_, t)| t.at_unix_ms).map(|(heir, takeover)| {
         one_line(&format!("last take-over: {heir} took {}", takeover_text(takeover, now)))

@@ -23,13 +23,13 @@ fn healthy() {
     let assessment = assess(&answers);
     assert_eq!((assessment.exit(), assessment.is_settled()), (Exit::Done, true));
     assert_eq!(
-        text(&assessment),
+        text(&assessment, None),
         "Healthy. One more node can fail.\n\
          leader n2 (term 7) · 3 of 3 voters · change sources 14 of 14 owned · masters 3 alive\n\
          round trips n1-n2 0.3 ms · n1-n3 0.3 ms · n2-n3 0.3 ms"
     );
     status_of(&mut answers, 2).leader_since_unix_ms = 100_000_000;
-    assert!(text(&assess(&answers)).contains("leader n2 since 1970-01-0"));
+    assert!(text(&assess(&answers), None).contains("leader n2 since 1970-01-0"));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_dead_follower_is_named_with_its_links() {
     let assessment = scene.assess();
     assert_eq!((assessment.exit(), assessment.is_settled()), (Exit::Degraded, true));
     assert_eq!(
-        text(&assessment),
+        text(&assessment, None),
         "Degraded: n3 unreachable 45 s. No spare: one failure can stop writes.\n\
          leader n2 (term 7) · 2 of 3 voters · change sources 14 of 14 owned · masters 3 alive\n\
          the leader cannot reach n3: connection refused\n\
@@ -77,7 +77,7 @@ fn one_follower_is_enough_for_a_verdict() {
     assert_eq!((assessment.voters_answering(), assessment.voters_sound()), (1, 3));
     let line = "\nnot reachable from here, but from the cluster: n2 (127.0.0.1:7490: connection \
                 refused) and n3 (127.0.0.1:7500: connection refused)\n";
-    assert!(text(&assessment).contains(line), "{}", text(&assessment));
+    assert!(text(&assessment, None).contains(line), "{}", text(&assessment, None));
 }
 
 #[test]
@@ -93,7 +93,9 @@ fn a_verdict_with_a_leader_and_the_highest_term_wins() {
         let assessment = assess(&answers);
         assert_eq!((assessment.judge, assessment.leader), (Some(2), Some(2)));
         assert_eq!(assessment.troubles(), "n3 cut off 45 s");
-        assert!(text(&assessment).contains("the leader cannot reach n3, which answers here: "));
+        assert!(
+            text(&assessment, None).contains("the leader cannot reach n3, which answers here: ")
+        );
         assert_eq!(assessment.links().count(), 6, "the links of n3 are those that it tells");
         assert!(!assessment.is_settled(), "it may follow in a moment");
     }
@@ -119,7 +121,7 @@ fn a_node_that_has_just_died_is_looked_at_again() {
 fn a_node_that_catches_up_is_no_spare() {
     let mut scene = Scene::healthy();
     scene.set(3, MemberState::NotReady, "it is catching up");
-    let said = text(&scene.assess());
+    let said = text(&scene.assess(), None);
     assert!(said.starts_with("Degraded: n3 not ready. No spare: "), "{said}");
     assert!(said.contains("\nn3 is not ready: it is catching up\n"), "{said}");
 }
@@ -133,7 +135,7 @@ fn alarms_of_members_that_do_not_report_count() {
     let assessment = assess(&answers);
     assert_eq!((assessment.verdict, assessment.can_lose), (Verdict::Degraded, 0));
     assert_eq!(assessment.troubles(), "1 alarm");
-    assert!(text(&assessment).contains("\nalarm n1: disk-slow: it hangs\n"));
+    assert!(text(&assessment, None).contains("\nalarm n1: disk-slow: it hangs\n"));
 }
 
 #[test]

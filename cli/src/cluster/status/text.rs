@@ -8,10 +8,11 @@ use super::{Assessment, NodeView};
 use crate::output::{Table, one_line, or_dash};
 use crate::words::{clock_time, counted, fine, human, listed, node_name};
 
-/// Formats the verdict, a summary line, and one line for each problem.
-pub(crate) fn text(assessment: &Assessment) -> String {
+/// Formats the verdict, a summary line, and one line for each problem. `sources` replaces the cluster's counts of
+/// owned change sources and of all.
+pub(crate) fn text(assessment: &Assessment, sources: Option<(usize, usize)>) -> String {
     let cluster = assessment.cluster();
-    let mut lines = vec![cluster.headline(), summary(assessment)];
+    let mut lines = vec![cluster.headline(), summary(assessment, sources)];
     for node in &assessment.nodes {
         lines.extend(node.problem.is_some().then(|| cluster.trouble(&node.member())));
     }
@@ -69,7 +70,7 @@ impl Assessment {
 }
 
 /// The summary line, as in "leader n2 since 18:31:04 (term 7) · 3 of 3 voters · …".
-fn summary(assessment: &Assessment) -> String {
+fn summary(assessment: &Assessment, sources: Option<(usize, usize)>) -> String {
     let mut parts = Vec::new();
     if let Some(leader) = assessment.leader {
         let since = match assessment.leader_since_unix_ms() {
@@ -85,7 +86,8 @@ fn summary(assessment: &Assessment) -> String {
         parts.push(counted(learners, "learner"));
     }
     if let Some(known) = &assessment.reference {
-        let (owned, all) = (known.change_sources_owned, known.change_sources);
+        let (owned, all) =
+            sources.unwrap_or((known.change_sources_owned as usize, known.change_sources as usize));
         parts.push(format!("change sources {owned} of {all} owned"));
         parts.push(format!("masters {} alive", known.masters_alive));
     }

@@ -2,8 +2,8 @@
 //! schedulers, and when it last took over another master's work. Each change source reports its polls.
 //!
 //! The plug-in stores the reports as object state. `records` parses the stored records, this file decides which records
-//! are still current, and `text` formats them. The command line and the status page each fetch the records and show the
-//! result.
+//! are still current, `site` counts them, and `text` and `warnings` put them into words. The command line and the node
+//! each fetch the records and show the result.
 //!
 //! Invariants:
 //! - A malformed record never causes an error.
@@ -11,16 +11,19 @@
 //! - These records are for display only. They affect neither the cluster's health verdict nor any write.
 
 mod records;
+pub mod site;
 pub(crate) mod stored;
 pub mod text;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use records::Status;
 pub use records::{
-    IDLE_KEY, Layout, MASTER_CLASS, NAMES_MAX, POLL_CLASS, POLL_KEY, Poll, STATUS_KEY, Skip,
-    Skipped, Takeover,
+    Drain, IDLE_KEY, Layout, MASTER_CLASS, NAMES_MAX, POLL_CLASS, POLL_KEY, Poll, Role, STATUS_KEY,
+    Skip, Skipped, Takeover,
 };
+pub use warnings::Warning;
 
 /// The masters and change sources of a namespace, as the status shows them.
 #[derive(Debug)]
@@ -65,6 +68,13 @@ pub type Polls = BTreeMap<String, Poll>;
 /// The change sources recorded in the cluster, each with the name of its owner.
 pub type Recorded<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
+impl Report {
+    /// The Buildbot sites that these masters form.
+    pub fn sites(&self) -> Vec<site::Site> {
+        site::sites(&self.masters, &self.sources)
+    }
+}
+
 impl MasterReport {
     /// Creates the report of a master whose plug-in has stored nothing.
     pub const fn new(name: String, lease: Option<u64>, claims: u32) -> Self {
@@ -94,7 +104,7 @@ impl MasterReport {
 
     /// The master's active schedulers, if known.
     pub fn schedulers(&self) -> Option<&[String]> {
-        self.lease.and(self.status.as_ref())?.schedulers.as_deref()
+        self.current()?.running.schedulers.as_deref()
     }
 
     /// The change sources that the master runs, if known. Only masters that share a database report them.
@@ -104,7 +114,36 @@ impl MasterReport {
 
     /// The change sources that the master listed last, even if the master's lease has since ended.
     fn last_change_sources(&self) -> Option<&[String]> {
-        self.status.as_ref()?.change_sources.as_deref()
+        self.status.as_ref()?.running.change_sources.as_deref()
+    }
+
+    /// The id of the database that the master shares.
+    pub fn site(&self) -> Option<&str> {
+        self.status.as_ref()?.site.as_deref()
+    }
+
+    /// The role of a live master with `standby=True`.
+    pub fn role(&self) -> Option<Role> {
+        self.current()?.role
+    }
+
+    /// How many workers are connected to the master, if known.
+    pub fn workers(&self) -> Option<u32> {
+        self.current()?.workers
+    }
+
+    /// What the master waits for before it stops.
+    pub fn drain(&self) -> Option<&Drain> {
+        self.current()?.drain.as_ref()
+    }
+
+    /// Sentences about the build requests that this master holds back for another master's sake.
+    pub fn held(&self) -> &[String] {
+        self.current().map(|status| status.held.as_slice()).unwrap_or_default()
+    }
+
+    fn current(&self) -> Option<&Status> {
+        self.lease.and(self.status.as_ref())
     }
 }
 
@@ -127,13 +166,14 @@ impl SourceReport {
 
 /// The site's skipped changes, if any. All live masters report the same ones, so the reports are not added up.
 pub fn skipped<'a>(masters: impl IntoIterator<Item = &'a MasterReport>) -> Option<&'a Skipped> {
-    let current = masters.into_iter().filter_map(|it| it.lease.and(it.status.as_ref()));
+    let current = masters.into_iter().filter_map(MasterReport::current);
     current.filter_map(|status| status.skipped.as_ref()).max_by_key(|skipped| skipped.count)
 }
 
 /// The change sources that are recorded in the cluster or listed by a master.
 pub fn source_names(masters: &[MasterReport], recorded: &Recorded<'_>) -> BTreeSet<String> {
     let listed = masters.iter().filter_map(MasterReport::last_change_sources).flatten();
+    let listed = listed.chain(site::expected_sources(masters, Layout::Shared));
     recorded.keys().map(|name| (*name).to_owned()).chain(listed.cloned()).collect()
 }
 

@@ -25,6 +25,8 @@ pub const POLL_KEY: &str = "poll";
 pub const NAMES_MAX: usize = 1000;
 /// How many skipped changes are named. A broken scheduler skips every change.
 const SKIPS_MAX: usize = 5;
+/// The plug-in describes at most this many builds of a drain, and this many kinds of held requests.
+const SENTENCES_MAX: usize = 20;
 
 /// Where a master records its claims, that is, which change sources it owns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,12 +44,57 @@ pub enum Layout {
 pub(crate) struct Status {
     /// Where the master keeps its claims.
     pub(super) layout: Layout,
-    /// The active schedulers.
-    pub(super) schedulers: Option<Vec<String>>,
-    /// The change sources that the master runs. Reported only if the masters share a database.
-    pub(super) change_sources: Option<Vec<String>>,
+    /// What the master runs. Reported only if the masters share a database.
+    pub(super) running: Services,
+    /// What its `master.cfg` has.
+    pub(super) configured: Services,
     pub(crate) takeover: Option<Takeover>,
     pub(super) skipped: Option<Skipped>,
+    /// The id of the shared database.
+    pub(super) site: Option<String>,
+    /// The master's id in that database.
+    pub(super) id: Option<u64>,
+    /// The ids of the masters that the database has not forgotten.
+    pub(super) known_ids: Vec<u64>,
+    pub(super) role: Option<Role>,
+    /// A digest of the configuration. Only a master with a role reports it.
+    pub(super) configuration: Option<String>,
+    /// How many workers are connected.
+    pub(super) workers: Option<u32>,
+    /// Whether all its running schedulers work on any master, as a `ForceScheduler` does.
+    pub(super) only_forces: bool,
+    pub(super) drain: Option<Drain>,
+    /// Sentences about the build requests that wait for another master.
+    pub(super) held: Vec<String>,
+}
+
+/// Sorted names of a master's services.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Services {
+    pub(super) schedulers: Option<Vec<String>>,
+    pub(super) change_sources: Option<Vec<String>>,
+}
+
+/// The role of a master with `standby=True`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// It has the workers, schedulers and change sources.
+    Active,
+    /// It is ready to become active.
+    Standby,
+    /// It has handed over, and stops when its builds have ended.
+    Draining,
+}
+
+/// What a draining master waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Drain {
+    /// When the drain began, by the master's wall clock.
+    pub since_unix_ms: u64,
+    /// How many builds still run.
+    pub count: u32,
+    /// The first of them, as in "deploy #7 on worker-1".
+    pub builds: Vec<String>,
 }
 
 /// The changes that a site's schedulers kept failing on. Each master reads them from the shared database.
@@ -114,11 +161,52 @@ impl Status {
                 Some("separate") => Layout::Separate,
                 Some(_) | None => Layout::Unknown,
             },
-            schedulers: names(&record["schedulers"]),
-            change_sources: names(&record["change_sources"]),
+            running: Services::parse(&record),
+            configured: Services::parse(&record["configured"]),
             takeover: Takeover::parse(&record["takeover"]),
             skipped: Skipped::parse(&record["skipped"]),
+            site: name(&record["site"]),
+            id: record["id"].as_u64(),
+            known_ids: items(&record["known_ids"]).filter_map(Value::as_u64).collect(),
+            role: [Role::Active, Role::Standby, Role::Draining]
+                .into_iter()
+                .find(|role| record["role"] == role.name()),
+            configuration: name(&record["configuration"]),
+            workers: count(&record["workers"]),
+            only_forces: record["is_scheduling"] == false,
+            drain: Drain::parse(&record["drain"]),
+            held: sentences(&record["held"]),
         }
+    }
+}
+
+impl Services {
+    fn parse(record: &Value) -> Self {
+        Self {
+            schedulers: names(&record["schedulers"]),
+            change_sources: names(&record["change_sources"]),
+        }
+    }
+}
+
+impl Role {
+    /// The name used in text and JSON.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Standby => "standby",
+            Self::Draining => "draining",
+        }
+    }
+}
+
+impl Drain {
+    fn parse(record: &Value) -> Option<Self> {
+        Some(Self {
+            since_unix_ms: millis(seconds(&record["since"])?),
+            count: count(&record["count"])?,
+            builds: sentences(&record["builds"]),
+        })
     }
 }
 
@@ -129,11 +217,11 @@ impl Skipped {
     }
 
     fn parse(record: &Value) -> Option<Self> {
-        let count = u32::try_from(record["count"].as_u64()?).ok().filter(|count| *count > 0)?;
+        let count = count(&record["count"]).filter(|count| *count > 0)?;
         let skip = |it: &Value| {
             Some(Skip { scheduler: name(&it["scheduler"])?, what: name(&it["what"])? })
         };
-        let listed = record["newest"].as_array().into_iter().flatten();
+        let listed = items(&record["newest"]);
         Some(Self { count, newest: listed.filter_map(skip).take(SKIPS_MAX).collect() })
     }
 }
@@ -170,6 +258,18 @@ pub(super) fn reason(stored: &[u8]) -> String {
     }
 }
 
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn count(value: &Value) -> Option<u32> {
+    u32::try_from(value.as_u64()?).ok()
+}
+
+fn sentences(value: &Value) -> Vec<String> {
+    items(value).filter_map(Value::as_str).take(SENTENCES_MAX).map(str::to_owned).collect()
+}
+
 fn names(value: &Value) -> Option<Vec<String>> {
     Some(value.as_array()?.iter().filter_map(name).collect())
 }
@@ -202,13 +302,8 @@ mod tests {
 
     #[test]
     fn values_that_are_not_objects_say_nothing() {
-        let unknown = Status {
-            layout: Layout::Unknown,
-            schedulers: None,
-            change_sources: None,
-            takeover: None,
-            skipped: None,
-        };
+        let unknown = Status::parse(b"{}");
+        assert_eq!((unknown.layout, &unknown.running.schedulers), (Layout::Unknown, &None));
         let deep = "[".repeat(10_000);
         for stored in [&b""[..], b"\xff", b"null", b"7", b"[1]", b"{\"layout\"", deep.as_bytes()] {
             assert_eq!(Status::parse(stored), unknown);
@@ -224,12 +319,16 @@ mod tests {
             "schedulers": "all",
             "change_sources": ["git", 7, "", format!("{longest}n"), longest],
             "takeover": { "from": "a", "at": "yesterday", "what": "claims" },
+            "role": "boss",
+            "drain": { "since": 1, "count": -1 },
+            "held": vec!["waits"; SENTENCES_MAX + 1],
             "later": true,
         });
         let status = Status::parse(stored.to_string().as_bytes());
         assert_eq!(status.layout, Layout::Shared);
-        assert_eq!(status.change_sources, Some(vec!["git".to_owned(), longest]));
-        assert_eq!((status.schedulers, status.takeover), (None, None));
+        assert_eq!(status.running.change_sources, Some(vec!["git".to_owned(), longest]));
+        assert_eq!((status.running.schedulers, status.takeover), (None, None));
+        assert_eq!((status.role, status.drain, status.held.len()), (None, None, SENTENCES_MAX));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use holdfast_machine::changesources::{self, ChangeSource};
 use holdfast_machine::{Fault, State, masters, values};
 
+use super::site::{self, Site};
 use super::{
     IDLE_KEY, Layout, MASTER_CLASS, MasterReport, POLL_CLASS, POLL_KEY, Poll, Polls, Recorded,
     Report, STATUS_KEY, SourceReport,
@@ -15,20 +16,23 @@ const NAMESPACES_MAX: usize = 1000;
 /// Maximum number of pages of 1,000 objects scanned for the plug-in's poll records, as in `holdfast changesource list`.
 const OBJECT_PAGES_MAX: usize = 20;
 
-/// The number of skipped changes of all sites.
-pub(crate) fn skipped_count(state: &State) -> Result<u64, Fault> {
-    let mut count = 0;
+/// The sites of all namespaces, each with its namespace. Reads only the change sources that masters have configured.
+pub(crate) fn all_sites(state: &State) -> Result<Vec<(String, Site)>, Fault> {
+    let mut found = Vec::new();
     for namespace in masters::namespaces(state, NAMESPACES_MAX)? {
-        let alive = masters::list(state, &namespace)?.into_iter().filter(|it| it.lease.is_some());
-        let reports = alive.map(|master| report(state, &namespace, &master));
-        let reports = reports.collect::<Result<Vec<_>, _>>()?;
-        count += super::skipped(&reports).map_or(0, |skipped| u64::from(skipped.count));
+        let masters = reports(state, &namespace)?;
+        let records =
+            find_records(state, &namespace, site::expected_sources(&masters, Layout::Separate))?;
+        let sources = sources(state, &namespace, &masters, &records, None)?;
+        found.extend(
+            site::sites(&masters, &sources).into_iter().map(|site| (namespace.clone(), site)),
+        );
     }
-    Ok(count)
+    Ok(found)
 }
 
 /// All masters and change sources of a namespace.
-pub(crate) fn site(state: &State, namespace: &str) -> Result<Report, Fault> {
+pub(crate) fn namespace(state: &State, namespace: &str) -> Result<Report, Fault> {
     let (masters, records) =
         (reports(state, namespace)?, changesources::list(state, namespace, None, None)?);
     let sources = sources(state, namespace, &masters, &records, None)?;
@@ -54,12 +58,8 @@ pub(crate) fn sources(
         None => polled_names(state, namespace, masters, &recorded)?,
     };
     // If `records` is only one page, the cluster may record some of the other names too.
-    let mut others = Vec::new();
-    for name in names.iter().filter(|name| !recorded.contains_key(name.as_str())) {
-        if let Some(id) = changesources::find(state, namespace, name)? {
-            others.extend(changesources::get(state, namespace, id)?);
-        }
-    }
+    let others = names.iter().filter(|name| !recorded.contains_key(name.as_str()));
+    let others = find_records(state, namespace, others)?;
     recorded.extend(owners(&others));
     let mut polls = Polls::new();
     for name in names {
@@ -82,6 +82,21 @@ pub(crate) fn report(
     let (idle, status) = (stored(IDLE_KEY)?, stored(STATUS_KEY)?);
     Ok(MasterReport::new(master.name.clone(), master.lease, master.claims)
         .with_records(idle.map(|it| it.value), status.map(|it| it.value)))
+}
+
+/// Those of the named change sources that the cluster records.
+fn find_records<'a>(
+    state: &State,
+    namespace: &str,
+    names: impl IntoIterator<Item = &'a String>,
+) -> Result<Vec<ChangeSource>, Fault> {
+    let mut records = Vec::new();
+    for name in names {
+        if let Some(id) = changesources::find(state, namespace, name)? {
+            records.extend(changesources::get(state, namespace, id)?);
+        }
+    }
+    Ok(records)
 }
 
 fn owners(records: &[ChangeSource]) -> Recorded<'_> {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::{MasterReport, NAMES_MAX, SourceReport};
-use crate::monitoring::words::{ago, human};
+use crate::monitoring::words::{ago, counted, human};
 
 /// Maximum number of overdue polls that get a separate warning. It is limited because one outage can hang all polls.
 pub const WARNINGS_MAX: usize = 5;
@@ -58,6 +58,22 @@ pub fn overdue<'a>(
 pub fn last_poll(source: &SourceReport, now: Duration) -> Option<String> {
     let finished = source.poll.as_ref()?.finished_unix_ms;
     Some(finished.map_or_else(|| "never".to_owned(), |ms| ago(ms, now)))
+}
+
+/// What a master waits for, line by line: the builds of its drain, and the requests that it holds back.
+pub fn waits(report: &MasterReport, now: Duration) -> Vec<String> {
+    let drain = report.drain().map(|drain| {
+        let (count, named) = (drain.count as usize, drain.builds.len().min(WARNINGS_MAX));
+        let lasted = human(now.saturating_sub(Duration::from_millis(drain.since_unix_ms)));
+        let line = format!("draining for {lasted}, waits for {}", counted(count, "build"));
+        let more = if count > named { ", …" } else { "" };
+        if named == 0 {
+            line
+        } else {
+            format!("{line}: {}{more}", drain.builds[..named].join(", "))
+        }
+    });
+    drain.into_iter().chain(report.held().iter().cloned()).collect()
 }
 
 /// Formats the number of change sources that a master runs. Works with both shared and separate databases.

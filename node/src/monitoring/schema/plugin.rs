@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::monitoring::plugin::{self, Layout, MasterReport, Report, SourceReport};
+use crate::monitoring::plugin::site::Site;
+use crate::monitoring::plugin::{self, Layout, MasterReport, Report, Role, SourceReport};
 use crate::monitoring::words::millis;
 
 /// Adds the plug-in's fields to the JSON object of `status`. The fields are `null` if there is no report.
@@ -16,6 +17,17 @@ pub(super) fn add_to_master(object: &mut Value, report: &MasterReport) {
     object["layout"] = json!(report.layout().map(Layout::name));
     object["schedulers"] = json!(report.schedulers());
     object["shared_changesources"] = json!(report.change_sources());
+    object["site"] = json!(report.site());
+    object["role"] = json!(report.role().map(Role::name));
+    object["workers"] = json!(report.workers());
+    object["drain"] = report.drain().map_or(Value::Null, |drain| {
+        json!({
+            "since_unix_ms": drain.since_unix_ms.to_string(),
+            "count": drain.count,
+            "builds": drain.builds,
+        })
+    });
+    object["held"] = json!(report.held());
     object["last_takeover"] = report.takeover().map_or(Value::Null, |takeover| {
         json!({
             "from": takeover.from,
@@ -64,11 +76,31 @@ fn buildbot(report: &Report) -> Value {
     let newest = skipped.iter().flat_map(|skipped| &skipped.newest);
     let newest = newest.map(|skip| json!({ "scheduler": skip.scheduler, "what": skip.what }));
     json!({
+        "sites": report.sites().iter().map(site).collect::<Vec<_>>(),
         "masters": masters.collect::<Vec<_>>(),
         "changesources": sources.map(source).collect::<Vec<_>>(),
         "polls_overdue": overdue.map(|s| &s.name).collect::<Vec<_>>(),
         "polls_complete": report.has_all_polls,
         "skipped_changes": skipped.map_or(0, |skipped| skipped.count),
         "skipped_newest": newest.collect::<Vec<_>>(),
+    })
+}
+
+fn site(site: &Site) -> Value {
+    let warnings = site.warnings().into_iter();
+    let warnings =
+        warnings.map(|it| json!({ "check": it.check, "names": it.names, "help": it.help }));
+    json!({
+        "site": site.id,
+        "layout": site.layout.name(),
+        "masters_alive": site.alive,
+        "masters_active": site.active,
+        "masters_down": site.down,
+        "spares": site.spares,
+        "changesources_owned": site.sources.owned,
+        "changesources_unowned": site.sources.unowned,
+        "schedulers_owned": site.schedulers.owned,
+        "schedulers_unowned": site.schedulers.unowned,
+        "warnings": warnings.collect::<Vec<_>>(),
     })
 }

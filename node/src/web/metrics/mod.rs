@@ -8,6 +8,7 @@
 
 mod health;
 mod page;
+mod sites;
 
 use std::fmt;
 use std::sync::Arc;
@@ -350,11 +351,7 @@ impl Now {
         page.gauge("changesources", "Change sources", counts.total)?;
         page.gauge("claims", "Change sources owned by a master", counts.owned)?;
         page.gauge("queue_places", "Places in the queues for change sources", counts.places)?;
-        page.gauge(
-            "buildbot_skipped_changes",
-            "Changes that Buildbot's schedulers have skipped",
-            self.checked(plugin::stored::skipped_count(&state))?,
-        )?;
+        sites::write(&self.checked(plugin::stored::all_sites(&state))?, page)?;
         let locks = locks::counts(&state);
         page.gauge("locks", "Locks that are held or waited for", locks.locks)?;
         page.gauge("lock_holders", "Slots of locks that are held", locks.held)?;

@@ -57,7 +57,10 @@ impl Status<'_> {
 
     fn has_alarms(&self) -> bool {
         !self.health.findings.is_empty()
-            || self.lists.iter().any(|it| it.overdue_count > 0 || it.skipped.is_some())
+            || self
+                .lists
+                .iter()
+                .any(|it| !it.warnings.is_empty() || it.overdue_count > 0 || it.skipped.is_some())
     }
 
     fn newest_events(&self) -> &[Line] {

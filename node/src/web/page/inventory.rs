@@ -11,7 +11,8 @@ use std::time::Duration;
 use holdfast_machine::changesources::{self, ChangeSource};
 use holdfast_machine::{Fault, State, locks, masters};
 
-use crate::monitoring::plugin::{MasterReport, SourceReport, stored};
+use crate::monitoring::plugin::site::{self, Site};
+use crate::monitoring::plugin::{MasterReport, SourceReport, Warning, stored};
 use crate::runtime::{self, Instant};
 
 /// An inventory stays cached this many times as long as reading it took. So reading it uses about 2% of one core.
@@ -29,7 +30,9 @@ pub(super) struct Inventories(BTreeMap<String, (Arc<Inventory>, Instant)>);
 
 pub(super) struct Inventory {
     pub(super) read_at: Instant,
-    /// Masters with a lease come first.
+    pub(super) sites: Vec<Site>,
+    pub(super) warnings: Vec<Warning>,
+    /// Masters with a lease come first, then those that are down.
     pub(super) masters: Vec<(masters::Master, MasterReport)>,
     /// Unowned sources come first, then those with an overdue poll.
     pub(super) sources: Vec<Source>,
@@ -82,6 +85,11 @@ pub(super) fn namespaces(state: &State) -> Result<[Vec<String>; 3], Fault> {
     ])
 }
 
+/// Whether a site misses this master.
+pub(super) fn is_down(sites: &[Site], master: &String) -> bool {
+    sites.iter().any(|site| site.down.contains(master))
+}
+
 impl Inventory {
     pub(super) fn read(state: &State, namespace: &str) -> Result<Inventory, Fault> {
         let (read_at, reader) = (runtime::now(), Reader { state, namespace });
@@ -89,14 +97,18 @@ impl Inventory {
         let reports = masters.iter().map(|master| stored::report(state, namespace, master));
         let reports = reports.collect::<Result<Vec<_>, _>>()?;
         let mut sources = reader.sources(&reports)?;
+        let sites = site::sites(&reports, sources.iter().map(|source| &source.report));
+        let warnings = sites.iter().flat_map(Site::warnings).collect();
         sources.sort_by_key(|Source { report, .. }| {
-            (report.master.is_some(), report.overdue_since_unix_ms().is_none())
+            (!site::lacks_owner(&sites, report), report.overdue_since_unix_ms().is_none())
         });
         let mut masters: Vec<_> = masters.into_iter().zip(reports).collect();
-        masters.sort_by_cached_key(|(it, _)| (it.lease.is_none(), !it.active, it.name.clone()));
+        masters.sort_by_cached_key(|(it, _)| {
+            (it.lease.is_none(), !is_down(&sites, &it.name), !it.active, it.name.clone())
+        });
         let mut locks = reader.locks()?;
         locks.sort_by_key(|lock| (lock.holding > 0, Reverse(lock.waiting)));
-        Ok(Inventory { read_at, masters, sources, locks })
+        Ok(Inventory { read_at, sites, warnings, masters, sources, locks })
     }
 }
 

@@ -6,11 +6,12 @@ use std::time::Duration;
 use holdfast_machine::locks::{self, CAPACITY_MAX, Party, Slots};
 use holdfast_machine::{grouped, masters};
 
-use super::inventory::{Inventory, Lock, PARTIES_MAX, Source};
+use super::inventory::{Inventory, Lock, PARTIES_MAX, Source, is_down};
 use super::query::{List, Paged, Query};
 use crate::grpc::call::NAMESPACE_DEFAULT;
+use crate::monitoring::plugin::site::{self, Site};
 use crate::monitoring::plugin::text::{self, OVERDUE_HELP, Overdue, SKIPPED_HELP, WARNINGS_MAX};
-use crate::monitoring::plugin::{self, Layout, MasterReport, Skipped, Takeover};
+use crate::monitoring::plugin::{self, Layout, MasterReport, Role, Skipped, Takeover, Warning};
 use crate::monitoring::words::{ago, human};
 
 /// Maximum number of namespaces shown as links. Any others can be typed in.
@@ -42,6 +43,7 @@ pub(super) struct Lists<'a> {
     pub(super) has_layouts: bool,
     pub(super) has_polls: bool,
     pub(super) has_fences: bool,
+    pub(super) warnings: Vec<(&'a Warning, Names<'a>)>,
     /// The oldest overdue polls. `overdue_count` is the number of all overdue polls.
     pub(super) overdue: Vec<Overdue<'a>>,
     pub(super) overdue_count: usize,
@@ -59,6 +61,7 @@ pub(super) struct MasterRow<'a> {
     /// How long the master's lease lasts, or when the master was last active.
     pub(super) lease: String,
     pub(super) idle: Option<&'a str>,
+    pub(super) waits: Vec<String>,
     /// How many change sources the master owns. If it owns any, `link` is the URL that lists them.
     pub(super) owns: String,
     pub(super) link: Option<String>,
@@ -72,6 +75,7 @@ pub(super) struct SourceRow<'a> {
     pub(super) waiters: Names<'a>,
     pub(super) last_poll: Option<String>,
     pub(super) is_overdue: bool,
+    pub(super) lacks_owner: bool,
 }
 
 pub(super) struct LockRow<'a> {
@@ -136,7 +140,7 @@ impl Namespaces {
 impl<'a> Lists<'a> {
     /// Filters and paginates `inventory` as `query` asks. `now` is the wall clock, as the time since 1970.
     pub(super) fn new(inventory: &'a Inventory, query: &Query, now: Duration) -> Lists<'a> {
-        let Inventory { read_at, masters, sources, locks } = inventory;
+        let Inventory { read_at, sites, warnings, masters, sources, locks } = inventory;
         let search = query.search.to_lowercase();
         let wanted: Vec<&str> = search.split_whitespace().take(SEARCH_WORDS_MAX).collect();
         let is_found = |words: &str| wanted.iter().all(|word| words.contains(word));
@@ -145,23 +149,28 @@ impl<'a> Lists<'a> {
             is_found(&source.words) && (query.owner.is_empty() || owner == Some(&query.owner))
         };
         let found_locks = locks.iter().filter(|lock| is_found(&lock.words));
-        let owned = sources.iter().filter(|source| source.report.master.is_some()).count();
+        let (owned, needed) = site::count_sources(sites, sources.iter().map(|it| &it.report));
         let overdue = text::overdue(sources.iter().map(|source| &source.report), now);
         Lists {
             masters: query.page(List::Masters, masters.iter(), |(master, report)| {
-                MasterRow::new(master, report, query, now)
+                MasterRow::new(master, report, sites, query, now)
             }),
-            sources: query
-                .page(List::Sources, sources.iter().filter(is_shown), |it| SourceRow::new(it, now)),
+            sources: query.page(List::Sources, sources.iter().filter(is_shown), |it| {
+                SourceRow::new(it, sites, now)
+            }),
             locks: query.page(List::Locks, found_locks, |lock| LockRow::new(lock, now)),
             masters_alive: masters.iter().filter(|(master, _)| master.lease.is_some()).count(),
-            owned: format!("{} of {}", grouped(owned), grouped(sources.len())),
-            has_unowned: owned < sources.len(),
+            owned: format!("{} of {}", grouped(owned), grouped(needed)),
+            has_unowned: owned < needed,
             has_sources: !sources.is_empty(),
             has_locks: !locks.is_empty(),
             has_layouts: masters.iter().any(|(_, report)| report.has_status()),
             has_polls: sources.iter().any(|source| source.report.has_poll()),
             has_fences: sources.iter().any(|source| source.fence.is_some()),
+            warnings: warnings
+                .iter()
+                .map(|it| (it, Names::new(&it.names, it.names.len())))
+                .collect(),
             overdue_count: overdue.len(),
             overdue: overdue.into_iter().take(WARNINGS_MAX).collect(),
             overdue_help: OVERDUE_HELP.join(" "),
@@ -176,11 +185,17 @@ impl<'a> MasterRow<'a> {
     fn new(
         master: &masters::Master,
         report: &'a MasterReport,
+        sites: &[Site],
         query: &Query,
         now: Duration,
     ) -> MasterRow<'a> {
         let (state, tone) = match (master.lease, master.active) {
-            (Some(_), _) => ("alive", "good"),
+            (Some(_), _) => match report.role() {
+                Some(role @ Role::Draining) => (role.name(), "warn"),
+                Some(role @ (Role::Active | Role::Standby)) => (role.name(), "good"),
+                None => ("alive", "good"),
+            },
+            (None, _) if is_down(sites, &master.name) => ("down", "bad"),
             (None, true) => ("active", "plain"),
             (None, false) => ("inactive", "off"),
         };
@@ -196,6 +211,7 @@ impl<'a> MasterRow<'a> {
             tone,
             lease,
             idle: report.idle.as_deref(),
+            waits: text::waits(report, now),
             link: (owns != "0").then(|| query.owner_link(&report.name)),
             owns,
             layout: match report.layout() {
@@ -210,11 +226,12 @@ impl<'a> MasterRow<'a> {
 }
 
 impl<'a> SourceRow<'a> {
-    fn new(source: &'a Source, now: Duration) -> SourceRow<'a> {
+    fn new(source: &'a Source, sites: &[Site], now: Duration) -> SourceRow<'a> {
         SourceRow {
             source,
             waiters: Names::new(&source.waiters, source.waiting),
             last_poll: text::last_poll(&source.report, now),
+            lacks_owner: site::lacks_owner(sites, &source.report),
             is_overdue: source.report.overdue_since_unix_ms().is_some(),
         }
     }

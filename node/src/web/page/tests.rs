@@ -295,6 +295,37 @@ fn a_site_with_one_database_is_shown_from_its_records() {
     assert!(!site.says("", &texts).contains("No alarms"));
 }
 
+// D14
+#[test]
+fn roles_a_drain_and_a_dead_master_are_shown() {
+    let mut site = Site::new();
+    let drain = json!({ "since": NOW.as_secs() - 180, "count": 1, "builds": ["<i> #7 on w"] });
+    site.master("a");
+    site.master("b");
+    let dead = masters::Command::FindId { namespace: namespace(), name: "<i>".to_owned() };
+    site.apply(Command::Masters(dead));
+    for (name, role, drain) in
+        [("a", "draining", Some(drain)), ("b", "active", None), ("<i>", "active", None)]
+    {
+        let configured = json!({ "change_sources": ["git"] });
+        let status =
+            json!({ "layout": "shared", "role": role, "drain": drain, "configured": configured });
+        site.store(MASTER_CLASS, name, "status", &status);
+    }
+    site.store(POLL_CLASS, "cvs", "poll", &json!({}));
+    let texts = [
+        "no master runs 1 change source: git",
+        "1 master down: &#60;i&#62;",
+        "no spare master can take over from b",
+        "a draining for 3 min, waits for 1 build: &#60;i&#62; #7 on w draining",
+        "b active",
+        "&#60;i&#62; down",
+        "0 of 1 owned",
+        "git unowned cvs not configured",
+    ];
+    assert!(!site.says("", &texts).contains("No alarms"));
+}
+
 #[test]
 fn skipped_changes_are_an_alarm() {
     let mut site = Site::new();

@@ -84,7 +84,7 @@ async fn add_stored(call: &Call, cluster: &Cluster, status: &mut Value) -> Resul
     let (namespace, mut report) = (call.namespace.clone(), None);
     if is_shown {
         // Long lists may be ahead on the lane. The verdict matters more than the reports.
-        let read = LISTS.run(async move { stored::site(&state, &namespace) });
+        let read = LISTS.run(async move { stored::namespace(&state, &namespace) });
         report = call.checked(runtime::until(call.deadline(), read).await.transpose())?;
     }
     schema::plugin::add_to_status(status, report.as_ref());

@@ -17,6 +17,8 @@ use super::wait::{self, Subject};
 use crate::monitoring::plugin::{MasterReport, SourceReport, stored};
 use crate::monitoring::schema::{self, number, owners};
 use crate::monitoring::words::millis;
+use crate::runtime;
+use crate::runtime::lanes::LISTS;
 
 pub(super) async fn masters(call: Call) -> Result<Response> {
     let (name, page) = (call.query.name("name")?, Page::of(&call.query)?);
@@ -77,6 +79,14 @@ pub(super) async fn holder(mut call: Call) -> Result<Response> {
         let request = v1::GetChangeSourceRequest { namespace, ..Default::default() };
         let state = call.read(call.rule("GetChangeSource", &request).as_ref()).await?;
         let owner = find_source(&call, &state, &name)?.and_then(|source| source.claimant);
+        if owner.is_none() && is_shared(&call, &state, &name).await? {
+            return Err(not_holder(
+                format!(
+                    "change source {name} is claimed in the masters' shared database, not in the cluster"
+                ),
+                "/v1/changesources shows its master under shared_changesources",
+            ));
+        }
         let token = owner.filter(|owner| is("master", &owner.master_name)).map(|owner| owner.token);
         (state, format!("change source {name}"), Vec::from_iter(token))
     } else {
@@ -94,14 +104,28 @@ pub(super) async fn holder(mut call: Call) -> Result<Response> {
     };
     let Some(token) = tokens.into_iter().find(|token| fence.is_none_or(|fence| fence == *token))
     else {
-        let (status, names) = (StatusCode::SERVICE_UNAVAILABLE, ("not-owner", "NOT_HOLDER"));
         let cause = format!("{what} is free, or has another holder");
         let help = "/v1/locks and /v1/changesources show the holders";
-        return Err(Error::new(status, names, cause, help));
+        return Err(not_holder(cause, help));
     };
     let members = json!({ "holds": true, "fence": number(token) });
     let response = answer::object("holdfast.holder/v1", state.header().revision, members);
     Ok(([("holdfast-fence", token.to_string())], response).into_response())
+}
+
+fn not_holder(cause: String, help: &'static str) -> Error {
+    Error::new(StatusCode::SERVICE_UNAVAILABLE, ("not-owner", "NOT_HOLDER"), cause, help)
+}
+
+/// Whether masters claim this change source in their shared database. False if a long list delays the answer.
+async fn is_shared(call: &Call, state: &State, name: &str) -> Result<bool> {
+    let (state, namespace, name) = (state.clone(), call.namespace.clone(), name.to_owned());
+    let read = LISTS.run(async move {
+        let masters = stored::reports(&state, &namespace)?;
+        stored::sources(&state, &namespace, &masters, &[], Some(&name))
+    });
+    let found = call.checked(runtime::until(call.deadline(), read).await.transpose())?;
+    Ok(found.iter().flatten().any(|source| source.is_shared))
 }
 
 /// Checks that a query names a holder of `what` with one of the `own` parameters, and has no `foreign` parameter.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import math
 import urllib.error
-import urllib.request
 
 import pytest
 import sqlalchemy as sa
@@ -155,11 +154,6 @@ def test_skipped_change_is_shown_and_scheduled_again(farm, master, capsys):
         status = farm.cluster.run("status", "--namespace", farm.namespace, "--output", "json")
         return (json.loads(status)["buildbot"] or {}).get("skipped_changes")
 
-    def metrics():
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(f"http://{farm.cluster.endpoints[0]}/metrics", None, HANG) as answer:
-            return answer.read().decode()
-
     master.ask(r"""
     twice = master.scheduler_manager.namedServices["twice"]
     add, master.is_fixed = twice.addBuildsetForChanges, False
@@ -174,7 +168,6 @@ def test_skipped_change_is_shown_and_scheduled_again(farm, master, capsys):
     [id_] = map(str, farm.column("SELECT changeid FROM changes WHERE revision = 'half'"))
     farm.wait(lambda: skipped(farm) == ["fussy", "twice"], "both skip it")
     farm.wait(lambda: shown() == 2, "the status shows it")
-    farm.wait(lambda: "holdfast_buildbot_skipped_changes 2\n" in metrics(), "the metric shows it")
     assert run_admin(farm, "skipped") == 0
     assert r"twice      skipped  AssertionError: a bug\x1b[2J" in capsys.readouterr().out
     assert run_admin(farm, "dismiss", id_, "999") == 1

@@ -1,0 +1,72 @@
+//! What an operator should know about a site's masters and owners, with the remedies.
+
+use super::site::{Coverage, Site};
+use crate::monitoring::words::counted;
+
+/// Something that is wrong with a site.
+#[derive(Debug)]
+pub struct Warning {
+    /// Names the kind of warning in JSON.
+    pub check: &'static str,
+    /// The start of a sentence that `names` completes.
+    pub what: String,
+    /// The masters, schedulers or change sources concerned; at least one.
+    pub names: Vec<String>,
+    /// What to do.
+    pub help: &'static str,
+}
+
+impl Site {
+    /// The site's warnings, the most urgent first.
+    pub fn warnings(&self) -> Vec<Warning> {
+        if self.active.is_empty() {
+            // All other warnings would follow from this one.
+            return vec![Warning {
+                check: "no-master",
+                what: "no master is active; the site has".to_owned(),
+                names: [&self.alive[..], &self.down].concat(),
+                help: "start a master, or read its twistd.log. If the site is retired: holdfast master forget --down",
+            }];
+        }
+        let mut warnings = vec![
+            unowned("unowned-schedulers", "scheduler", &self.schedulers),
+            unowned("unowned-changesources", "change source", &self.sources),
+            Warning {
+                check: "master-down",
+                what: format!("{} down:", counted(self.down.len(), "master")),
+                names: self.down.clone(),
+                help: "start the master, or read its twistd.log. If it is retired: holdfast master forget NAME",
+            },
+            Warning {
+                check: "no-spare",
+                what: "no spare master can take over from".to_owned(),
+                names: if self.spares == 0 { self.active.clone() } else { Vec::new() },
+                help: "start another master before you stop this one",
+            },
+            Warning {
+                check: "configuration-differs",
+                what: "the configuration differs from the active master's on".to_owned(),
+                names: self.differing.clone(),
+                help: "unless this is an upgrade, give all masters the same master.cfg, and reconfigure them",
+            },
+            Warning {
+                check: "competing-master",
+                what: "workers, schedulers or change sources run beside the active master, on"
+                    .to_owned(),
+                names: self.competing.clone(),
+                help: "set standby=True there, or remove them from that master's configuration",
+            },
+        ];
+        warnings.retain(|warning| !warning.names.is_empty());
+        warnings
+    }
+}
+
+fn unowned(check: &'static str, noun: &str, coverage: &Coverage) -> Warning {
+    Warning {
+        check,
+        what: format!("no master runs {}:", counted(coverage.unowned.len(), noun)),
+        names: coverage.unowned.iter().cloned().collect(),
+        help: "start a master that has them in its master.cfg, or read its twistd.log",
+    }
+}
