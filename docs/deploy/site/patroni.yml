@@ -1,0 +1,55 @@
+# /etc/patroni/patroni.yml. The passwords are in passwords.yml beside it, and patroni.service sets
+# the machine's name.
+scope: buildbot
+
+holdfast:
+  credential: /etc/patroni/patroni.credential
+
+restapi:
+  listen: 0.0.0.0:8008
+
+postgresql:
+  listen: 0.0.0.0:5432
+  bin_dir: /usr/lib/postgresql/15/bin
+  data_dir: /var/lib/postgresql/buildbot
+  use_unix_socket: true
+  use_unix_socket_repl: true
+  parameters:
+    unix_socket_directories: /run/postgresql
+  # If the machines are in several subnets, replace samenet with their range.
+  pg_hba:
+    - local all postgres peer
+    - local replication replicator scram-sha-256
+    - host replication replicator samenet scram-sha-256
+    - host postgres postgres samenet scram-sha-256
+    - host buildbot buildbot samenet scram-sha-256
+
+# Patroni reads this section once. Later, use patronictl edit-config.
+bootstrap:
+  initdb:
+    - encoding: UTF8
+    - locale: C.UTF-8
+    - data-checksums
+  dcs:
+    # The shortest ttl that Patroni allows.
+    ttl: 20
+    loop_wait: 2
+    retry_timeout: 6
+    # Each commit waits for one replica, and only that one can be promoted. Do not use the mode
+    # quorum: after a power cut of all machines, it has promoted a replica that was behind.
+    synchronous_mode: true
+    synchronous_mode_strict: true
+    # While Holdfast is away, the primary stays as long as it reaches both replicas.
+    failsafe_mode: true
+    postgresql:
+      # A former primary becomes a replica by itself.
+      use_pg_rewind: true
+      parameters:
+        # Commits wait this long for a dead replica, before the other one takes its place.
+        wal_sender_timeout: 5s
+        # A replica that is further behind needs patronictl reinit.
+        wal_keep_size: 4GB
+        # End the connections of a dead machine.
+        tcp_keepalives_idle: 10
+        tcp_keepalives_interval: 2
+        tcp_keepalives_count: 3

@@ -1,0 +1,230 @@
+"""A site that is set up by the commands of its page, for the proofs and for scripts/demo-site.
+
+The machine ``old`` has the stock master from before the move, and keeps the workers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import os
+import socket
+import urllib.parse
+from pathlib import Path
+
+import psycopg2
+
+from . import image, page
+from .machines import Machine, switch, wait
+
+ADDRESS = "10.0.0.10"
+ROLES = ("primary", "active master", "address")
+WORKERS = ("w1", "w2", "w3")
+SUCCESS, RETRY = 0, 5
+HOOK_S = 10
+"""How long the sender of a hook waits, as GitHub does."""
+_BUILDBOT = "PATH=/opt/buildbot/bin:$PATH\n"
+
+
+@contextlib.contextmanager
+def running(directory, count=3):
+    """Boots machines that have followed the page's first step."""
+    with contextlib.ExitStack() as stack:
+        # The machines' users must be able to read their disks.
+        stack.callback(os.umask, os.umask(0o022))
+        system = stack.enter_context(image.prepared())
+        stack.enter_context(switch())
+        machines = [Machine(f"ci-{n}", n, system, directory) for n in range(1, count + 1)]
+        old = Machine("old", 20, system, directory)
+        for machine in (*machines, old):
+            stack.callback(machine.power_off)
+            machine.power_on()
+        for machine in (*machines, old):
+            machine.wait_until_booted()
+            machine.run(f"echo {old.address} old >>/etc/hosts")
+        yield Rig(machines, old)
+
+
+def request(address, port, path, form=None, seconds=HOOK_S):
+    """Returns the body of a successful answer, or None."""
+    connection = http.client.HTTPConnection(address, port, timeout=seconds)
+    with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
+        kind = {"Content-Type": "application/x-www-form-urlencoded"}
+        body = form and urllib.parse.urlencode(form)
+        connection.request("POST" if form else "GET", path, body, kind)
+        answer = connection.getresponse()
+        return answer.read() if answer.status < 300 else None
+    return None
+
+
+class Rig:
+    """Follows the page, and looks at the site from outside."""
+
+    def __init__(self, machines, old):
+        self.machines, self.old = machines, old
+        self.address = None
+        """Where the site's host name leads."""
+
+    def follow(self, *headings):
+        places = {"ci-1": self.machines[:1], "each machine": self.machines}
+        for place, commands in (block for one in headings for block in page.blocks(one)):
+            if place == "each worker":
+                for name in WORKERS:
+                    self.old.run(f"{_BUILDBOT}cd /srv/{name}\n{commands}")
+            else:
+                for machine in places[place]:
+                    machine.run(commands)
+
+    def start_stock_master(self):
+        """Starts a master on SQLite with its workers, and gives it a history of one build."""
+        self.point_name_at(self.old.address)
+        create = "buildbot create-master /srv/master; cat >/srv/master/master.cfg"
+        self.old.run(_BUILDBOT + create, Path(__file__).with_name("stock.cfg").read_text())
+        self.old.run(f"{_BUILDBOT}buildbot start --start_timeout=120 /srv/master")
+        for name in WORKERS:
+            create = f"buildbot-worker create-worker /srv/{name} buildbot.example.org {name} secret"
+            self.old.run(f"{_BUILDBOT}{create}; buildbot-worker start /srv/{name}")
+        self.build("history")
+
+    def stop_stock_master(self):
+        self.old.run(f"{_BUILDBOT}buildbot stop --clean /srv/master")
+
+    def move_to_three_machines(self):
+        self.follow("2. The cluster", "3. The database", "4. The proxy and the address")
+        self.follow("5. The workers")
+        self.stop_stock_master()
+        self.follow("6. The history", "7. The masters")
+        self.point_name_at(ADDRESS)
+        self.wait_until_whole()
+
+    def point_name_at(self, address):
+        self.address = address
+        self.old.run(
+            "cat >/etc/hosts", f"127.0.0.1 localhost old\n{address} buildbot.example.org\n"
+        )
+
+    def hook(self, revision, builder="quick"):
+        """Sends a change once, and returns whether it was accepted."""
+        change = {"revision": revision, "project": builder, "author": "me", "comments": "c"}
+        return request(self.address, 8010, "/change_hook/base", change) == b"1 change found"
+
+    def api(self, kind, query=""):
+        """A list of Buildbot's REST API. Waits for an answer."""
+        path = f"/api/v2/{kind}?{query}"
+        answer = json.loads(wait(lambda: request(self.address, 8010, path), path))
+        return answer[kind.rpartition("/")[2]]
+
+    def results(self, revision, builder):
+        """The results of a revision's recent builds, oldest first."""
+        builds = self.api(f"builders/{builder}/builds", "property=revision&order=-number&limit=9")
+        own = [one for one in builds if revision in one["properties"].get("revision", ())]
+        return [one["results"] for one in reversed(own)]
+
+    def build(self, revision):
+        assert self.hook(revision)
+        wait(lambda: self.results(revision, "quick") == [SUCCESS], f"{revision} is built")
+
+    def starts(self, builder):
+        """When the workers have started a builder's commands, and for which revisions."""
+        lines = map(str.split, self.old.read(f"/srv/{builder}.starts").splitlines())
+        return [(float(at), revision) for at, revision in lines]
+
+    @contextlib.contextmanager
+    def long_build(self, revision):
+        """Runs a build under a MasterLock during the block, and then waits for its success."""
+        self.old.run("touch /srv/hold")
+        assert self.hook(revision, "long")
+        wait(lambda: revision in dict(self.starts("long")).values(), "the long build runs")
+        yield revision
+        self.old.run("rm /srv/hold")
+        wait(lambda: SUCCESS in self.results(revision, "long"), "the long build has ended")
+
+    def sql(self, statement):
+        """Runs statements on the primary, as Buildbot's user."""
+        password = self.machines[0].read("/root/site/secrets/pgpass").strip().rpartition(":")[2]
+        connection = psycopg2.connect(
+            host=self.primary().address, user="buildbot", password=password
+        )
+        with contextlib.closing(connection), connection, connection.cursor() as cursor:
+            cursor.execute(statement)
+            return cursor.fetchall() if cursor.description else []
+
+    def in_role(self, role):
+        """The reachable machines whose Patroni has a role, such as ``primary`` or ``sync``."""
+        return self._those(lambda one: request(one.address, 8008, f"/{role}", seconds=2))
+
+    def primary(self):
+        return _only(lambda: self.in_role("primary"), "the primary")
+
+    def active(self):
+        return _only(lambda: self._those(_takes_workers), "the active master")
+
+    def addressee(self):
+        def has_address(machine):
+            return machine.run(f"ip address show to {ADDRESS}")
+
+        return _only(lambda: self._those(has_address), "the address")
+
+    def roles_of(self, machine):
+        roles = {
+            "primary": [self.primary()],
+            "synchronous replica": self.in_role("sync"),
+            "active master": [self.active()],
+            "address": [self.addressee()],
+        }
+        return [role for role, machines in roles.items() if machine in machines]
+
+    def arrange(self, machine, roles):
+        """Gives a machine these of ``ROLES`` and no others. Only the primary can stay primary."""
+        if "primary" not in roles and self.primary() is machine:
+            machine.run("/opt/patroni/bin/patronictl -c /etc/patroni switchover --force")
+            self.wait_until_whole()
+        for role, holder, unit in (
+            ("address", self.addressee, "keepalived"),
+            ("active master", self.active, "buildbot@master"),
+        ):
+            stopped = []
+            while ((present := holder()) is machine) != (role in roles):
+                present.run(f"systemctl stop {unit}")
+                stopped.append(present)
+            for one in stopped:
+                one.run(f"systemctl start {unit}")
+        self.wait_until_whole()
+        assert set(self.roles_of(machine)) & set(ROLES) == set(roles)
+
+    def wait_for_replicas(self):
+        def stream():
+            status = json.loads(request(self.primary().address, 8008, "/patroni") or "{}")
+            return [one["state"] for one in status.get("replication", ())] == ["streaming"] * 2
+
+        wait(lambda: stream() and self.in_role("sync"), "both replicas stream")
+
+    def wait_until_whole(self):
+        """Waits until any machine may fail."""
+        self.wait_for_replicas()
+        for machine in self.machines:
+            for probe in ((machine.address, 7480, "/readyz"), (machine.address, 8011, "/")):
+                wait(lambda probe=probe: request(*probe), probe)
+        self.active()
+        self.addressee()
+        self.wait_for_workers()
+
+    def wait_for_workers(self):
+        def connected():
+            return [one for one in self.api("workers") if one["connected_to"]]
+
+        wait(lambda: len(connected()) == len(WORKERS), "the workers are connected")
+
+    def _those(self, condition):
+        return [one for one in self.machines if one.is_reachable and condition(one)]
+
+
+def _only(find, what):
+    return wait(lambda: len(found := find()) == 1 and found[0], f"one machine has {what}")
+
+
+def _takes_workers(machine):
+    with contextlib.suppress(OSError), socket.create_connection((machine.address, 9990), 2):
+        return True
+    return False
