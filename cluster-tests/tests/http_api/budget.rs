@@ -29,6 +29,9 @@ const LIMIT_BYTES: usize = 256 * MIB;
 /// What follows from that limit.
 const BUDGET_MIB: usize = 16;
 const WAITING_MAX: usize = 2048;
+/// A refusal waits only for a processor. The crowd's arrival takes about a second of one in the node, and as much here.
+const REFUSAL_MAX: Duration = Duration::from_secs(1);
+const ARRIVAL_MAX: Duration = Duration::from_secs(3);
 const VALUE: &str = "/v1/state?object=o&key=k";
 const GET_MANY: &str = "/holdfast.v1.State/GetStateMany";
 
@@ -94,6 +97,9 @@ async fn a_node_of_256_mib_outlasts_a_crowd() -> anyhow::Result<()> {
         excess.extend(polls.ended(polling.saturating_sub(WAITING_MAX)).await?);
         ensure!(excess.iter().all(|it| it.status == Some(503)), "{excess:?}");
         excess.extend(heads.ended(count - BUDGET_MIB * MIB / 380_000).await?);
+        if is_full() {
+            site.refuses_further_polls().await?;
+        }
         drop(heads);
         site.in_flight(0).await?;
         // These answers fit the budget only because they share their bytes.
@@ -108,7 +114,7 @@ async fn a_node_of_256_mib_outlasts_a_crowd() -> anyhow::Result<()> {
         format!("{limit}, peak {} MiB; refusals {refusals}; renewals {renewals}", peak / MIB),
     );
     ensure!(site.term().await? == term, "there was an election");
-    ensure!(peak < LIMIT_BYTES && refusals.worst() < bound(Duration::from_secs(1)));
+    ensure!(peak < LIMIT_BYTES && refusals.worst() < bound(ARRIVAL_MAX));
     site.cluster.finish().await
 }
 
@@ -183,6 +189,16 @@ impl Site {
 
     fn polls(&self, count: usize) -> anyhow::Result<Crowd> {
         Crowd::send(&self.caller.endpoint, count, &request(&format!("GET {VALUE}&wait=1h"), ""))
+    }
+
+    /// Checks the refusals of a node at which the most polls are waiting.
+    async fn refuses_further_polls(&self) -> anyhow::Result<()> {
+        let ended = self.polls(400)?.ended(400).await?;
+        ensure!(ended.iter().all(|it| it.status == Some(503)), "{ended:?}");
+        let refusals = Percentiles::of(ended.iter().map(|it| it.took));
+        report("a crowd at 256 MiB, once it has arrived", format!("refusals {refusals}"));
+        ensure!(refusals.worst() < bound(REFUSAL_MAX));
+        Ok(())
     }
 
     /// Changes the value once `count` polls wait. Returns the processor time that their answers cost.
