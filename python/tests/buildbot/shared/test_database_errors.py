@@ -17,7 +17,6 @@ from holdfast.buildbot.shared.database.scope import Scope
 from holdfast.buildbot.shared.database.skipped import ERROR_CHARACTERS_MAX, Skip
 from holdfast.buildbot.shared.database.transactions import patience_s
 from holdfast.buildbot.shared.services.scheduler import ATTEMPTS
-from tests.support.scale import HANG
 
 from . import troubles
 from .farm import SUCCESS, Farm
