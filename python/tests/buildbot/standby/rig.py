@@ -9,6 +9,7 @@ import sys
 
 from tests.buildbot.haproxy import HAProxy
 from tests.buildbot.shared.farm import RETRY, SUCCESS, Farm, Host
+from tests.support.cluster import wait_until
 from tests.support.scale import NEVER, is_timed
 
 from .docker import WORKERS, Docker
@@ -134,6 +135,11 @@ class Rig(Farm):
         return host.ask(
             "return master.service_manager.namedServices['Holdfast'].layout._role.status()"
         )
+
+    def wait_shown(self, text):
+        """Waits until ``holdfast status`` shows a text."""
+        command = ("status", "--namespace", self.namespace)
+        wait_until(lambda: text in self.cluster.run(*command), lambda: self.cluster.run(*command))
 
     def check(self, repeats=0):
         super().check(repeats)

@@ -64,8 +64,8 @@ def test_upgrade_retries_no_build_and_keeps_the_lock_exclusive(rig):
                 rig.wait_for_lock(f"rival-{nth}")
                 rig.front.hook(f"queued-{nth}", "local-locked")
                 assert rig.build("local", f"unlocked-{nth}") is heir
-                assert rig.status(old)["drain"]["builds"] == [f"locked #{nth + 1} on one"]
-                assert "the lock 'db'" in str(rig.status(heir)["held"])
+                rig.wait_shown(f"waits for 1 build: locked #{nth + 1} on one")
+                rig.wait_shown("builds that need the lock 'db' may wait")
                 time.sleep(scale(120, 0))
             assert old.process.wait(HANG) == 0
             assert rig.wait_results(f"long-{nth}", SUCCESS) == [old]

@@ -34,7 +34,7 @@ def test_reconfiguration_cannot_change_the_setting_and_shows_other_changes(rig):
         standby.wait_log("aborted without making any changes")
         standby.wait_log("restart the master")
     standby.reconfigure(plugin=rig.plugin, blocks_s=0.01)
-    assert rig.status(active)["configuration"] != rig.status(standby)["configuration"]
+    rig.wait_shown("the configuration differs")
     assert not rig.workers_of(standby)
     active.reconfigure(blocks_s=0.01)
     assert rig.status(active)["configuration"] == rig.status(standby)["configuration"]
@@ -73,7 +73,7 @@ def test_local_command_keeps_its_lock_for_the_grace_also_through_a_restart_of_th
         rig.wait_results("impatient", CANCELLED)
         rig.wait_for_lock("patient")
         assert rig.results("survivor") == [RETRY]
-        assert "the lock 'db' stays taken" in str(rig.status(heir)["held"])
+        rig.wait_shown("the lock 'db' stays taken")
     rig.front.spawn(["flock", rig.path / "inside-db", "true"]).wait()
     edit_rows(rig, "role", "leftover/", until=0)
     rig.wait_results("survivor", RETRY, SUCCESS)
