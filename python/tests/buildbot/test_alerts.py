@@ -106,7 +106,8 @@ class Operator:
             wait_until(lambda said=said: f"{owned} of 1 owned" in said(), said)
         assert self.site()["changesources_unowned"] == ([] if owned else ["own"])
         metric = rf'changesources_owned{{namespace="{self.namespace}",site="\w+"}} {owned}\n'
-        assert re.search(metric, self.get("metrics"))
+        # A node reuses its counts from Prometheus' last scrape for a while.
+        wait_until(lambda: re.search(metric, self.get("metrics")), f"no {metric}")
 
 
 def lose_both(operator, first, second, forget):
