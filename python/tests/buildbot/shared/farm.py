@@ -17,6 +17,7 @@ import sqlalchemy as sa
 from buildbot.util.sautils import hash_columns
 
 from tests.buildbot.masters import Master
+from tests.support.checkout import ROOT
 from tests.support.cluster import wait_until
 from tests.support.ports import reserved
 from tests.support.proxy import Proxy
@@ -83,6 +84,21 @@ class Host(Master):
         self.signal(1)
         self.wait_log("seconds)")
         assert "configuration update complete" in self.log()[self._log_from :], self.log()[-3000:]
+
+    def start_released(self):
+        """Starts the master once with the plug-in of release 0.3.0."""
+        directory, tac = self.path / "released", self.path / "buildbot.tac"
+        directory.mkdir()
+        files = subprocess.check_output(["git", "archive", "aafc3712:python", "holdfast"], cwd=ROOT)
+        subprocess.run(["tar", "x"], input=files, cwd=directory, check=True)
+        usual = tac.read_text()
+        tac.write_text(f"import sys; sys.path.insert(0, {str(directory)!r})\n{usual}")
+        self.farm.start(self)
+        tac.write_text(usual)
+        assert self.version() == "0.3.0"
+
+    def version(self):
+        return self.ask("import holdfast; return holdfast.__version__")
 
     def excuse_errors(self):
         """Marks the tracebacks logged so far as expected."""

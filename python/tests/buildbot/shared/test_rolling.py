@@ -7,8 +7,9 @@ import threading
 
 import pytest
 
+import holdfast
 from tests.support.cluster import LATE_ELECTIONS, run_cluster
-from tests.support.scale import HANG, scale
+from tests.support.scale import HANG, report, scale
 
 from .farm import RETRY, SUCCESS
 
@@ -22,49 +23,65 @@ def test_rolling_restarts_lose_and_double_nothing(new_farm):
     with run_cluster(3, LATE_ELECTIONS) as cluster, new_farm(cluster, **hosts) as farm:
         for host in farm.hosts:
             farm.start(host)
-        accepted, is_over, serving = [], threading.Event(), threading.Lock()
-        target = [farm.hosts[0]]
+        restart_all(farm, cluster, PERIOD)
 
-        def send():
-            for nth in itertools.takewhile(lambda _: not is_over.wait(PERIOD), itertools.count()):
-                with serving:
-                    target[0].hook(f"rolling-{nth}", "quick")
-                accepted.append(f"rolling-{nth}")
 
-        thread = threading.Thread(target=send)
-        thread.start()
-        try:
-            for host, other in zip(farm.hosts, [*farm.hosts[1:], farm.hosts[0]]):
-                with serving:
-                    target[0] = other
-                with farm.holding("main"):
-                    other.hook(f"held-{host.name}")
-                    farm.running(f"held-{host.name}")
-                    assert not host.errors(), host.errors()
-                    host.stop()
-                assert host.process.returncode == 0
-                # Buildbot itself logs a traceback when it interrupts a step that is just starting.
-                assert "/holdfast/buildbot/" not in host.log(), host.errors()
-                host.excuse_errors()
-                farm.start(host)
-            for node in cluster.nodes:
-                cluster.stop(node)
-                cluster.up()
-            assert thread.is_alive()
-        finally:
-            is_over.set()
-            thread.join()
+@pytest.mark.full
+def test_upgrade_from_release_0_3_0_loses_and_doubles_nothing(new_farm):
+    with run_cluster(3, LATE_ELECTIONS) as cluster, new_farm(cluster, a={}, b={}) as farm:
+        for host in farm.hosts:
+            host.start_released()
+        count = restart_all(farm, cluster, 1)
+        assert {host.version() for host in farm.hosts} == {holdfast.__version__}
+        report("upgrade of two masters", f"{count} hooks, each scheduled once and built")
 
-        accepted += [f"held-{name}" for name in hosts]
 
-        def scheduled():
-            return sorted(farm.scheduled("all") + farm.scheduled("quick"))
+def restart_all(farm, cluster, period):
+    """Restarts the masters and then the nodes, under hooks. Returns the number of hooks."""
+    accepted, is_over, serving = [], threading.Event(), threading.Lock()
+    target = [farm.hosts[0]]
 
-        farm.wait(lambda: set(scheduled()) == set(accepted), "all are scheduled")
-        farm.check()
-        assert scheduled() == sorted(accepted)
-        for revision in accepted:
-            *interrupted, last = farm.results(revision)
-            assert last == SUCCESS
-            assert set(interrupted) <= {RETRY}
-        assert not any("is silent" in host.log() for host in farm.hosts)
+    def send():
+        for nth in itertools.takewhile(lambda _: not is_over.wait(period), itertools.count()):
+            with serving:
+                target[0].hook(f"rolling-{nth}", "quick")
+            accepted.append(f"rolling-{nth}")
+
+    thread = threading.Thread(target=send)
+    thread.start()
+    try:
+        for host, other in zip(farm.hosts, [*farm.hosts[1:], farm.hosts[0]]):
+            with serving:
+                target[0] = other
+            with farm.holding("main"):
+                other.hook(f"held-{host.name}")
+                farm.running(f"held-{host.name}")
+                assert not host.errors(), host.errors()
+                host.stop()
+            assert host.process.returncode == 0
+            # Buildbot itself logs a traceback when it interrupts a step that is just starting.
+            assert "/holdfast/buildbot/" not in host.log(), host.errors()
+            host.excuse_errors()
+            farm.start(host)
+        for node in cluster.nodes:
+            cluster.stop(node)
+            cluster.up()
+        assert thread.is_alive()
+    finally:
+        is_over.set()
+        thread.join()
+
+    accepted += [f"held-{name}" for name in farm.names]
+
+    def scheduled():
+        return sorted(farm.scheduled("all") + farm.scheduled("quick"))
+
+    farm.wait(lambda: set(scheduled()) == set(accepted), "all are scheduled")
+    farm.check()
+    assert scheduled() == sorted(accepted)
+    for revision in accepted:
+        *interrupted, last = farm.results(revision)
+        assert last == SUCCESS
+        assert set(interrupted) <= {RETRY}
+    assert not any("is silent" in host.log() for host in farm.hosts)
+    return len(accepted)

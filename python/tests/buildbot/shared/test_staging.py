@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import subprocess
 
 import pytest
-
-from tests.support.checkout import ROOT
 
 from .farm import CANCELLED, SUCCESS
 from .test_messages import force
@@ -61,16 +58,11 @@ def test_neither_site_acts_on_the_messages_of_the_other(new_farm):
 
 
 @pytest.mark.full
-def test_release_0_3_0_hears_its_own_site_only(new_farm, tmp_path):
-    archive = subprocess.check_output(["git", "archive", "aafc3712:python", "holdfast"], cwd=ROOT)
-    subprocess.run(["tar", "x"], input=archive, cwd=tmp_path, check=True)
+def test_release_0_3_0_hears_its_own_site_only(new_farm):
     with new_farm(old={}, new={}, unused={}) as farm:
         old, new, _ = farm.hosts
-        tac = old.path / "buildbot.tac"
-        tac.write_text(f"import sys; sys.path.insert(0, {str(tmp_path)!r})\n{tac.read_text()}")
-        farm.start(old)
+        old.start_released()
         farm.start(new)
-        assert old.ask("import holdfast; return holdfast.__file__").startswith(str(tmp_path))
         with staging_of(farm, new_farm, new) as staging:
             [copy] = staging.hosts
             for host in (copy, old, new):
