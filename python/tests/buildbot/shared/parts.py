@@ -16,7 +16,6 @@ from twisted.internet import defer
 
 from tests.buildbot import cut
 from tests.buildbot.probe import Probe
-from tests.buildbot.shared import resuming
 from tests.buildbot.stamped import StampedGitPoller
 
 # Simulates a broker's queue, which works without the plug-in. It does not connect masters.
@@ -154,6 +153,9 @@ def configuration(basedir, *, url, ports, workers, plugin, mq="holdfast", **opti
     if options.get("smtp"):
         _add_missing(c, workers, options["smtp"])
     if options.get("resuming"):
+        # Masters with the plug-in of 0.3.0 use this file too, and cannot import that module.
+        from tests.buildbot.shared import resuming
+
         resuming.add(c, site, ports[0], **options["resuming"])
     if options.get("irc"):
         bot = reporters.IRC("127.0.0.1", channels=["#ci"], lostDelay=1, **options["irc"])
