@@ -68,6 +68,9 @@ def test_pg8000_loses_no_hook_in_a_restart(farm, master):
     for accepted in hooks:
         accepted.result()
     farm.wait(lambda: sorted(farm.scheduled("quick")) == sorted(revisions), "all are scheduled")
+    # Otherwise the next test would dump these requests, and wait for their builds twice.
+    for revision in farm.scheduled("quick"):
+        farm.wait(lambda one=revision: SUCCESS in farm.results(one), "it is built")
 
 
 def test_restored_dump_ends_the_master_and_later_changes_are_built(farm, master):
