@@ -102,12 +102,12 @@ class Operator:
 
     def counts(self, owned):
         """Checks that all surfaces agree on whether the only change source is owned."""
+        # A master may claim the source before it has stored the record that adds it to the site.
+        metric = rf'changesources_owned{{namespace="{self.namespace}",site="\w+"}} {owned}\n'
+        wait_until(lambda: re.search(metric, self.get("metrics")), lambda: self.run("status"))
         for said in (lambda: self.run("status"), lambda: self.get("")):
             wait_until(lambda said=said: f"{owned} of 1 owned" in said(), said)
         assert self.site()["changesources_unowned"] == ([] if owned else ["own"])
-        metric = rf'changesources_owned{{namespace="{self.namespace}",site="\w+"}} {owned}\n'
-        # A node reuses its counts from Prometheus' last scrape for a while.
-        wait_until(lambda: re.search(metric, self.get("metrics")), f"no {metric}")
 
 
 def lose_both(operator, first, second, forget):
