@@ -1,5 +1,5 @@
 #!/bin/sh
-# The life of the Debian package, as docs/install.md describes it.
+# The life of the Debian package, as docs/start/install.md describes it.
 # scripts/test-deb runs this inside a new system, which has two revisions of the package in /packages.
 set -eu
 [ -f /packages/test.sh ] || { echo "run scripts/test-deb, which makes a system for this" >&2 && exit 2; }

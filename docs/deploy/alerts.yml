@@ -1,4 +1,4 @@
-# Alert rules for Prometheus; ../metrics.md explains them.
+# Alert rules for Prometheus; ../reference/metrics.md explains them.
 # Scrape all nodes of a cluster in one job, whose name begins with "holdfast".
 groups:
   - name: holdfast-cluster
@@ -148,7 +148,7 @@ groups:
           summary: "{{ $labels.instance }} cannot write its log."
           help: Check the program that reads the standard error of the node.
 
-  # ../monitoring-buildbot.md says what to do. Only ready nodes count, because the others may have an old state.
+  # ../operating/monitoring-buildbot.md says what to do. Only ready nodes count, because the others may have an old state.
   - name: holdfast-buildbot
     rules:
       - alert: HoldfastBuildbotNoMaster

@@ -1,4 +1,4 @@
-# Three nodes on one host. They wait until you run holdfast init once; docs/containers.md has the steps.
+# Three nodes on one host. They wait until you run holdfast init once; docs/start/containers.md has the steps.
 name: holdfast
 
 x-node: &node

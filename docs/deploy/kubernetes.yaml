@@ -1,4 +1,4 @@
-# Three nodes on three hosts. They wait until you run holdfast init once; docs/containers.md has the steps.
+# Three nodes on three hosts. They wait until you run holdfast init once; docs/start/containers.md has the steps.
 apiVersion: v1
 kind: Service
 metadata:

@@ -303,7 +303,7 @@ def main(binary: str) -> int:
         print(f"demo-buildbot: {error}", file=sys.stderr)
         return 1
     say(f"Done in {time.monotonic() - began:.1f} s. Everything is stopped and removed.")
-    say("To set this up for your site, read docs/guide-buildbot.md.")
+    say("To set this up for your site, read docs/guides/buildbot.md.")
     return 0
 
 

@@ -3,7 +3,7 @@
 
 use super::codes::Code;
 
-/// The runbook text. `runbook.txt` is a symlink to `docs/runbook.md`, which has one section for each error code.
+/// The runbook text. `runbook.txt` is a symlink to `docs/operating/runbook.md`, which has one section for each error code.
 const RUNBOOK: &str = include_str!("runbook.txt");
 
 /// Returns the runbook's section on `code`, including its heading. A test ensures that the result is never `None`.

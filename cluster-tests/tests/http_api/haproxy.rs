@@ -1,4 +1,4 @@
-//! Runs HAProxy, and tests the load balancer of docs/http.md with it.
+//! Runs HAProxy, and tests the load balancer of docs/guides/http.md with it.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;

@@ -1,4 +1,4 @@
-//! The commands, the script and the HAProxy backend in docs/http.md work as that page says. // H1
+//! The commands, the script and the HAProxy backend in docs/guides/http.md work as that page says. // H1
 
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ const PRINTS: &str = "#=> ";
 
 /// Returns the manual's code blocks that are marked with `language`.
 pub(super) fn blocks(language: &str) -> anyhow::Result<Vec<String>> {
-    Ok(docs::blocks(&docs::read("docs/http.md")?, language))
+    Ok(docs::blocks(&docs::read("docs/guides/http.md")?, language))
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn it_shows_every_route() -> anyhow::Result<()> {
                 && used.unwrap_or("GET") == method
                 && ['?', '"'].iter().any(|end| line.contains(&format!("$URL{path}{end}")))
         };
-        ensure!(text.lines().any(shows), "docs/http.md lacks {method} {path}");
+        ensure!(text.lines().any(shows), "docs/guides/http.md lacks {method} {path}");
     }
     Ok(())
 }
@@ -60,7 +60,7 @@ async fn follow(cluster: Cluster) -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-/// Runs the shell examples of docs/http.md in one shell, and compares their output with the output shown there.
+/// Runs the shell examples of docs/guides/http.md in one shell, and compares their output with the output shown there.
 fn commands(cluster: &Cluster, caller: &Caller) -> anyhow::Result<()> {
     let mut blocks = blocks("sh")?;
     blocks.retain(|block| !block.starts_with("#!"));
@@ -90,7 +90,7 @@ fn fits(text: &str, pattern: &str) -> bool {
     text.char_indices().any(|(at, _)| fits(&text[at..], pattern))
 }
 
-/// A running `with-lock` script from docs/http.md. Dropping this value ends the script.
+/// A running `with-lock` script from docs/guides/http.md. Dropping this value ends the script.
 struct Holder(Child);
 
 impl Holder {

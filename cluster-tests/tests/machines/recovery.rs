@@ -1,4 +1,4 @@
-//! Recovers from a disaster exactly as docs/backups.md says. Then a majority of the old cluster comes back. // N6
+//! Recovers from a disaster exactly as docs/operating/backups.md says. Then a majority of the old cluster comes back. // N6
 
 use anyhow::{bail, ensure};
 use holdfast_cluster_tests::machines::{self, Site};
@@ -8,7 +8,7 @@ use super::three_machines::{ADMIN, install, join_others, run, says};
 use super::{all_there, client_of, leader, start, write};
 use crate::support::docs::blocks_of;
 
-const PAGE: &str = "docs/backups.md";
+const PAGE: &str = "docs/operating/backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
 /// The shell's environment after following three-machines.md. A recovery first moves the credential file.
 const EXPORT: &str = "export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential\n";

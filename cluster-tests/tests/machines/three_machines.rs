@@ -1,4 +1,4 @@
-//! Checks that the commands and the unit file in docs/three-machines.md create a working cluster. The simulated
+//! Checks that the commands and the unit file in docs/start/three-machines.md create a working cluster. The simulated
 //! machines get the IP addresses that the page uses.
 
 use std::net::Ipv4Addr;
@@ -8,12 +8,12 @@ use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::machines::{self, Machine, Site};
 use holdfast_cluster_tests::{HANG, report, wait_for};
 
-/// Returns the IP address that docs/three-machines.md uses for machine `number`.
+/// Returns the IP address that docs/start/three-machines.md uses for machine `number`.
 const fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, number)
 }
 
-/// The flag that passes the admin's credential file, at the path used in docs/three-machines.md.
+/// The flag that passes the admin's credential file, at the path used in docs/start/three-machines.md.
 pub(super) const ADMIN: &str = "--credential /var/lib/holdfast/admin.credential";
 
 // A1 A2
@@ -151,7 +151,7 @@ fn copy_script(machine: &Machine) -> anyhow::Result<()> {
     run(machine, &format!("cat >cluster <<'SCRIPT'\n{script}SCRIPT"))
 }
 
-/// Changes the machines' IP addresses to those used in docs/three-machines.md.
+/// Changes the machines' IP addresses to those used in docs/start/three-machines.md.
 fn settle_in(site: &Site) -> anyhow::Result<()> {
     site.machines().iter().try_for_each(|machine| {
         let number = machine.number();
@@ -198,5 +198,5 @@ fn unit_of(machine: &Machine, unit: &str) -> String {
 
 /// Returns the page's code blocks that are under `heading` and marked with `language`.
 fn blocks(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
-    crate::support::docs::blocks_of("docs/three-machines.md", heading, language)
+    crate::support::docs::blocks_of("docs/start/three-machines.md", heading, language)
 }

@@ -61,9 +61,9 @@ impl Exposition {
     }
 }
 
-/// Reads the name and type of each metric from `docs/metrics.md`.
+/// Reads the name and type of each metric from `docs/reference/metrics.md`.
 fn documented() -> anyhow::Result<BTreeMap<String, String>> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
     let text = std::fs::read_to_string(path)?;
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `holdfast_"));
     rows.map(|row| {

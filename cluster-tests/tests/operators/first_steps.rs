@@ -39,7 +39,7 @@ fn refused(
 fn ends_with(ended: &Ended, code: &str, says: &str) -> anyhow::Result<()> {
     let is_it = ended.stderr.contains(&format!("error[{code}]: ")) && ended.stderr.contains(says);
     ensure!(is_it, "not {code} with {says:?}: {ended:?}");
-    let page = include_str!("../../../docs/three-machines.md");
+    let page = include_str!("../../../docs/start/three-machines.md");
     let mut lines = page.lines().filter_map(|line| line.strip_prefix("RestartPreventExitStatus="));
     let mut finals = lines.next().context("the unit restarts after every refusal")?.split(' ');
     let is_final = finals.any(|exit| exit.parse().ok() == ended.code);

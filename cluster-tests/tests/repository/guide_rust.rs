@@ -1,4 +1,4 @@
-//! The Rust of docs/guide-rust.md compiles and runs: each of its blocks is the body of a function here.
+//! The Rust of docs/guides/rust.md compiles and runs: each of its blocks is the body of a function here.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ const REPLACED: [(&str, &str); 3] = [
 fn each_block_of_the_page_is_in_this_file() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let source = words(include_str!("guide_rust.rs"));
-    let mut page = include_str!("../../../docs/guide-rust.md").to_owned();
+    let mut page = include_str!("../../../docs/guides/rust.md").to_owned();
     for (literal, argument) in REPLACED {
         page = page.replace(literal, argument);
     }

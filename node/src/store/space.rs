@@ -133,11 +133,11 @@ mod tests {
     // N14
     #[test]
     fn the_manual_gives_the_sizes_of_the_model() {
-        let page = include_str!("../../../docs/disks.md");
+        let page = include_str!("../../../docs/operating/disks.md");
         for quota in [128, 512, 2048] {
             let needed = for_quota(quota * MIB, 256 * MIB).div_ceil(MIB);
             let row = format!("| {} MiB | {} MiB |", grouped(quota), grouped(needed));
-            assert!(page.contains(&row), "docs/disks.md lacks {row}");
+            assert!(page.contains(&row), "docs/operating/disks.md lacks {row}");
         }
         assert_eq!(for_quota(u64::MAX, u64::MAX), u64::MAX);
     }

@@ -17,7 +17,7 @@ import holdfast.stm
 
 PACKAGE = Path(holdfast.__file__).parent
 ELSEWHERE = re.compile(r"\bdocs/|\([A-Z]\d*(?:, [A-Z]\d*)*\)|\b[A-Z]\d promises\b")
-"""Matches repository files, and rule numbers from docs/semantics*.md."""
+"""Matches repository files, and rule numbers from docs/concepts/semantics*.md."""
 
 
 def docstrings(path: Path) -> list[str]:

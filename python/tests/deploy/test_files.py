@@ -50,6 +50,6 @@ def test_packaged_unit_is_that_of_the_manual() -> None:
         own = ("#", "Documentation=", "ExecStart=")
         return [line for line in unit.splitlines() if not line.startswith(own)]
 
-    manual = (ROOT / "docs/three-machines.md").read_text()
+    manual = (ROOT / "docs/start/three-machines.md").read_text()
     shown = manual.partition("```ini\n")[2].partition("```")[0]
     assert settings((ROOT / "packaging/debian/holdfast.service").read_text()) == settings(shown)

@@ -7,16 +7,17 @@ import pytest
 from tests.support.checkout import ROOT
 from tests.support.guide import Guide, blocks
 
-HERE = ["asyncio", "stm"]
-ELSEWHERE = ["buildbot", "buildbot-separate", "gc3pie", "rust"]
+HERE = ["python", "stm"]
+ELSEWHERE = ["buildbot-separate", "gc3pie", "http"]
 
 
 @pytest.mark.parametrize("name", HERE)
 def test_all_blocks_of_the_guide_run(name: str, guide: Guide) -> None:
-    for block in blocks(ROOT / "docs" / f"guide-{name}.md"):
+    for block in blocks(ROOT / f"docs/guides/{name}.md"):
         guide.run(block)
 
 
-def test_no_guide_is_left_out() -> None:
-    pages = {page.stem for page in (ROOT / "docs").glob("guide-*.md")}
-    assert pages <= {f"guide-{name}" for name in HERE + ELSEWHERE}
+def test_no_guide_that_shows_results_is_left_out() -> None:
+    pages = (ROOT / "docs/guides").glob("*.md")
+    with_results = {page.stem for page in pages if "#=>" in page.read_text()}
+    assert set(HERE) <= with_results <= set(HERE + ELSEWHERE)

@@ -1,4 +1,4 @@
-"""The commands of docs/quick-start.md run as typed, from the installed package."""
+"""The commands of docs/start/quick-start.md run as typed, from the installed package."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_all_blocks_of_the_quick_start_run(guide: Guide) -> None:
         status = ["holdfast", "status"]
         return subprocess.run(status, env=guide.environment, capture_output=True).returncode == 0
 
-    for block in blocks(ROOT / "docs/quick-start.md"):
+    for block in blocks(ROOT / "docs/start/quick-start.md"):
         if "holdfast status" in block.code:
             # A reader types more slowly than a node catches up.
             wait_until(is_healthy, "the cluster is healthy")

@@ -12,7 +12,7 @@ from reference.markdown import code, escaped, link, table
 INTRODUCTION = """\
 `holdfast help COMMAND` prints the same text.
 Durations have a unit, as in `500ms` or `10s`.
-The [runbook](../runbook.md) explains each error code, and so does `holdfast help CODE`."""
+The [runbook](../operating/runbook.md) explains each error code, and so does `holdfast help CODE`."""
 COMMON = "Common options"
 _SECTION = re.compile(r"^(?=[A-Z][\w ]*:$|Usage: )", re.MULTILINE)
 _COMMAND = re.compile(r"^  (\S+) +(.*(?:\n {3,}.*)*)", re.MULTILINE)

@@ -18,7 +18,7 @@ Every node serves the package `holdfast.v1` on its client port, with reflection 
 The definitions are in [proto/proto/holdfast/v1](../../proto/proto/holdfast/v1).
 To write a client, start with [Cluster.OpenSession](#clusteropensession), \
 [WriteContext](#writecontext) and [ResponseHeader](#responseheader).
-[semantics.md](../semantics.md) says what the calls promise."""
+[semantics.md](../concepts/semantics.md) says what the calls promise."""
 
 
 def page(definitions: Path) -> Iterator[str]:

@@ -18,8 +18,8 @@ from reference.markdown import code, escaped, link, table
 INTRODUCTION = """\
 This is the API of the package `holdfast-cluster`.
 `holdfast` itself exports `Client` and the names of `holdfast.errors`.
-For examples, see the guides to [the client](../guide-asyncio.md), [STM](../guide-stm.md), \
-[GC3Pie](../guide-gc3pie.md) and [Buildbot](../guide-buildbot.md)."""
+For examples, see the guides to [the client](../guides/python.md), [STM](../guides/stm.md), \
+[GC3Pie](../guides/gc3pie.md) and [Buildbot](../guides/buildbot.md)."""
 CLIENT = "Client State Locks NamedLock HeldLock LeaseHolder ChangeSources Masters Watch Cluster"
 MODULES = {
     "client": CLIENT,

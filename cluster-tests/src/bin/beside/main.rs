@@ -1,6 +1,6 @@
 //! Benchmarks three Holdfast nodes against another three-node cluster, and prints a Markdown table. The other cluster
 //! runs etcd, another Holdfast release, or Holdfast with TLS. `scripts/bench --help` has the usage, and
-//! docs/benchmarks.md has the method.
+//! docs/reference/benchmarks.md has the method.
 //!
 //! Each table row gets two new clusters with default settings. A round measures first one cluster and then the other,
 //! with the same code (`system`). The table shows each cluster's median over the rounds, and the median ratio per

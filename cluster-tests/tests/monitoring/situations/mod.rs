@@ -1,4 +1,4 @@
-//! `docs/monitoring.md` has a table of situations. This test puts one cluster, watched by one Prometheus, into each of
+//! `docs/operating/monitoring.md` has a table of situations. This test puts one cluster, watched by one Prometheus, into each of
 //! them, and checks that `status`, `/readyz`, the alerts, the log and `doctor` show what the table says. // N11
 
 mod narrows;

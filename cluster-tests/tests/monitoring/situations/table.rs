@@ -1,4 +1,4 @@
-//! Parses the table of situations in `docs/monitoring.md` into the outputs that the test expects.
+//! Parses the table of situations in `docs/operating/monitoring.md` into the outputs that the test expects.
 //!
 //! In each cell, the texts in backquotes must appear in the output; `…` stands for any text.
 
@@ -22,7 +22,7 @@ pub(super) struct Cell(String);
 
 /// Reads the rows of the table. The bold text in each row becomes its name.
 pub(super) fn rows() -> anyhow::Result<Vec<Row>> {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/monitoring.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/monitoring.md");
     let page = std::fs::read_to_string(page)?;
     let (_, section) = page.split_once("\n## Situations\n").context("the heading")?;
     let lines = section.lines().take_while(|line| !line.starts_with('#'));

@@ -6,7 +6,7 @@ use serde_norway::Value;
 const DOCKERFILE: &str = include_str!("../../../../docs/deploy/Dockerfile");
 const COMPOSE: &str = include_str!("../../../../docs/deploy/compose.yaml");
 const KUBERNETES: &str = include_str!("../../../../docs/deploy/kubernetes.yaml");
-const PAGE: &str = include_str!("../../../../docs/containers.md");
+const PAGE: &str = include_str!("../../../../docs/start/containers.md");
 /// The Kubernetes namespace to which the file is applied.
 const NAMESPACE: &str = "ci";
 
@@ -97,7 +97,7 @@ pub(super) fn kubernetes() -> anyhow::Result<Vec<Container>> {
     Ok(pods.collect())
 }
 
-/// The first block of commands under a heading of docs/containers.md.
+/// The first block of commands under a heading of docs/start/containers.md.
 pub(super) fn block(heading: &str) -> anyhow::Result<&'static str> {
     let (_, section) = PAGE.split_once(&format!("\n## {heading}\n")).context("the heading")?;
     let (_, block) = section.split_once("```sh\n").context("no commands")?;

@@ -1,4 +1,4 @@
-//! Runs the steps of docs/containers.md in simulated containers, to check that they work.
+//! Runs the steps of docs/start/containers.md in simulated containers, to check that they work.
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::machines::{self, Site, address};
@@ -7,7 +7,7 @@ use holdfast_cluster_tests::{is_full, scale};
 use super::engine::Engine;
 use super::files::{Container, block, compose, kubernetes};
 
-/// Shell command that reads a value, using the client credential created by the steps in docs/containers.md.
+/// Shell command that reads a value, using the client credential created by the steps in docs/start/containers.md.
 const GET: &str = "inside holdfast state get demo greeting --credential - <ci.credential";
 
 // A6

@@ -15,7 +15,7 @@
 //!   loss. So a copy cannot harm the original nodes.
 //!
 //! An in-place rollback of a node's disk cannot be detected while all nodes that heard from that node are down
-//! (docs/operations.md).
+//! (docs/operating/nodes.md).
 
 mod callers;
 mod candidacy;

@@ -2,7 +2,7 @@
 //!
 //! Each node has its own registry; there are no globals. Events are counted where they happen
 //! ([`Counters`](crate::request::counters::Counters), the log's group commits), and gauges are read from the node at
-//! each scrape. `docs/metrics.md` lists every name, which a test checks.
+//! each scrape. `docs/reference/metrics.md` lists every name, which a test checks.
 //!
 //! Values are in base units. Names end in the unit (`_seconds`, `_bytes`), and the names of counters end in `_total`.
 

@@ -1,4 +1,4 @@
-"""Measures the shared layout's cost against stock Buildbot in one run; see docs/benchmarks.md.
+"""Measures the shared layout's cost beside stock Buildbot; see docs/reference/benchmarks.md.
 
 One master on PostgreSQL runs the same builds alternately with and without the plug-in.
 """

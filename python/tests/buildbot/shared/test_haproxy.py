@@ -34,7 +34,7 @@ FALL = math.ceil((LEASE + GRACE) / (2 * INTER)) + 1
 
 def for_active_masters():
     """The shipped file, changed as the manual says, and with shorter times."""
-    page = (ROOT / "docs/buildbot-several-masters.md").read_text()
+    page = (ROOT / "docs/guides/buildbot-several-masters.md").read_text()
     workers = re.search(r"listen workers\n.*?(?=```)", page, re.DOTALL)[0]
     text = re.sub(r"listen workers\n.*(?=frontend www)", workers, SHIPPED, flags=re.DOTALL)
     text = text.replace("inter 5s fall 14", f"inter 1s fall {FALL}")
