@@ -9,8 +9,10 @@ mod lost;
 mod maintenance;
 mod moved;
 mod older_copy;
+mod other_ways;
 mod recovery;
 mod removed;
+mod shell;
 mod three_machines;
 mod wrong_address;
 

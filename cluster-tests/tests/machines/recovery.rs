@@ -1,63 +1,93 @@
 //! Recovers from a disaster exactly as docs/operating/backups.md says. Then a majority of the old cluster comes back. // N6
 
 use anyhow::{bail, ensure};
-use holdfast_cluster_tests::machines::{self, Site};
+use holdfast_cluster_tests::machines::{self, Machine, Site};
 use holdfast_cluster_tests::{HANG, scale, wait_for};
 
-use super::three_machines::{ADMIN, install, join_others, run, says};
-use super::{all_there, client_of, leader, start, write};
+use super::shell::{healthy, on_all, run, says};
+use super::{all_there, client_of, leader, other_ways, start, three_machines, write};
 use crate::support::docs::blocks_of;
 
 const PAGE: &str = "docs/operating/backups.md";
 const DESTROY: &str = "kill -9 $(cat /var/lib/systemd/holdfast/pid); systemctl stop holdfast; rm -r /var/lib/holdfast/*";
-/// The shell's environment after following three-machines.md. A recovery first moves the credential file.
-const EXPORT: &str = "export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential\n";
 /// Backs up and recovers as root, and fails if that leaves a root-owned file in the old or the new directory.
 const AS_ROOT: &str = "holdfast backup file --data-dir /var/lib/holdfast.old
 holdfast recover /var/lib/holdfast.old --again --into /var/lib/new/data
 if find /var/lib/holdfast.old /var/lib/new -user root | grep .; then exit 1; fi";
 
-#[test]
-fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::Result<()> {
-    machines::test(3, async |site| {
-        install(site).await?;
-        let (first, survivor) = (site.machine(1), site.machine(3));
-        run(first, &format!("holdfast clients add ci {ADMIN}"))?;
-        let (ci, set) = ("--credential ci.credential", "holdfast state set a b");
-        let get = format!("holdfast state get a b {ci}");
-        run(first, &format!("{set} 1701 {ci}"))?;
-        run(first, &blocks_of(PAGE, "Taking backups", "sh")?[0])?;
-        run(first, &format!("{set} 1702 {ci}"))?;
-        // Only n3 will survive the disaster. Make it the leader, so that it has every write.
-        run(first, &format!("holdfast members lead n3 {ADMIN}"))?;
-
-        [1, 2].into_iter().try_for_each(|number| run(site.machine(number), DESTROY))?;
-        let blocks = blocks_of(PAGE, "Recovering from a lost majority", "sh")?;
-        let [everywhere, compare, recover, start, clean] = &blocks[..] else { bail!("{blocks:?}") };
-        on_all(site, everywhere)?;
-        says(survivor, &format!("{EXPORT}{compare}"), "may be missing").await?;
-        run(survivor, &format!("{EXPORT}{recover}"))?;
-        run(survivor, AS_ROOT)?;
-        run(survivor, start)?;
-        join_others(site, survivor).await?;
-        says(first, &get, "1702").await?;
-        on_all(site, clean)?;
-
-        on_all(site, DESTROY)?;
-        on_all(site, everywhere)?;
-        let restore = &blocks_of(PAGE, "Restoring a backup", "sh")?[0];
-        run(first, &format!("{EXPORT}{restore}rm -r /var/lib/holdfast/*"))?;
-        // Regression: after root had run the restore, the service's user could not open the restored files.
-        let said = first.shell(&restore.replace("runuser -u holdfast -- ", ""))?;
-        ensure!(said.success && said.text.contains("are valid again"), "{said:?}");
-        run(first, start)?;
-        join_others(site, first).await?;
-        says(first, &get, "1701").await
-    })
+/// How nodes join the cluster.
+#[derive(Clone, Copy)]
+enum Way {
+    Seed,
+    JoinLines,
 }
 
-fn on_all(site: &Site, commands: &str) -> anyhow::Result<()> {
-    site.machines().iter().try_for_each(|machine| run(machine, commands))
+#[test]
+fn the_page_recovers_from_two_lost_disks_and_restores_after_three() -> anyhow::Result<()> {
+    machines::test(3, async |site| recover_and_restore(site, Way::Seed).await)
+}
+
+#[test]
+fn the_page_also_fits_a_cluster_without_a_seed() -> anyhow::Result<()> {
+    machines::test(3, async |site| recover_and_restore(site, Way::JoinLines).await)
+}
+
+async fn recover_and_restore(site: &Site, way: Way) -> anyhow::Result<()> {
+    let (admin, third) = match way {
+        Way::Seed => {
+            three_machines::install(site).await?;
+            (three_machines::ADMIN, three_machines::node_on(site.machine(3))?)
+        }
+        Way::JoinLines => {
+            other_ways::install(site).await?;
+            (other_ways::ADMIN, "n3".to_owned())
+        }
+    };
+    // The shell's environment after the set-up. Without a seed, a recovery first moves the credential file.
+    let export = format!("export HOLDFAST_CREDENTIAL={admin}\n");
+    let (first, survivor) = (site.machine(1), site.machine(3));
+    run(first, &format!("holdfast clients add ci --credential {admin}"))?;
+    let (ci, set) = ("--credential ci.credential", "holdfast state set a b");
+    let get = format!("holdfast state get a b {ci}");
+    run(first, &format!("{set} 1701 {ci}"))?;
+    run(first, &blocks_of(PAGE, "Taking backups", "sh")?[0].replace(three_machines::ADMIN, admin))?;
+    run(first, &format!("{set} 1702 {ci}"))?;
+    // Only the third machine will survive the disaster. Make it the leader, so that it has every write.
+    run(first, &format!("holdfast members lead {third} --credential {admin}"))?;
+
+    [1, 2].into_iter().try_for_each(|number| run(site.machine(number), DESTROY))?;
+    let blocks = blocks_of(PAGE, "Recovering from a lost majority", "sh")?;
+    let [everywhere, compare, recover, start, clean] = &blocks[..] else { bail!("{blocks:?}") };
+    on_all(site, everywhere)?;
+    says(survivor, &format!("{export}{compare}"), "may be missing").await?;
+    run(survivor, &format!("{export}{recover}"))?;
+    run(survivor, AS_ROOT)?;
+    run(survivor, start)?;
+    join_others(site, survivor, way).await?;
+    says(first, &get, "1702").await?;
+    on_all(site, clean)?;
+
+    on_all(site, DESTROY)?;
+    on_all(site, everywhere)?;
+    let restore = &blocks_of(PAGE, "Restoring a backup", "sh")?[0];
+    run(first, &format!("{export}{restore}rm -r /var/lib/holdfast/*"))?;
+    // Regression: after root had run the restore, the service's user could not open the restored files.
+    let said = first.shell(&restore.replace("runuser -u holdfast -- ", ""))?;
+    ensure!(said.success && said.text.contains("are valid again"), "{said:?}");
+    run(first, start)?;
+    join_others(site, first, way).await?;
+    says(first, &get, "1701").await
+}
+
+/// Makes the empty nodes join the node on `first`, and waits until the cluster is healthy.
+async fn join_others(site: &Site, first: &Machine, way: Way) -> anyhow::Result<()> {
+    match way {
+        Way::Seed => {
+            on_all(site, "systemctl start holdfast")?;
+            healthy(first, &format!("holdfast status --credential {}", three_machines::ADMIN)).await
+        }
+        Way::JoinLines => other_ways::join_others(site, first).await.map(drop),
+    }
 }
 
 #[test]
