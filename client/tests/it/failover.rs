@@ -120,7 +120,7 @@ async fn answers_of_another_cluster_are_thrown_away() -> Result<(), Error> {
     Ok(())
 }
 
-// UX: the error says which endpoints failed, and why.
+// The error says which endpoints failed, and why.
 #[tokio::test]
 async fn unavailable_names_endpoints_and_reasons() {
     let (closed, wrong) = (closed_address(), "no address at all".to_owned());

@@ -1,5 +1,5 @@
 //! Command-line tests that need more than comparing output with a stored transcript: the version, timeouts, reads
-//! without a quorum, and the records and leases of Buildbot masters. // UX.md
+//! without a quorum, and the records and leases of Buildbot masters.
 
 use std::time::Duration;
 

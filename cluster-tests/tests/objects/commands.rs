@@ -10,7 +10,7 @@ use holdfast_cluster_tests::{Cluster, Ended, HANG, Options, User, bound, is_time
 /// How long a command waits before it prints a progress line, when the output is not a terminal.
 const LINE_AFTER: Duration = Duration::from_secs(2);
 
-// UX.md rule 1: on a terminal, a bar appears after half a second.
+// On a terminal, a bar appears after half a second.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_transfer_has_a_bar_on_a_terminal() -> anyhow::Result<()> {
     let cluster = Cluster::start(3, Options { network: true, ..Options::default() }).await?;
@@ -35,7 +35,7 @@ async fn long_transfer_has_a_bar_on_a_terminal() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
-// UX.md rule 1: without a terminal, a progress line appears after two seconds. stdout carries only the result.
+// Without a terminal, a progress line appears after two seconds. stdout carries only the result.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_waits_says_so() -> anyhow::Result<()> {
     let cluster = Cluster::start(1, Options::default()).await?;

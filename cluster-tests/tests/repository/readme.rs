@@ -98,7 +98,7 @@ fn block(heading: &str, language: &str) -> anyhow::Result<Vec<String>> {
     Ok(lines)
 }
 
-// UX.md, README: a test runs the README's code blocks, so the README cannot go out of date.
+// A test runs the README's code blocks, so the README cannot go out of date.
 #[test]
 fn its_commands_do_what_it_says() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;

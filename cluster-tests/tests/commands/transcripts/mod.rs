@@ -1,4 +1,4 @@
-//! Transcripts: commands with their output and their exit codes. // UX.md
+//! Transcripts: commands with their output and their exit codes.
 //!
 //! ```text
 //! # A comment.
