@@ -69,6 +69,7 @@ const tests = {
   async "a healthy cluster"() {
     const page = await open(url);
     await shows(page, "Healthy");
+    await until("the title", async () => (await page.title()) === "Healthy · Holdfast");
     await inspect(page, "healthy");
     await page.screenshot({ path: "status-page.png", fullPage: true, clip: { x: 0, y: 0, width: 1280, height: 1060 } });
   },
@@ -179,6 +180,7 @@ const tests = {
     // After a sleep, only the wall clock has moved.
     await page.evaluate(() => (Date.now = ((now) => () => now() + 3_600_000)(Date.now)));
     await shows(page, "Out of date", 1000);
+    assert.match(await page.title(), /^Healthy at [\d:]+ · Holdfast$/);
 
     proxy.fault = null;
     await page.reload();
@@ -203,6 +205,7 @@ const tests = {
     const page = await open(url, { javaScriptEnabled: false });
     assert.equal(await verdict(page), "Healthy");
     assert.match(await page.locator(".current h2").innerText(), /^Healthy at \d{4}-.* UTC$/);
+    assert.match(await page.title(), /^Healthy at \d{4}-.* UTC · Holdfast$/);
     await page.screenshot({ path: "static.png" });
     await shows(page, "Out of date", STATIC_MS);
     assert.match(await page.locator(".old.card").innerText(), /was healthy.*It said: One more node can fail/s);

@@ -77,6 +77,10 @@ impl Display for Clock {
         };
         let (date, (hour, minute, second)) = (at.date(), at.to_hms());
         let time = format!("{hour:02}:{minute:02}:{second:02}");
+        if f.alternate() {
+            // Plain text, for the title.
+            return write!(f, "{date} {time} UTC");
+        }
         write!(f, r#"<time datetime="{date}T{time}Z">{date} {time} UTC</time>"#)
     }
 }

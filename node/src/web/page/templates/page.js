@@ -2,6 +2,8 @@
 "use strict";
 
 const REFRESH_MS = 2000;
+// A hidden page shows only its title. Browsers may wait longer.
+const HIDDEN_MS = 30000;
 // How long a page is treated as current after it was requested. Also the time-out of a request.
 const CURRENT_MS = 5000;
 const CHECK_MS = 250;
@@ -23,6 +25,9 @@ function check() {
   const isCurrent = asked !== null && !document.hidden && since(asked) < CURRENT_MS;
   const state = isCurrent ? "current" : "old";
   if (document.documentElement.dataset.state !== state) document.documentElement.dataset.state = state;
+  const time = isCurrent || spoken === "No answer" ? "" : ` at ${page.querySelector(".as-of time")?.textContent}`;
+  const title = `${spoken}${time} · Holdfast`;
+  if (document.title !== title) document.title = title;
 }
 
 // A screen reader hears only changes of the verdict.
@@ -34,7 +39,7 @@ function refreshIn(ms) {
   request?.abort();
   request = null;
   clearTimeout(timer);
-  if (!document.hidden) timer = setTimeout(refresh, ms);
+  timer = setTimeout(refresh, document.hidden ? HIDDEN_MS : ms);
 }
 
 async function refresh() {
@@ -157,7 +162,7 @@ function search(event) {
   refreshIn(TYPING_MS);
 }
 
-// A hidden page sends no requests, so it is out of date until the next refresh.
+// A hidden page is rarely refreshed, so it is out of date until the next refresh.
 function restart() {
   asked = null;
   check();
