@@ -45,8 +45,10 @@ impl Handshakes {
         port: Port,
         stream: TcpStream,
     ) -> Option<(Box<dyn Transport>, Arc<Link>)> {
-        let (remote, security, mut first) =
+        let (mut remote, security, mut first) =
             (stream.peer_addr().ok()?, self.gate.security(), [0; 2]);
+        // A socket of both families shows an IPv4 caller as ::ffff:a.b.c.d.
+        remote.set_ip(remote.ip().to_canonical());
         if port == Port::Peer {
             self.gate.knock();
         }

@@ -91,8 +91,9 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     let ready = Ready::new();
     let dir = open(&config, stop_reason.clone())?;
     let seed = seed::load(&config, &dir)?;
+    let unread_seed = config.seed.clone().filter(|_| seed.is_none());
     let security = Arc::new(protection::decide(&config, &access, &dir)?);
-    let sockets = Sockets::bind(&config).await?;
+    let sockets = Sockets::bind(&config)?;
     let endpoints = sockets.endpoints(&config)?;
     // From here on, callers can learn this node's identity. Other requests must wait until the node runs.
     let gate = Gate::new(security);
@@ -137,6 +138,7 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     }
     node.tasks.spawn(admin::run(Arc::clone(node), client.clone(), access.on_formed, ready));
     node.tasks.spawn(trust::follow(Arc::clone(node), servers.links.clone()));
+    node.tasks.spawn(seed::check(Arc::clone(node), unread_seed));
     servers.serve_clients(node);
     let stops = async { stopped_for.wait_for(Option::is_some).await.ok()?.clone() };
     let cause = tokio::select! {

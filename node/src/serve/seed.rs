@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::limits::SEED_NAMES_MAX;
-use holdfast_machine::trust::{Authority, Command};
+use holdfast_machine::trust::{self, Authority, Command};
 use holdfast_machine::{State, Succession};
 use holdfast_proto::secrets::{SeedFile, redacted, sha256};
 use holdfast_proto::tls;
@@ -23,6 +23,7 @@ use crate::grpc::peer::gate::Gate;
 use crate::grpc::services::waiting::{Seed, Waiting};
 use crate::raft::network::Dialer;
 use crate::raft::types::Member;
+use crate::request::node::Node;
 use crate::runtime;
 use crate::security::certificates;
 use crate::store::{DataDir, Identity, LogStore, StateStore};
@@ -44,12 +45,32 @@ pub(super) fn load(config: &Config, dir: &DataDir) -> Result<Option<Seed>, Serve
             "start without --seed; or without --form, in an empty data directory",
         )),
         Some(path) if is_founder || is_empty(dir) => read(path, config).map(Some),
-        Some(path) => {
-            if let Err(error) = read_file(path) {
-                tracing::warn!("{error}; this node needs it only if it loses its data");
-            }
-            Ok(None)
+        Some(_) => Ok(None),
+    }
+}
+
+/// Warns if a member has a seed file that its cluster would not accept.
+pub(super) async fn check(node: Arc<Node>, path: Option<PathBuf>) {
+    let Some(path) = path else { return };
+    let name = path.display().to_string();
+    let file = match runtime::blocking(move || read_file(&path)).await {
+        Ok((file, _)) => file,
+        Err(error) => {
+            return tracing::warn!("{error}; this node needs it only if it loses its data");
         }
+    };
+    // Until then, the state may lack the latest renewal.
+    while node.readiness().is_err() {
+        runtime::sleep(RETRY_PAUSE).await;
+    }
+    match trust::seed(&node.applied.state()) {
+        Ok(stored) if stored.hash == Some(file.secret.hash()) => {}
+        Ok(_) => tracing::warn!(
+            "{name} is not the seed of the cluster in {}, so the admin.credential of that seed does not work here. \
+             Give this node the cluster's current seed; a new cluster needs empty data directories",
+            node.dir.path().display()
+        ),
+        Err(fault) => node.stop_for(format!("read the cluster's seed: {fault}")),
     }
 }
 

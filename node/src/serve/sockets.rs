@@ -1,16 +1,18 @@
 //! The two listening sockets, and the endpoints at which others reach them.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use holdfast_proto::v1;
-use tokio::net::TcpListener;
+use rustix::io::Errno;
+use tokio::net::{TcpListener, TcpSocket};
 
 use super::ServeError;
 use crate::config::Config;
 
 /// How many connections may wait to be accepted; Linux allows this many by default. With tokio's 128, a burst makes the
 /// kernel drop connections, and their callers try again only after a second.
-const BACKLOG: i32 = 4096;
+const BACKLOG: u32 = 4096;
 
 pub(super) struct Sockets {
     pub(super) client: TcpListener,
@@ -25,8 +27,10 @@ pub(super) struct Endpoints {
 }
 
 impl Sockets {
-    pub(super) async fn bind(config: &Config) -> Result<Sockets, ServeError> {
-        Ok(Sockets { client: bind(config.client_addr).await?, peer: bind(config.peer_addr).await? })
+    pub(super) fn bind(config: &Config) -> Result<Sockets, ServeError> {
+        let bind =
+            |addr| listen(addr, TcpSocket::new_v6).map_err(|error| ServeError::bind(addr, &error));
+        Ok(Sockets { client: bind(config.client_addr)?, peer: bind(config.peer_addr)? })
     }
 
     pub(super) fn endpoints(&self, config: &Config) -> Result<Endpoints, ServeError> {
@@ -50,8 +54,39 @@ impl Endpoints {
     }
 }
 
-async fn bind(addr: SocketAddr) -> Result<TcpListener, ServeError> {
-    let listener = TcpListener::bind(addr).await.map_err(|error| ServeError::bind(addr, &error))?;
-    rustix::net::listen(&listener, BACKLOG).map_err(|error| ServeError::socket(error.into()))?;
-    Ok(listener)
+/// Listens at `addr`. The address `[::]` means both families, whatever `net.ipv6.bindv6only` says, and only IPv4 if the
+/// kernel has no IPv6.
+fn listen(mut addr: SocketAddr, new_v6: fn() -> io::Result<TcpSocket>) -> io::Result<TcpListener> {
+    let is_everywhere = addr.ip() == Ipv6Addr::UNSPECIFIED;
+    let socket = match if addr.is_ipv4() { TcpSocket::new_v4() } else { new_v6() } {
+        Ok(socket) if is_everywhere => {
+            rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+            socket
+        }
+        Err(error) if is_everywhere && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            addr.set_ip(Ipv4Addr::UNSPECIFIED.into());
+            TcpSocket::new_v4()?
+        }
+        made => made?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_wildcard_of_ipv6_falls_back_to_ipv4() {
+        let ip = |addr: &str, new_v6| {
+            let bound = listen(addr.parse().unwrap(), new_v6).and_then(|it| it.local_addr());
+            bound.ok().map(|addr| addr.ip().to_string())
+        };
+        let missing: fn() -> _ = || Err(Errno::AFNOSUPPORT.into());
+        assert_eq!(ip("[::]:0", missing).as_deref(), Some("0.0.0.0"));
+        assert_eq!(ip("[::1]:0", missing), None);
+        assert_eq!(ip("0.0.0.0:0", TcpSocket::new_v6).as_deref(), Some("0.0.0.0"));
+    }
 }
