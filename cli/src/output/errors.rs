@@ -105,7 +105,7 @@ impl Failure {
             "make that place readable and writable for this user, or choose another one"
         };
         Self::new(Code::LocalFiles, format!("cannot {verb} {}", path.display()))
-            .cause(error.to_string())
+            .cause(holdfast_node::store::with_ownership(path, error))
             .help(help)
     }
 

@@ -54,6 +54,7 @@ pub use boot_count::HeardOf;
 pub use dir::data_dir::DataDir;
 pub use dir::error::DirError;
 pub use dir::identity::Identity;
+pub use dir::ownership::with_ownership;
 pub use dir::place::Place;
 pub(crate) use dir::private::is_of_node;
 pub(crate) use dir::trust::{Network, TrustFile};

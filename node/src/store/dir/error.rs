@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::ownership::with_ownership;
 use super::place::Place;
 use super::record::RecordError;
 use crate::store::error::DENIED_HELP;
@@ -115,7 +116,7 @@ impl DirError {
     pub fn cause(&self) -> String {
         match self {
             Self::InUse { .. } => "only one process at a time can use a data directory".to_owned(),
-            Self::Unwritable { source, .. } => source.to_string(),
+            Self::Unwritable { path, source, .. } => with_ownership(path, source),
             Self::Copied { .. } => {
                 "two nodes with one identity could both vote, and lose acknowledged writes"
                     .to_owned()

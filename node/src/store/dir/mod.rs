@@ -8,6 +8,7 @@ pub(crate) mod error;
 mod events;
 pub(crate) mod identity;
 pub(crate) mod layout;
+pub(crate) mod ownership;
 pub(crate) mod place;
 pub(crate) mod private;
 mod readable;
