@@ -102,7 +102,8 @@ fn failure(errors: &[Error]) -> Failure {
             let failure = connect::failure(refusal);
             match failure.code == Code::Unauthenticated {
                 true => failure
-                    .help("use the admin.credential that was written with the seed of these nodes"),
+                    .help("use the admin.credential that was written with the seed of these nodes")
+.and_help("nodes with data keep their old cluster, whatever seed they get; a new one needs empty data directories"),
                 false => failure,
             }
         }

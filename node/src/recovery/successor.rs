@@ -40,6 +40,8 @@ pub struct Founded {
     pub data_dir: PathBuf,
     /// Whether the new cluster has the CA and the credentials of the old cluster.
     pub is_secured: bool,
+    /// Whether empty nodes join with the old cluster's seed.
+    pub is_seeded: bool,
     /// The names of the credentials taken over from the old cluster.
     pub credentials: Vec<String>,
     /// The id of the user who owns the node's files.
@@ -126,6 +128,7 @@ impl Target {
             return Err(inconsistent(broken));
         }
         let credentials = trust::credentials(&state).map_err(|fault| inconsistent(&fault))?;
+        let seed = trust::seed(&state).map_err(|fault| inconsistent(&fault))?;
         let withheld = Withheld::of(&state).map_err(|fault| inconsistent(&fault))?;
         let (store, _) = StateStore::open(dir)?;
         let mut building = store.build().map_err(failed)?;
@@ -139,6 +142,7 @@ impl Target {
             revision: state.header().revision,
             data_dir: dir.path().to_owned(),
             is_secured,
+            is_seeded: seed.hash.is_some(),
             credentials: credentials.into_iter().map(|credential| credential.name).collect(),
             user: rustix::process::geteuid().as_raw(),
             withheld,

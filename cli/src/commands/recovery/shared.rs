@@ -34,7 +34,14 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 pub(super) fn next_steps(founded: &Founded) -> String {
+    let flags = match founded.is_seeded {
+        true => "--seed SEED --join NAMES    (or its service or container, as before)",
+        false => "--client-addr IP:7480",
+    };
     let others = match founded.is_secured {
+        true if founded.is_seeded => {
+            "start them as before; they join without holdfast init".to_owned()
+        }
         true => format!(
             "holdfast members invite --credential {}",
             shell::path(&founded.data_dir.join("admin.credential"))
@@ -64,7 +71,7 @@ pub(super) fn next_steps(founded: &Founded) -> String {
     format!(
         "The new cluster is {}, with n1 as its only node. All sessions and leases have ended.\n\
          {withheld}\n{trust}\n{owner}\n  \
-         Start   holdfast serve --data-dir {} --client-addr IP:7480\n  \
+         Start   holdfast serve --data-dir {} {flags}\n  \
          Others  {others}    (with empty directories)",
         founded.cluster_id,
         shell::path(&founded.data_dir)
