@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use holdfast_proto::secrets::CredentialFile;
 use holdfast_proto::tls::CLUSTER_NAME;
+use rustix::fs::{Access, access};
 use serde_json::{Value, json};
 
 use crate::files::{Destination, input};
-use crate::output::{Code, Failure, Outcome, Output, shell};
+use crate::output::{Code, Failure, Outcome, Output, one_line, shell};
 
 /// The format of a credential file, named after the program that will read the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -30,7 +31,7 @@ pub(crate) enum CredentialFormat {
 pub(super) struct Written {
     format: CredentialFormat,
     destination: Destination,
-    /// The file of the CA, for formats that need one.
+    /// The file of the CA, for formats that need one, unless the CA is in the stream.
     ca: Option<PathBuf>,
     /// The files that did not exist before.
     created: Vec<PathBuf>,
@@ -48,7 +49,7 @@ impl CredentialFormat {
     }
 
     /// Writes a credential to `path`, and the CA file beside it. If `path` is a stream, the CA file is written to the
-    /// working directory.
+    /// working directory. If that is not writable, as in a container, the CA follows in the stream as a comment.
     pub(super) fn write(
         self,
         file: &CredentialFile,
@@ -59,12 +60,19 @@ impl CredentialFormat {
         if destination.file().is_some() {
             refuse_existing(path)?;
         }
-        let ca_name = format!("{}.ca.pem", file.name.replace('/', "_"));
+        let ca_name = ca_name(file);
         let dir = destination.file().and_then(Path::parent).unwrap_or(Path::new(""));
         let ca = dir.join(&ca_name);
         let ca = std::path::absolute(&ca).map_err(|error| Failure::file("find", &ca, &error))?;
+        let has_no_place = destination.file().is_none() && access(".", Access::WRITE_OK).is_err();
         let (content, ca) = match self {
             CredentialFormat::Holdfast => (holdfast(file), None),
+            CredentialFormat::Curl if has_no_place => {
+                (with_ca(curl(file, ca_name.as_ref()), file), None)
+            }
+            CredentialFormat::Prometheus if has_no_place => {
+                (with_ca(prometheus(file, &ca_name), file), None)
+            }
             CredentialFormat::Curl => (curl(file, &ca), Some(ca)),
             CredentialFormat::Prometheus => (prometheus(file, &ca_name), Some(ca)),
         };
@@ -112,14 +120,15 @@ impl Written {
 
     /// Returns lines that tell the user how to use the credential file.
     pub(super) fn hints(&self, file: &CredentialFile) -> Vec<String> {
-        let Some(ca) = self.ca.as_deref().map(shell::path) else { return Vec::new() };
+        let ca = self.ca.as_deref().map_or_else(|| extract_ca(file), shell::path);
         let next = match self.format {
             CredentialFormat::Curl => {
                 let endpoint = file.endpoints.first().map_or("HOST:PORT", String::as_str);
                 let url = shell::word(&format!("https://{endpoint}/v1/status"));
                 format!("  Try     curl -K {} {url}", self.word())
             }
-            CredentialFormat::Prometheus | CredentialFormat::Holdfast => {
+            CredentialFormat::Holdfast => return Vec::new(),
+            CredentialFormat::Prometheus => {
                 "  Next    add its job to prometheus.yml, put the CA beside that, and let Prometheus read both"
                     .to_owned()
             }
@@ -160,6 +169,22 @@ pub(super) fn remove(paths: &[impl AsRef<Path>]) {
 pub(super) fn holdfast(file: &CredentialFile) -> Vec<u8> {
     let text = serde_json::to_string_pretty(file).expect("a credential has only texts");
     (text + "\n").into_bytes()
+}
+
+fn ca_name(file: &CredentialFile) -> String {
+    format!("{}.ca.pem", file.name.replace('/', "_"))
+}
+
+/// Appends the CA to a configuration, as comments.
+fn with_ca(mut content: Vec<u8>, file: &CredentialFile) -> Vec<u8> {
+    content.extend(format!("# Make the file of the CA: {}\n", one_line(&extract_ca(file))).bytes());
+    content.extend(file.ca.lines().flat_map(|line| format!("#ca {line}\n").into_bytes()));
+    content
+}
+
+/// The command that undoes [`with_ca`].
+fn extract_ca(file: &CredentialFile) -> String {
+    format!("sed -n 's/^#ca //p' FILE >{}", shell::word(&ca_name(file)))
 }
 
 /// Builds a curl config file. The CA path is absolute, because curl resolves paths against its working directory.
