@@ -40,6 +40,7 @@ use rustix::fs::Mode;
 use args::{Command, dispatch, usage};
 use output::{Exit, Failure, Format, Output};
 use serve::log;
+use system::{container, program};
 
 fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
@@ -50,6 +51,9 @@ fn main() -> ExitCode {
         Err(error) => return ExitCode::from(usage::report(&error, words, guessed).number()),
     };
     let output = Output { format: args.output };
+    if let Some(code) = run_as_child(&args.command, output) {
+        return ExitCode::from(code);
+    }
     keep_data_private(&args.command);
     keep_exit_codes();
     let outcome = dispatch::run(&args.command, &matches, output);
@@ -59,6 +63,22 @@ fn main() -> ExitCode {
         output.failure(&failure);
     }
     ExitCode::from(exit.number())
+}
+
+/// In process 1, runs the command as a child, and returns its exit code. `lock` looks after its own children, and `up`
+/// refuses to run there.
+fn run_as_child(command: &Command, output: Output) -> Option<u8> {
+    if !container::is_first() || matches!(command, Command::Lock(_) | Command::Up(_)) {
+        return None;
+    }
+    // Without /proc, the program cannot find itself, and runs the command directly.
+    let ended = container::supervise(&program::binary().ok()?);
+    Some(ended.unwrap_or_else(|error| {
+        output.failure(
+            &Failure::bug("cannot run the command below process 1").cause(error.to_string()),
+        );
+        Exit::Bug.number()
+    }))
 }
 
 /// Restricts new files to their owner if `command` writes the cluster's data and CA key to disk. sled creates its files

@@ -16,7 +16,7 @@ use crate::output::{Exit, Outcome, Output};
 use crate::playground::local::{self, down, failover, logs, network, ps, up};
 use crate::playground::{bench, demo};
 use crate::serve;
-use crate::system::program;
+use crate::system::{container, program};
 
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     let done = |()| Exit::Done;
@@ -32,6 +32,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::Guarded(args) => lock::guard::become_command(args),
         // The benchmark runs many clients in one process, so it uses all cores.
         Command::Bench(args) => wait_on(Builder::new_multi_thread(), bench::run(args, output)),
+        Command::Up(_) if container::is_first() => Err(container::no_local_cluster()),
         Command::Up(args) => wait(up::run(args, output)),
         Command::Down(args) => wait(down::run(args, output)).map(done),
         Command::Ps(args) => wait(ps::run(&Places::of(&args.name)?, output)).map(done),

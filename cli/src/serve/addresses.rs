@@ -14,6 +14,7 @@ use super::args::ServeArgs;
 use super::config_file::ConfigFile;
 use crate::cluster::endpoints;
 use crate::output::{Code, Failure, Outcome};
+use crate::system::container;
 
 /// Fills in the listen and advertised addresses in `config`. Its start mode and seed must already be set.
 pub(crate) fn settle(config: &mut Config, args: &ServeArgs, file: &ConfigFile) {
@@ -58,9 +59,9 @@ fn listener(name: &str) -> Option<SocketAddr> {
     let port: u16 = port.parse().ok()?;
     Some(match name.parse::<SocketAddr>() {
         Ok(addr) if addr.ip().is_loopback() => addr,
-        Ok(SocketAddr::V6(_)) => (Ipv6Addr::UNSPECIFIED, port).into(),
+        Ok(SocketAddr::V4(_)) => (Ipv4Addr::UNSPECIFIED, port).into(),
         _ if host == "localhost" => (Ipv4Addr::LOCALHOST, port).into(),
-        _ => (Ipv4Addr::UNSPECIFIED, port).into(),
+        _ => (Ipv6Addr::UNSPECIFIED, port).into(),
     })
 }
 
@@ -88,12 +89,14 @@ pub(crate) fn check(config: &Config) -> Outcome<()> {
     ];
     for (addr, advertised, which) in everywhere {
         if addr.ip().is_unspecified() && advertised.is_none() {
-            return Err(Failure::new(
+            let failure = Failure::new(
                 Code::BadConfig,
                 format!("--{which}-addr {addr} is a wildcard address, which other machines cannot connect to"),
             )
             .cause("this node must tell others which address to use")
-            .help(format!("give that address: --advertise-{which} HOST:{}", addr.port())));
+            .help(format!("give that address: --advertise-{which} HOST:{}", addr.port()));
+            let is_bare = config.start == Start::Existing && container::is_inside();
+            return Err(if is_bare { container::with_ways_in(failure) } else { failure });
         }
     }
     Ok(())
@@ -144,7 +147,7 @@ mod tests {
         assert_eq!(["db", "h", ""].map(name), [None; 3]);
         let listens = ["n1:9", "10.0.0.1:9", "[fd00::1]:9", "127.0.0.2:9", "localhost:9"]
             .map(|name| listener(name).unwrap().to_string());
-        assert_eq!(listens, ["0.0.0.0:9", "0.0.0.0:9", "[::]:9", "127.0.0.2:9", "127.0.0.1:9"]);
+        assert_eq!(listens, ["[::]:9", "0.0.0.0:9", "[::]:9", "127.0.0.2:9", "127.0.0.1:9"]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Signals, environment variables and processes, for the commands that need them.
 
+pub(crate) mod children;
+pub(crate) mod container;
 pub(crate) mod environment;
 pub(crate) mod program;
 mod signals;

@@ -30,6 +30,7 @@ use super::processes::{self, Descendants};
 use super::program::cannot_run;
 use super::signals::{self, Caught, Signals};
 use crate::output::{Exit, Outcome};
+use crate::system::children;
 
 /// Longest sleep between two checks of the clock. One long timer would fire late after the machine was suspended.
 pub(super) const TICK: Duration = Duration::from_millis(20);
@@ -137,9 +138,9 @@ async fn watch(args: &GuardArgs) -> io::Result<Exit> {
             Phase::Run | Phase::Terminate => {}
         }
         let has_children =
-            processes::reap(|pid, ended| code = code.or((pid == command).then_some(ended)))?;
+            children::reap(|pid, ended| code = code.or((pid == command).then_some(ended)))?;
         let Some(code) = code else { continue };
-        if !has_children || !(is_told || is_interrupted || code > signals::exit_code(0)) {
+        if !has_children || !(is_told || is_interrupted || code > children::exit_code(0)) {
             return Ok(if is_told { Exit::Refused } else { Exit::OfCommand(code) });
         }
         match orphans_until {

@@ -14,10 +14,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::args::LockArgs;
 use super::command::{Ended, Job, can_start};
 use super::once::{Period, Record, Run};
-use super::signals::{self, Caught, Signals};
+use super::signals::{Caught, Signals};
 use super::{processes, show_line, withheld};
 use crate::cluster::{Connection, connect};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output};
+use crate::system::children;
 
 /// After this time in the queue, a "waiting for lock" note is printed.
 const QUIET_MAX: Duration = Duration::from_secs(2);
@@ -64,7 +65,7 @@ impl Holder<'_> {
             Err(skip) => self.report(skip).await?,
         };
         let interrupt = Signal::INT.as_raw();
-        if exit.number() == signals::exit_code(interrupt) && signals.has_seen_ctrl_c() {
+        if exit.number() == children::exit_code(interrupt) && signals.has_seen_ctrl_c() {
             // Re-raise SIGINT, because a shell aborts a script or loop only if the signal itself killed the child.
             connect::close(&self.connection.client).await;
             signal_hook::low_level::emulate_default_handler(interrupt)
@@ -224,7 +225,7 @@ impl Holder<'_> {
         let (text, reason, run, code) = match (skip, self.args.busy_exit) {
             (Skip::Failed(failure), _) => return Err(failure),
             (Skip::Interrupted(caught), _) => {
-                return Ok(Exit::OfCommand(signals::exit_code(caught.signal.as_raw())));
+                return Ok(Exit::OfCommand(children::exit_code(caught.signal.as_raw())));
             }
             (Skip::Busy, None) if !self.args.quiet => {
                 let help =

@@ -12,13 +12,11 @@ use std::time::Duration;
 use std::{fs, io, iter};
 
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait,
-};
+use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group, set_child_subreaper};
 
-use super::signals;
 use crate::output::{Code, Failure};
 use crate::system::Stat;
+use crate::system::children::reap;
 
 /// Pause between two rounds of killing. Another round is needed because a process may have forked meanwhile.
 const KILL_EVERY: Duration = Duration::from_millis(5);
@@ -187,22 +185,6 @@ pub(super) fn this_program() -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("holdfast");
     command
-}
-
-/// Reaps exited children and reports their exit codes. Returns whether any children still run.
-pub(super) fn reap(mut ended: impl FnMut(Pid, u8)) -> io::Result<bool> {
-    loop {
-        match wait(WaitOptions::NOHANG) {
-            Ok(Some((pid, status))) => {
-                let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
-                let code = code.or(status.terminating_signal().map(signals::exit_code));
-                ended(pid, code.unwrap_or(1));
-            }
-            Ok(None) => return Ok(true),
-            Err(Errno::CHILD) => return Ok(false),
-            Err(errno) => return Err(errno.into()),
-        }
-    }
 }
 
 pub(super) fn send(pid: Pid, signal: Signal) {

@@ -8,6 +8,8 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use tokio::signal::unix::{self, SignalKind};
 
+use crate::system::children;
+
 /// The signals that ask a process to end.
 pub(super) const ENDING: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 /// The signals whose meaning is up to the command.
@@ -78,14 +80,8 @@ impl Signals {
     fn take(&mut self) -> Option<Caught> {
         let info = self.arrived.pending().next()?;
         let signal = Signal::from_named_raw(info.si_signo)?;
-        // `si_code` is positive only for signals from the kernel (sigaction(2)).
-        let is_typed = info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal);
+        let is_typed = children::is_typed(signal, info.si_code);
         self.has_seen_ctrl_c |= is_typed && signal == Signal::INT;
         Some(Caught { signal, is_typed })
     }
-}
-
-/// The exit code that a shell reports for a process killed by this signal.
-pub(super) fn exit_code(signal: i32) -> u8 {
-    u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }

@@ -1,0 +1,33 @@
+//! What a parent needs to pass signals on to its children, and to learn how they ended.
+
+use std::io;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, wait};
+
+/// Reaps exited children and reports their exit codes. Returns whether any children still run.
+pub(crate) fn reap(mut ended: impl FnMut(Pid, u8)) -> io::Result<bool> {
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((pid, status))) => {
+                let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
+                let code = code.or(status.terminating_signal().map(exit_code));
+                ended(pid, code.unwrap_or(1));
+            }
+            Ok(None) => return Ok(true),
+            Err(Errno::CHILD) => return Ok(false),
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+}
+
+/// The exit code that a shell reports for a process killed by this signal.
+pub(crate) fn exit_code(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+}
+
+/// Whether a signal came from Ctrl-C or Ctrl-\, which the terminal sends to the whole process group.
+pub(crate) fn is_typed(signal: Signal, si_code: i32) -> bool {
+    // `si_code` is positive only for signals from the kernel (sigaction(2)).
+    si_code > 0 && [Signal::INT, Signal::QUIT].contains(&signal)
+}
