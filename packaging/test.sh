@@ -9,7 +9,10 @@ is() { [ "$2" = "$3" ] || fail "$1 is '$2', not '$3'"; }
 node_pid() { systemctl show --value --property MainPID holdfast; }
 has_value() { is "the value" "$(holdfast state get demo greeting)" '"hello"'; }
 export HOME=/root HOLDFAST_TIMEOUT=120s
-config=/etc/holdfast/holdfast.toml
+configure() {
+  printf '%s\n' 'seed = "/etc/holdfast/seed"' 'join = ["10.0.0.1:7480"]' 'client_addr = "10.0.0.1:7480"' \
+    >>/etc/holdfast/holdfast.toml
+}
 
 echo "== install"
 dpkg --install /packages/holdfast_*-1_*.deb
@@ -24,10 +27,12 @@ holdfast demo
 
 echo "== service and backup"
 ip address add 10.0.0.1/32 dev lo
-echo 'client_addr = "10.0.0.1:7480"' >>$config
-runuser -u holdfast -- holdfast form --data-dir /var/lib/holdfast
+holdfast trust new /root/trust --endpoints 10.0.0.1:7480
+install -o holdfast -m 600 /root/trust/* /etc/holdfast
+configure
 systemctl enable --now holdfast holdfast-backup.timer
-export HOLDFAST_CREDENTIAL=/var/lib/holdfast/admin.credential
+holdfast init
+holdfast status
 holdfast state create demo greeting '"hello"'
 is "the node's user" "$(stat -c %U "/proc/$(node_pid)")" holdfast
 systemctl start holdfast-backup || fail "the backup"
@@ -52,11 +57,11 @@ has_value
 
 echo "== purge, and install again"
 dpkg --purge holdfast
-is "what is left" "$(find /etc /usr -name '*holdfast*')" ""
+is "what is left" "$(find /etc /usr -path '*holdfast*' -printf '%f\n' | sort | xargs)" "admin.credential holdfast seed"
 holdfast_user=$(stat -c %U /var/lib/holdfast /var/lib/holdfast-backups/*.backup | uniq)
 is "the owner of data and backups" "$holdfast_user" holdfast
 dpkg --install /packages/holdfast_*-2_*.deb
-echo 'client_addr = "10.0.0.1:7480"' >>$config
+configure
 systemctl start holdfast
 has_value
 touch /packages/passed

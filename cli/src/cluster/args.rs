@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ClusterArgs {
     /// Client endpoints of the cluster [env: HOLDFAST_ENDPOINTS] [default: from the credential file, else the local
-    /// cluster, else 127.0.0.1:7480]
+    /// cluster, else this machine's service, else 127.0.0.1:7480]
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) endpoints: Vec<String>,
     /// Use the local cluster with this name [env: HOLDFAST_NAME]

@@ -11,7 +11,7 @@ use holdfast_client::{Client, ClientConfig, Code as Status, Error, Members};
 
 use super::args::CallArgs;
 use super::probe::Probe;
-use super::{credential, endpoints, reach, status};
+use super::{credential, endpoints, reach, service, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 
 /// Timeout for closing a session. A session that is not closed expires anyway.
@@ -169,8 +169,10 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
             .help("read the variable, and compare with the version that it has"),
         "SESSION_EXPIRED" | "UNKNOWN_SESSION" => Failure::new(Code::SessionExpired, message)
             .help("run the command again; it opens a new session"),
-        "TLS_REQUIRED" | "UNAUTHENTICATED" | "UNTRUSTED" => Failure::new(Code::Unauthenticated, message)
-            .help("check --credential or HOLDFAST_CREDENTIAL; an admin writes a new file with holdfast clients add"),
+        "TLS_REQUIRED" | "UNAUTHENTICATED" | "UNTRUSTED" => service::name_credential(
+            Failure::new(Code::Unauthenticated, message)
+                .help("check --credential or HOLDFAST_CREDENTIAL; an admin writes a new file with holdfast clients add"),
+        ),
         "FORBIDDEN" => Failure::new(Code::Forbidden, message)
             .help("check --namespace, or use another credential; holdfast clients list shows their roles"),
         "FAULT" => Failure::new(Code::NodeFault, message)
@@ -209,7 +211,7 @@ fn out_of_reach(error: &Error) -> Failure {
     if !error.has_answer() {
         Failure::new(Code::Unreachable, "no node answered")
             .cause(cause)
-            .help(status::UNREACHABLE_HELP)
+            .help(status::unreachable_help())
     } else if !reasons.is_empty() && reasons.iter().all(|reason| *reason == "OVERLOADED") {
         Failure::new(Code::Overloaded, "the cluster has too much to do")
             .cause(cause)

@@ -2,15 +2,15 @@
 //!
 //! The endpoints come from the first available source, in this order: `--endpoints`, the local cluster named by
 //! `--name`, `HOLDFAST_ENDPOINTS`, the credential file, the local cluster named by `HOLDFAST_NAME` (or the local
-//! cluster named `default`, if it exists), and finally 127.0.0.1:7480.
+//! cluster named `default`, if it exists), this machine's service, and finally 127.0.0.1:7480.
 
 use std::net::Ipv6Addr;
 
 use holdfast_node::config::CLIENT_PORT;
 
 use super::args::ClusterArgs;
-use super::credential;
 use super::local::{LocalCluster, LocalName, Places};
+use super::{credential, service};
 use crate::output::{Code, Failure, Outcome};
 use crate::system::environment;
 
@@ -20,17 +20,22 @@ pub(crate) const DEFAULT: &str = "127.0.0.1:7480";
 /// Returns the endpoints that a command uses. The list is never empty.
 pub(crate) fn resolve(args: &ClusterArgs) -> Outcome<Vec<String>> {
     if let Some(endpoints) = named(args)? {
+        service::choose_credential_for(&endpoints)?;
         return Ok(endpoints);
     }
-    match local(args)? {
-        Some((_, cluster)) => Ok(cluster.endpoints()),
+    if let Some((_, cluster)) = local(args)? {
+        return Ok(cluster.endpoints());
+    }
+    match service::endpoints()? {
+        Some(endpoints) => checked(endpoints, service::SETTINGS),
         None => Ok(vec![DEFAULT.to_owned()]),
     }
 }
 
 /// Returns the endpoints from `--endpoints`, `HOLDFAST_ENDPOINTS` or the credential file, if any of them applies.
 fn named(args: &ClusterArgs) -> Outcome<Option<Vec<String>>> {
-    if args.name.is_some() && args.endpoints.is_empty() {
+    // The credential that was chosen for the service names no cluster.
+    if service::is_used() || (args.name.is_some() && args.endpoints.is_empty()) {
         return Ok(None);
     }
     let credential = credential::choose(args.credential.as_deref())?;

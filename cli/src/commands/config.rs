@@ -2,12 +2,14 @@
 //! each comes from.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Subcommand};
 use holdfast_node::config::Config;
 use serde_json::{Value, json};
 
+use crate::cluster::service;
 use crate::output::{Exit, Failure, Outcome, Output, one_line, print_line};
 use crate::serve::settings::{self, SETTINGS, Setting};
 use crate::serve::{ServeArgs, addresses, config_file, settle};
@@ -20,7 +22,8 @@ pub(crate) struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigVerb {
-    /// Print a node's settings; accepts the same flags as holdfast serve
+    /// Print a node's settings; accepts the same flags as holdfast serve. Without any, reads
+    /// /etc/holdfast/holdfast.toml if it exists
     Show {
         /// Also print the origin of each setting: flag, environment, file or default
         #[arg(long)]
@@ -71,15 +74,21 @@ struct Shown {
     origin: Origin,
 }
 
-/// All settings of a node that is started with these flags.
+/// All settings of a node that is started with these flags. Without flags, those of this machine's service.
 fn shown(serve: &ServeArgs, matches: &ArgMatches) -> Outcome<Vec<Shown>> {
-    let file = config_file::of(serve.config.as_deref())?;
-    let file_keys = file.keys();
-    let config = settle(serve, file)?;
     // Only clap's `ArgMatches` record where each value came from.
     let matches = matches.subcommand().and_then(|(_, config)| config.subcommand());
     let (_, matches) = matches.ok_or_else(|| Failure::bug("config show is no subcommand"))?;
-    let path = serve.config.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
+    let is_flag = |key| matches.value_source(key) == Some(ValueSource::CommandLine);
+    let is_bare =
+        serve.config.is_none() && serve.data_dir.is_none() && !settings::keys().any(is_flag);
+    let of_service = Some(Path::new(service::SETTINGS)).filter(|path| is_bare && path.exists());
+    let path = serve.config.as_deref().or(of_service);
+    let mut file = config_file::of(path)?;
+    let file_keys = file.keys();
+    file.data_dir = file.data_dir.or(of_service.map(|_| service::DATA_DIR.into()));
+    let config = settle(serve, file)?;
+    let path = path.map(|path| path.display().to_string()).unwrap_or_default();
     Ok(SETTINGS.iter().map(|setting| show(setting, &config, matches, &file_keys, &path)).collect())
 }
 

@@ -50,7 +50,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Start::Join(endpoints) => quoted_list(endpoints),
         Start::Existing | Start::Form => None,
     })
-    .example("[\"node2.example:7480\", \"node3.example:7480\"]"),
+    .example("[\"node1.example:7480\", \"node2.example:7480\", \"node3.example:7480\"]"),
     Setting::new("seed", |config| config.seed.as_ref().map(|path| quoted(path.display())))
         .bound("ignored once the node has joined")
         .example("\"/etc/holdfast/seed\""),

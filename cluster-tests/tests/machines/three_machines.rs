@@ -33,6 +33,31 @@ fn a_seed_makes_a_cluster_and_machines_are_replaced_and_added() -> anyhow::Resul
 }
 
 #[test]
+fn commands_on_a_server_find_its_settings_and_its_credential() -> anyhow::Result<()> {
+    machines::test(3, async |site| {
+        install(site).await?;
+        let server = site.machine(2);
+        for command in ["holdfast status", "holdfast status --endpoints ci-1:7480"] {
+            healthy(server, command).await?;
+        }
+        for (command, answer) in [
+            ("holdfast config show --origin", "# file, /etc/holdfast/holdfast.toml"),
+            ("holdfast config show", r#"data_dir = "/var/lib/holdfast""#),
+            ("holdfast config show --data-dir /d", "#seed is not set"),
+            ("! runuser -u nobody -- holdfast status", ADMIN),
+        ] {
+            says(server, command, answer).await?;
+        }
+        on_all(site, "systemctl stop holdfast")?;
+        says(server, "! holdfast status", "journalctl -u holdfast").await?;
+        run(
+            server,
+            "holdfast up -n 1; holdfast members; holdfast members --endpoints 127.0.0.1:7480",
+        )
+    })
+}
+
+#[test]
 fn the_three_commands_of_the_readme_make_a_cluster() -> anyhow::Result<()> {
     machines::test(3, async |site| {
         settle_in(site)?;

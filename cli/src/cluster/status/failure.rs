@@ -10,12 +10,21 @@ use std::collections::BTreeMap;
 use holdfast_node::diagnosis::are_forked;
 
 use super::{Assessment, Verdict};
+use crate::cluster::service;
 use crate::output::{Code, Failure};
 use crate::words::{listed, node_name};
 
 /// The help text for when no node answers.
-pub(crate) const UNREACHABLE_HELP: &str =
-    "start a local cluster with holdfast up, or say where the cluster is: --endpoints host:port";
+pub(crate) fn unreachable_help() -> &'static str {
+    match service::is_used() {
+        true => {
+            "see systemctl status holdfast and journalctl -u holdfast, or name another node: --endpoints host:port"
+        }
+        false => {
+            "start a local cluster with holdfast up, or say where the cluster is: --endpoints host:port"
+        }
+    }
+}
 
 impl Assessment {
     /// Returns the error that a command reports for this assessment, or `None` if there is no error to report.
@@ -102,6 +111,6 @@ impl Assessment {
         }
         Failure::new(Code::Unreachable, "no node answered")
             .cause(tried.join("; "))
-            .help(UNREACHABLE_HELP)
+            .help(unreachable_help())
     }
 }

@@ -33,7 +33,7 @@ use crate::words::node_name;
 
 pub(crate) use holdfast_node::diagnosis::State;
 
-pub(crate) use failure::UNREACHABLE_HELP;
+pub(crate) use failure::unreachable_help;
 
 /// Total time limit for polling the nodes on a low-latency network.
 const LOOK_WITHIN: Duration = Duration::from_millis(850);
