@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 _FILES = {
     "/etc/holdfast/holdfast.toml": "Settings of the node that holdfast.service runs.",
+    "/etc/holdfast/admin.credential": "The credential of commands that name no cluster.",
     "/var/lib/holdfast": "Its data. Removing or purging the package keeps it.",
     "/var/lib/holdfast-backups": "The backups that holdfast-backup.timer takes.",
     "/usr/share/holdfast": "Alert rules for Prometheus, and a dashboard for Grafana.",
@@ -39,7 +40,8 @@ class Help:
 
     def commands(self) -> list[str]:
         """The names of the subcommands."""
-        return re.findall(r"^  (\S+)", self.sections.get("Commands", ""), flags=re.MULTILINE)
+        lists = (text for heading, text in self.sections.items() if heading.startswith("Commands"))
+        return re.findall(r"^  (\S+)", "".join(lists), flags=re.MULTILINE)
 
     def arguments(self) -> dict[str, str]:
         """The description of each argument and option."""

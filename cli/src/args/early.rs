@@ -8,7 +8,7 @@ use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
-use super::Args;
+use super::{Args, groups};
 
 /// The clap definition of the command line, including the early options. Used for parsing, help and completions.
 pub(crate) fn command() -> Command {
@@ -33,7 +33,7 @@ pub(crate) fn parse(words: Vec<OsString>) -> Result<(Args, ArgMatches), clap::Er
 }
 
 fn matches(words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    let (words, mut command) = (in_order(words), command());
+    let (words, mut command) = (in_order(words), groups::grouped(command()));
     if words.iter().any(|word| word == "--") {
         // Rename the subcommands so that no word matches them. `lock release -- make` then takes the lock "release".
         let unspeakable = |verb: Command| {

@@ -4,14 +4,14 @@ use clap::Command;
 use clap_complete::Shell;
 use serde_json::json;
 
-use super::early;
+use super::{early, groups};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output, print_styled, runbook};
 use crate::words::nearest;
 
 /// Explains a command or an error code. Without a topic, prints the general help.
 pub(crate) fn help(topic: &[String], output: Output) -> Outcome<Exit> {
     let text = match topic {
-        [] => early::command().render_long_help().ansi().to_string(),
+        [] => groups::grouped(early::command()).render_long_help().ansi().to_string(),
         [code] if Code::from_name(code).is_some() => {
             let code = Code::from_name(code).unwrap_or(Code::Bug);
             runbook::section(code).unwrap_or_default().to_owned()

@@ -5,6 +5,7 @@
 
 pub(crate) mod dispatch;
 mod early;
+mod groups;
 mod help;
 pub(crate) mod usage;
 
@@ -26,10 +27,13 @@ use crate::serve;
 
 pub(crate) use early::parse;
 
+/// The help is wrapped at this column, or at the edge of a narrower terminal.
+const WIDTH_MAX: usize = 100;
+
 /// Replicated state and exclusive ownership for a handful of machines.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast", version, disable_help_subcommand = true, after_help = EXIT_TABLE)]
-#[command(max_term_width = 100, subcommand_required = true, arg_required_else_help = true)]
+#[command(max_term_width = WIDTH_MAX, subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Args {
     /// Output format.
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "text")]
@@ -38,7 +42,7 @@ pub(crate) struct Args {
     pub(crate) command: Command,
 }
 
-/// All commands, in the order of the help.
+/// All commands. `groups` arranges them for the help.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a local cluster, new or with its existing data
@@ -53,11 +57,11 @@ pub(crate) enum Command {
     Local(local::LocalArgs),
     /// Run a demo on three nodes: a create-once race, a leader kill, a fail-over of ownership
     Demo(demo::DemoArgs),
-    /// Create a new one-node cluster; start it with holdfast serve
+    /// Create a one-node cluster without a seed; start it with holdfast serve
     Form(form::FormArgs),
     /// Run one node in the foreground
     Serve(serve::ServeArgs),
-    /// Join a secured cluster and run the node, by default on the local address that routes to the cluster
+    /// Join a cluster with a join line and run the node, by default on the local address that routes to the cluster
     Join(join::JoinArgs),
     /// Create a cluster from nodes that were started with a seed; does nothing if the cluster exists
     Init(init::InitArgs),
@@ -74,7 +78,7 @@ pub(crate) enum Command {
     Members(members::MembersArgs),
     /// Add, list and remove the credentials of a secured cluster
     Clients(clients::ClientsArgs),
-    /// Create a seed file, secure a cluster, or replace its CA and credentials
+    /// Create the seed of a new cluster, secure a cluster, or renew its CA and credentials
     Trust(trust::TrustArgs),
     /// Back up all cluster data to a file, without stopping writes
     Backup(backup::BackupArgs),

@@ -12,9 +12,10 @@ from reference.markdown import code, escaped, link, table
 INTRODUCTION = """\
 `holdfast help COMMAND` prints the same text.
 Durations have a unit, as in `500ms` or `10s`.
-The [runbook](../operating/runbook.md) explains each error code, and so does `holdfast help CODE`."""
+The [runbook](../operating/runbook.md) explains each error code, and so does \
+`holdfast help CODE`."""
 COMMON = "Common options"
-_SECTION = re.compile(r"^(?=[A-Z][\w ]*:$|Usage: )", re.MULTILINE)
+_SECTION = re.compile(r"^(?=[A-Z][\w ,]*:$|Usage: )", re.MULTILINE)
 _COMMAND = re.compile(r"^  (\S+) +(.*(?:\n {3,}.*)*)", re.MULTILINE)
 _OPTION = re.compile(r"^ {2,6}([-<\[].*)(\n {10}.*(?:\n {10}.*|\n$)*)", re.MULTILINE)
 _NOTE = re.compile(r"\[(default|alias|aliases|possible values): (.*?)\]")
@@ -25,14 +26,17 @@ def page(binary: str) -> Iterator[str]:
     root = _help(binary, [])
     # The group "state" has no options of its own.
     common = _options(_help(binary, ["state"])["Options"])
-    names = _commands(root)
-    yield from ("# Command reference", INTRODUCTION, _overview([], names))
+    groups = {title: _commands(root, title) for title in root if title.startswith("Commands")}
+    yield from ("# Command reference", INTRODUCTION)
+    for title, names in groups.items():
+        yield from (f"{title}:", _overview([], names))
     yield from ("## Exit codes", code(textwrap.dedent(root["Exit codes"])))
     yield f"## {COMMON}"
     yield "Each command lists those that it takes. They may also stand before the command."
     yield table(("option", "meaning"), common)
-    for name in names:
-        yield from _command(binary, [name], common)
+    for names in groups.values():
+        for name in names:
+            yield from _command(binary, [name], common)
 
 
 def _command(binary: str, words: list[str], common: list[tuple[str, str]]) -> Iterator[str]:
@@ -76,8 +80,8 @@ def _help(binary: str, words: list[str]) -> dict[str, str]:
     return {"": about.strip(), **{title: text[1:].rstrip() for title, _, text in parts}}
 
 
-def _commands(sections: dict[str, str]) -> dict[str, str]:
-    return dict(_COMMAND.findall(sections.get("Commands", "")))
+def _commands(sections: dict[str, str], title: str = "Commands") -> dict[str, str]:
+    return dict(_COMMAND.findall(sections.get(title, "")))
 
 
 def _overview(words: list[str], commands: dict[str, str]) -> str:
