@@ -9,7 +9,8 @@ RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf 
     && install -d -o 7480 -g 7480 -m 700 /data
 COPY --from=build /src/target/dist/holdfast /usr/local/bin/holdfast
 USER 7480:7480
-ENV HOLDFAST_DATA_DIR=/data HOLDFAST_CLIENT_ADDR=0.0.0.0:7480 HOLDFAST_PEER_ADDR=0.0.0.0:7481
+# [::] is IPv4 and IPv6, or only IPv4 on a host without IPv6.
+ENV HOLDFAST_DATA_DIR=/data HOLDFAST_CLIENT_ADDR=[::]:7480 HOLDFAST_PEER_ADDR=[::]:7481 HOME=/tmp container=oci
 VOLUME /data
 EXPOSE 7480 7481
 # Not /readyz: restarting a node does not bring a lost quorum back.

@@ -13,6 +13,17 @@ spec:
     - { name: client, port: 7480 }
     - { name: peer, port: 7481 }
 ---
+# One address for HTTP clients. It leads only to ready nodes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-ready
+spec:
+  selector:
+    app.kubernetes.io/name: holdfast
+  ports:
+    - { name: client, port: 7480 }
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -77,6 +88,9 @@ spec:
             - serve
             - --seed=/etc/holdfast/seed
             - --join=holdfast-0.$(DOMAIN):7480,holdfast-1.$(DOMAIN):7480,holdfast-2.$(DOMAIN):7480
+            # The names of both Services, for the node's certificate.
+            - --allow-host=holdfast,$(DOMAIN),$(DOMAIN).cluster.local
+            - --allow-host=holdfast-ready,holdfast-ready.$(NAMESPACE).svc,holdfast-ready.$(NAMESPACE).svc.cluster.local
           env:
             - name: NAMESPACE
               valueFrom:

@@ -1,6 +1,6 @@
 //! One simulated machine. It has an IP address, runs one node, and can run other commands.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -75,6 +75,16 @@ impl Machine {
     #[must_use]
     pub fn address(&self) -> Ipv4Addr {
         *lock(&self.address)
+    }
+
+    /// Gives the machine the IPv6 address that belongs to its current address, and returns it.
+    ///
+    /// # Errors
+    /// Fails if the kernel has no IPv6.
+    pub fn add_ipv6(&self) -> anyhow::Result<Ipv6Addr> {
+        let address = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, self.address().octets()[3].into());
+        self.namespace.ip(&format!("addr replace {address}/64 dev eth0 nodad\n"))?;
+        Ok(address)
     }
 
     /// Where the machine's node serves clients, as `host:port`.

@@ -13,7 +13,7 @@
 //!   when the next site is created.
 //!
 //! This module needs root and `ip` (iproute2). If either is missing, the test is reported as skipped. The module does
-//! not cover IPv6, routers or host names.
+//! not cover routers or host names.
 
 mod forwarder;
 mod leftovers;

@@ -4,6 +4,7 @@
 //! after [`Engine::publish`]. Containers are numbered from 0.
 
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -26,16 +27,33 @@ echo 'hosts: files' >$root/etc/nsswitch.conf";
 pub(super) struct Engine<'a> {
     site: &'a Site,
     pub(super) containers: Vec<Container>,
+    /// Whether names resolve to IPv6 addresses only. Probes use IPv4 all the same.
+    pub(super) is_ipv6: bool,
     dir: TempDir,
 }
 
 impl<'a> Engine<'a> {
     /// Creates the cluster's seed (a CA and a join secret) and empty volumes. Starts no container.
     pub(super) fn new(site: &'a Site, containers: Vec<Container>) -> anyhow::Result<Engine<'a>> {
-        let engine = Engine { site, containers, dir: tempfile::tempdir()? };
-        engine.on_host(&format!("'{}' trust new trust", holdfast()?.display()))?;
+        let engine = Engine { site, containers, is_ipv6: false, dir: tempfile::tempdir()? };
+        engine.new_seed()?;
         engine.all().try_for_each(|node| engine.wipe(node))?;
         Ok(engine)
+    }
+
+    /// Replaces the directory `trust`, with the flags of the manual.
+    pub(super) fn new_seed(&self) -> anyhow::Result<()> {
+        let (_, flags) = files::block("The seed")?.split_once("/out/trust").context("no seed")?;
+        self.on_host(&format!("rm -rf trust; '{}' trust new trust {flags}", holdfast()?.display()))
+    }
+
+    /// Starts all containers, with names that resolve.
+    pub(super) async fn start_all(&self) -> anyhow::Result<()> {
+        self.publish(self.all())?;
+        for node in self.all() {
+            self.start(node).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn all(&self) -> std::ops::Range<usize> {
@@ -77,9 +95,13 @@ impl<'a> Engine<'a> {
 
     /// Lets all containers resolve the names of these nodes, and no other names.
     pub(super) fn publish(&self, nodes: impl IntoIterator<Item = usize>) -> anyhow::Result<()> {
-        let line =
-            |node| format!("{} {}\n", self.machine(node).address(), self.containers[node].name);
-        let hosts: String = nodes.into_iter().map(line).collect();
+        let line = |node| {
+            let machine = self.machine(node);
+            let address: IpAddr =
+                if self.is_ipv6 { machine.add_ipv6()?.into() } else { machine.address().into() };
+            Ok(format!("{address} {}\n", self.containers[node].name))
+        };
+        let hosts = nodes.into_iter().map(line).collect::<anyhow::Result<String>>()?;
         let (name, new) = ("root/etc/hosts", "root/etc/hosts.new");
         self.all().try_for_each(|node| {
             fs::write(self.path(node, new), &hosts)?;

@@ -1,11 +1,15 @@
-//! Reads the Dockerfile, the compose file and the StatefulSet as a container engine would.
+//! Reads the Dockerfile, the compose file and the Kubernetes files as a container engine would.
 
 use anyhow::{Context as _, ensure};
 use serde_norway::Value;
 
 const DOCKERFILE: &str = include_str!("../../../../docs/deploy/Dockerfile");
 const COMPOSE: &str = include_str!("../../../../docs/deploy/compose.yaml");
-const KUBERNETES: &str = include_str!("../../../../docs/deploy/kubernetes.yaml");
+const KUBERNETES: [&str; 3] = [
+    include_str!("../../../../docs/deploy/kubernetes.yaml"),
+    include_str!("../../../../docs/deploy/kubernetes-backup.yaml"),
+    include_str!("../../../../docs/deploy/kubernetes-restore.yaml"),
+];
 const PAGE: &str = include_str!("../../../../docs/start/containers.md");
 /// The Kubernetes namespace to which the file is applied.
 const NAMESPACE: &str = "ci";
@@ -68,9 +72,32 @@ pub(super) fn kubernetes() -> anyhow::Result<Vec<Container>> {
     ensure!(service["spec"]["publishNotReadyAddresses"] == true);
     ensure!(service["spec"]["selector"] == pod["metadata"]["labels"]);
 
+    let (mut container, node) = (of_pod(pod)?, &pod["spec"]["containers"][0]);
+    container.liveness = text(&node["livenessProbe"]["httpGet"]["path"])?;
+    container.readiness = text(&node["readinessProbe"]["httpGet"]["path"])?;
+    let name = text(&set["metadata"]["name"])?;
+    let pods = (0..number(&set["spec"]["replicas"])?).map(|ordinal| Container {
+        name: format!("{name}-{ordinal}.{domain}.{NAMESPACE}.svc"),
+        host_name: format!("{name}-{ordinal}"),
+        ..container.clone()
+    });
+    Ok(pods.collect())
+}
+
+/// The pod of the CronJob.
+pub(super) fn backup_pod() -> anyhow::Result<Container> {
+    of_pod(&object("CronJob")?["spec"]["jobTemplate"]["spec"]["template"])
+}
+
+/// The pod for a restore.
+pub(super) fn restore_pod() -> anyhow::Result<Container> {
+    of_pod(&object("Pod")?)
+}
+
+fn of_pod(pod: &Value) -> anyhow::Result<Container> {
     let (node, security) = (&pod["spec"]["containers"][0], &pod["spec"]["securityContext"]);
     let mut container = image(node, "args")?;
-    for variable in node["env"].as_sequence().context("no env")? {
+    for variable in node["env"].as_sequence().into_iter().flatten() {
         let value = match variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.namespace" {
             true => NAMESPACE.to_owned(),
             false => expand(&text(&variable["value"])?, &container.variables),
@@ -83,23 +110,15 @@ pub(super) fn kubernetes() -> anyhow::Result<Vec<Container>> {
     let (user, group) = (number(&security["runAsUser"])?, number(&security["runAsGroup"])?);
     container.user = format!("{user}:{group}");
     container.groups = number(&security["fsGroup"])?.to_string();
-    container.liveness = text(&node["livenessProbe"]["httpGet"]["path"])?;
-    container.readiness = text(&node["readinessProbe"]["httpGet"]["path"])?;
     for mount in node["volumeMounts"].as_sequence().context("no mounts")? {
-        container.mounts += &volume(&set, mount, &container.groups)?;
+        container.mounts += &volume(pod, mount, &container.groups)?;
     }
-    let name = text(&set["metadata"]["name"])?;
-    let pods = (0..number(&set["spec"]["replicas"])?).map(|ordinal| Container {
-        name: format!("{name}-{ordinal}.{domain}.{NAMESPACE}.svc"),
-        host_name: format!("{name}-{ordinal}"),
-        ..container.clone()
-    });
-    Ok(pods.collect())
+    Ok(Container { name: "pod".to_owned(), host_name: "pod".to_owned(), ..container })
 }
 
 /// The first block of commands under a heading of docs/start/containers.md.
 pub(super) fn block(heading: &str) -> anyhow::Result<&'static str> {
-    let (_, section) = PAGE.split_once(&format!("\n## {heading}\n")).context("the heading")?;
+    let (_, section) = PAGE.split_once(&format!("## {heading}\n")).context("the heading")?;
     let (_, block) = section.split_once("```sh\n").context("no commands")?;
     Ok(block.split_once("```").context("no end of the block")?.0)
 }
@@ -113,7 +132,10 @@ fn image(container: &Value, key: &str) -> anyhow::Result<Container> {
     let tag = concat!("holdfast:", env!("CARGO_PKG_VERSION"));
     ensure!(container["image"] == tag && block("The image")?.contains(tag), "not the image {tag}");
     let mut command: Vec<String> = serde_json::from_str(instruction("ENTRYPOINT")?)?;
-    command.extend(serde_norway::from_value::<Vec<String>>(container[key].clone())?);
+    command.extend(
+        serde_norway::from_value::<Option<Vec<String>>>(container[key].clone())?
+            .unwrap_or_default(),
+    );
     let variables = instruction("ENV")?.split(' ').filter_map(|pair| pair.split_once('='));
     let (_, probe) = instruction("HEALTHCHECK")?.split_once(":7480").context("no probe")?;
     Ok(Container {
@@ -130,19 +152,22 @@ fn image(container: &Value, key: &str) -> anyhow::Result<Container> {
 }
 
 /// Returns commands that create a volume as the kubelet does, owned by root and the group `fsGroup`.
-fn volume(set: &Value, mount: &Value, group: &str) -> anyhow::Result<String> {
+fn volume(pod: &Value, mount: &Value, group: &str) -> anyhow::Result<String> {
     let path = format!("$root{}", text(&mount["mountPath"])?);
-    if set["spec"]["volumeClaimTemplates"][0]["metadata"]["name"] == mount["name"] {
+    let volumes = pod["spec"]["volumes"].as_sequence().context("no volumes")?;
+    let volume = volumes.iter().find(|volume| volume["name"] == mount["name"]);
+    let template = &object("StatefulSet")?["spec"]["volumeClaimTemplates"][0]["metadata"];
+    if volume
+        .map_or(template["name"] == mount["name"], |it| it["persistentVolumeClaim"].is_mapping())
+    {
         return Ok(format!("install -d -g {group} -m 2775 {path} {path}/lost+found\n"));
     }
-    let volumes = set["spec"]["template"]["spec"]["volumes"].as_sequence().context("no volumes")?;
-    let volume = volumes.iter().find(|volume| volume["name"] == mount["name"]);
     let volume = volume.with_context(|| format!("no volume for {path}"))?;
     if volume["emptyDir"].is_mapping() {
         return Ok(format!("install -d -g {group} -m 2777 {path}\n"));
     }
     let create = format!("secret generic {} --from-file=", text(&volume["secret"]["secretName"])?);
-    let (_, source) = block("Starting on Kubernetes")?.split_once(&create).context("the secret")?;
+    let (_, source) = PAGE.split_once(&create).context("the secret")?;
     let source = source.lines().next().unwrap_or_default();
     let key = source.rsplit('/').next().unwrap_or_default();
     let mode = number(&volume["secret"]["defaultMode"])?;
@@ -153,8 +178,11 @@ fn volume(set: &Value, mount: &Value, group: &str) -> anyhow::Result<String> {
 }
 
 fn object(kind: &str) -> anyhow::Result<Value> {
-    let objects: Result<Vec<Value>, _> =
-        KUBERNETES.split("\n---\n").map(serde_norway::from_str).collect();
+    let objects: Result<Vec<Value>, _> = KUBERNETES
+        .iter()
+        .flat_map(|file| file.split("\n---\n"))
+        .map(serde_norway::from_str)
+        .collect();
     objects?.into_iter().find(|object| object["kind"] == kind).with_context(|| format!("no {kind}"))
 }
 

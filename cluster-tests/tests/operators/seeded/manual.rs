@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::machines::{self, Site, address};
-use holdfast_cluster_tests::{is_full, scale};
+use holdfast_cluster_tests::{HANG, is_full, scale, wait_for};
 
 use super::engine::Engine;
 use super::files::{Container, block, compose, kubernetes};
@@ -13,13 +13,13 @@ const GET: &str = "inside holdfast state get demo greeting --credential - <ci.cr
 // A6
 #[test]
 fn the_manual_takes_a_cluster_from_init_to_a_lost_volume() -> anyhow::Result<()> {
-    for containers in scale(vec![kubernetes()?, compose()?], vec![kubernetes()?]) {
+    let cases =
+        [(compose()?, true), (compose()?, false), (kubernetes()?, true), (kubernetes()?, false)];
+    for (containers, is_ipv6) in cases.into_iter().take(scale(4, 1)) {
         machines::test(scale(5, 3), async |site| {
             let mut engine = Engine::new(site, containers)?;
-            engine.publish(engine.all())?;
-            for node in engine.all() {
-                engine.start(node).await?;
-            }
+            engine.is_ipv6 = is_ipv6;
+            engine.start_all().await?;
             engine.succeed(0, block("Creating the cluster")?).await?;
             engine.succeed(0, block("Clients")?).await?;
             engine.succeed(0, "admin state create demo greeting 7").await?;
@@ -40,6 +40,36 @@ fn the_manual_takes_a_cluster_from_init_to_a_lost_volume() -> anyhow::Result<()>
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn a_host_reaches_all_nodes_and_a_new_seed_on_old_volumes_is_explained() -> anyhow::Result<()> {
+    machines::test(3, async |site| {
+        let engine = Engine::new(site, compose()?)?;
+        engine.start_all().await?;
+        for heading in ["Creating the cluster", "Clients", "A client on the Compose host"] {
+            engine.succeed(0, block(heading)?).await?;
+        }
+        for file in ["trust/admin.credential", "host.credential"] {
+            let named =
+                engine.succeed(0, &format!("grep -o '127.0.0.1:[0-9]*' {file} | sort")).await?;
+            assert_eq!(named, "127.0.0.1:7480\n127.0.0.1:7490\n127.0.0.1:7500\n");
+        }
+
+        engine.new_seed()?;
+        engine.succeed(0, "cat trust/seed >0/root/run/secrets/seed").await?;
+        for node in [1, 0] {
+            engine.machine(node).stop().await?;
+            engine.start(node).await?;
+            engine.is_ready(node).await?;
+        }
+        let warning =
+            |node| engine.machine(node).log().ok()?.find("is not the seed of the cluster in /data");
+        wait_for("the warning", HANG, async || warning(0)).await?;
+        engine.run(0, "admin init")?.await?.fails(5, &["keep their old cluster"])?;
+        ensure!(warning(1).is_none());
+        Ok(())
+    })
 }
 
 async fn lose_a_volume(engine: &Engine<'_>) -> anyhow::Result<()> {
@@ -74,11 +104,8 @@ async fn restart_at_new_addresses(site: &Site, engine: &Engine<'_>) -> anyhow::R
 /// Wipes all volumes, and restores the backup into one of the new volumes.
 async fn restore(engine: &Engine<'_>) -> anyhow::Result<()> {
     engine.all().try_for_each(|node| engine.wipe(node))?;
-    engine.publish(engine.all())?;
     engine.succeed(0, "inside holdfast restore - --data-dir /data <holdfast.backup").await?;
-    for node in engine.all() {
-        engine.start(node).await?;
-    }
+    engine.start_all().await?;
     engine.one_cluster().await.map(drop)
 }
 

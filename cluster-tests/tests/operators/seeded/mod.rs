@@ -3,4 +3,6 @@
 mod engine;
 mod files;
 mod founding;
+mod image;
+mod kubernetes;
 mod manual;
