@@ -1,6 +1,6 @@
 """The disk that all simulated machines start from: Debian 12 after the page's first step.
 
-It is kept in target/site. Only Holdfast and the site's files are replaced for each run.
+It is kept in target/site. Each run replaces only the site's files and those of scripts/release.
 """
 
 from __future__ import annotations
@@ -35,16 +35,18 @@ systemctl mask console-getty
 def prepared():
     """Yields the image's directory. A second run waits, because an image in use must not change."""
     DIRECTORY.mkdir(parents=True, exist_ok=True)
-    debian, system = DIRECTORY / "debian", DIRECTORY / "system"
+    debian, system, release = (DIRECTORY / name for name in ("debian", "system", "release"))
     install = dict(page.blocks("1. Install"))["each machine"]
     packages = ",".join(_BASE + re.search(r"install -y (.*) \./", install)[1].split())
     bootstrap = ["mmdebstrap", "--variant=apt", f"--include={packages}", "bookworm", debian]
     with (DIRECTORY / "lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         _keep(debian, packages, lambda: _run(*bootstrap))
+        _run("rm", "-rf", release)
+        _run(ROOT / "scripts/release", release, binary())
         recipe = packages + _PREPARE + install + _REQUIREMENTS.read_text()
-        _keep(system, recipe, lambda: _install(debian, system, install))
-        _refresh(system)
+        _keep(system, recipe, lambda: _install(debian, system, release, install))
+        _refresh(system, release)
         yield system
 
 
@@ -57,10 +59,10 @@ def _keep(directory, recipe, make):
         stamp.write_text(recipe)
 
 
-def _install(debian, system, commands):
+def _install(debian, system, release, commands):
     _run("cp", "-a", debian, system)
-    _run(ROOT / "scripts/package-deb", binary(), system / "root/site")
-    wanted = [*re.findall(r"pip install '(.*?)'", commands), _build_wheel(system)]
+    wheel = _copy_release(release, system)
+    wanted = [*re.findall(r"pip install '(.*?)'", commands), wheel]
     # The machines have no network, so their pip takes these files. PyPI has no wheel of this ydiff.
     wheels, pinned = system / "root/wheels", f"--constraint={_REQUIREMENTS}"
     _run_base("pip", "wheel", pinned, "--wheel-dir", wheels, "ydiff")
@@ -69,20 +71,23 @@ def _install(debian, system, commands):
     _run_inside(system, _PREPARE + commands)
 
 
-def _refresh(system):
-    shutil.copy(binary(), system / "usr/bin/holdfast")
+def _refresh(system, release):
     shutil.copytree(ROOT / "docs/deploy/site", system / "root/site", dirs_exist_ok=True)
     shutil.copy(ROOT / "docs/deploy/haproxy.cfg", system / "root/site")
-    _build_wheel(system)
+    _copy_release(release, system)
+    _run_inside(system, "dpkg --install ./*.deb")
     again = "install --no-deps --force-reinstall ./*.whl"
     _run_inside(system, f"/opt/patroni/bin/pip {again}; /opt/buildbot/bin/pip {again}")
 
 
-def _build_wheel(system):
+def _copy_release(release, system):
+    """Replaces the Debian package and the pure wheel, and returns the wheel."""
     directory = system / "root/site"
-    for old in directory.glob("*.whl"):
-        old.unlink()
-    _run_base("hatchling", "build", "--target=wheel", "--directory", directory)
+    directory.mkdir(exist_ok=True)
+    for pattern in ("*.deb", "*-any.whl"):
+        for old in directory.glob(pattern):
+            old.unlink()
+        shutil.copy(next(release.glob(pattern)), directory)
     [wheel] = directory.glob("*.whl")
     return wheel
 
