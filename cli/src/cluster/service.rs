@@ -61,7 +61,7 @@ pub(super) fn is_used() -> bool {
 pub(super) fn name_credential(failure: Failure) -> Failure {
     let Some(Some(service)) = USED.get() else { return failure };
     let [first, second] = service.credentials().map(|path| shell::path(&path));
-    failure.and_help(format!("without either, commands on this server use {first} or else {second}, if this user may read it"))
+    failure.and_help(format!("without either, commands on this server use the newer of {first} and {second}, if this user may read it"))
 }
 
 impl Service {
@@ -94,8 +94,10 @@ impl Service {
         known
     }
 
+    /// The newest file that this user can read. After a restore or `--new-admin`, the older one may not work.
     fn credential(&self) -> Option<PathBuf> {
-        self.credentials().into_iter().find(|path| File::open(path).is_ok())
+        let dated = |path| Some((File::open(&path).ok()?.metadata().ok()?.modified().ok()?, path));
+        self.credentials().into_iter().filter_map(dated).max().map(|(_, path)| path)
     }
 
     fn credentials(&self) -> [PathBuf; 2] {

@@ -44,6 +44,7 @@ fn commands_on_a_server_find_its_settings_and_its_credential() -> anyhow::Result
             ("holdfast config show --origin", "# file, /etc/holdfast/holdfast.toml"),
             ("holdfast config show", r#"data_dir = "/var/lib/holdfast""#),
             ("holdfast config show --data-dir /d", "#seed is not set"),
+            ("touch -d yesterday /var/lib/holdfast/admin.credential; holdfast status", "Healthy"),
             ("! runuser -u nobody -- holdfast status", ADMIN),
         ] {
             says(server, command, answer).await?;
