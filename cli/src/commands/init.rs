@@ -103,7 +103,7 @@ fn failure(errors: &[Error]) -> Failure {
             match failure.code == Code::Unauthenticated {
                 true => failure
                     .help("use the admin.credential that was written with the seed of these nodes")
-.and_help("nodes with data keep their old cluster, whatever seed they get; a new one needs empty data directories"),
+                    .and_help("nodes with data keep their old cluster, whatever seed they get; a new one needs empty data directories"),
                 false => failure,
             }
         }

@@ -21,7 +21,9 @@ use crate::raft::types::Member;
 use crate::runtime;
 use crate::security::{Security, certificates};
 use crate::serve::{ServeError, found};
-use crate::store::{Building, DataDir, Identity, LogStore, Network, StateStore, TrustFile};
+use crate::store::{
+    Building, DataDir, Identity, LogStore, Network, StateStore, TrustFile, with_ownership,
+};
 
 const NODE_ID: u64 = 1;
 /// Files that an "empty" directory may contain. They come from the file system, or from a node that refused to start.
@@ -241,7 +243,7 @@ fn check_empty(path: &Path) -> Result<(), ServeError> {
 fn unwritable(path: &Path, error: &io::Error) -> ServeError {
     let what = format!("cannot write the new cluster to {}", path.display());
     let help = "check that the directory is writable and that its disk has space";
-    ServeError::new("data-dir-unwritable", what, error.to_string(), help)
+    ServeError::new("data-dir-unwritable", what, with_ownership(path, error), help)
 }
 
 fn inconsistent(cause: &dyn ToString) -> ServeError {

@@ -30,6 +30,9 @@ fn errors_lead_to_a_test_node_that_works_as_process_1() -> anyhow::Result<()> {
         let denied = run(&format!("chown 5:6 0/root/data; first {serve}")).await?;
         denied.fails(9, &["runs as user 7480:7480", "/data belongs to 5:6 with mode 700"])?;
 
+        let denied = run("inside holdfast trust new /data/trust").await?;
+        denied.fails(9, &["/data belongs to 5:6"])?;
+
         let script = format!(
             r#"chown 7480:7480 0/root/data
             start 'serves clients' {serve}

@@ -17,7 +17,7 @@ for name in holdfast.ci.svc holdfast-ready holdfast-ready.ci.svc.cluster.local; 
 done"#;
 
 #[test]
-fn curl_uses_the_services_and_a_pod_restores_the_daily_backup() -> anyhow::Result<()> {
+fn curl_uses_the_services_and_a_pod_recovers_and_restores() -> anyhow::Result<()> {
     machines::test(4, async |site| {
         let mut engine = Engine::new(site, kubernetes()?)?;
         engine.is_ipv6 = true;
@@ -31,16 +31,23 @@ fn curl_uses_the_services_and_a_pod_restores_the_daily_backup() -> anyhow::Resul
         let backup = format!("inside {} && mv {POD}/root/backups .", job.command.join(" "));
         run_in(&mut engine, job, &backup).await?;
 
-        engine.all().try_for_each(|node| engine.wipe(node))?;
-        let restore = format!(
-            "mv backups/*.backup {POD}/root/source\n{}rm -r 0/root/data && mv {POD}/root/data 0/root",
-            without_kubectl("Restoring on Kubernetes")?
-        );
-        let advice = run_in(&mut engine, restore_pod()?, &restore).await?;
-        ensure!(advice.contains("--seed") && !advice.contains("invite"), "{advice}");
-        engine.start_all().await?;
-        engine.one_cluster().await?;
-        assert_eq!(engine.succeed(2, "admin state get demo greeting").await?, "7\n");
+        for (heading, source) in
+            [("Recovering on Kubernetes", "survivor"), ("Restoring on Kubernetes", "backups")]
+        {
+            engine.machine(2).stop().await?;
+            engine.succeed(2, "mv 2/root/data survivor").await?;
+            engine.all().try_for_each(|node| engine.wipe(node))?;
+            let steps = format!(
+                "rm -r {POD}/root/source; mv {source} {POD}/root/source\n{}rm -r 0/root/data; mv {POD}/root/data 0/root",
+                without_kubectl(heading)?
+            );
+            let advice = run_in(&mut engine, restore_pod()?, &steps).await?;
+            ensure!(advice.contains("--seed") && !advice.contains("invite"), "{advice}");
+            ensure!(advice.ends_with("--replicas 3\n"), "{advice}");
+            engine.start_all().await?;
+            engine.one_cluster().await?;
+            assert_eq!(engine.succeed(2, "admin state get demo greeting").await?, "7\n");
+        }
         Ok(())
     })
 }
@@ -57,5 +64,5 @@ async fn run_in(engine: &mut Engine<'_>, pod: Container, commands: &str) -> anyh
 
 /// The manual's commands under a heading. The test does the work of `kubectl`.
 fn without_kubectl(heading: &str) -> anyhow::Result<String> {
-    Ok(format!("kubectl() {{ :; }}\n{}", block(heading)?))
+    Ok(format!("kubectl() {{ echo $*; }}\n{}", block(heading)?))
 }
