@@ -31,12 +31,12 @@ def test_upgrade_from_release_0_3_0_loses_and_doubles_nothing(new_farm):
     with run_cluster(3, LATE_ELECTIONS) as cluster, new_farm(cluster, a={}, b={}) as farm:
         for host in farm.hosts:
             host.start_released()
-        count = restart_all(farm, cluster, 1)
+        count = restart_all(farm, cluster, 1, hooks_after_each=30)
         assert {host.version() for host in farm.hosts} == {holdfast.__version__}
         report("upgrade of two masters", f"{count} hooks, each scheduled once and built")
 
 
-def restart_all(farm, cluster, period):
+def restart_all(farm, cluster, period, hooks_after_each=0):
     """Restarts the masters and then the nodes, under hooks. Returns the number of hooks."""
     accepted, is_over, serving = [], threading.Event(), threading.Lock()
     target = [farm.hosts[0]]
@@ -63,6 +63,8 @@ def restart_all(farm, cluster, period):
             assert "/holdfast/buildbot/" not in host.log(), host.errors()
             host.excuse_errors()
             farm.start(host)
+            count = len(accepted) + hooks_after_each
+            farm.wait(lambda count=count: len(accepted) >= count, "more hooks are accepted")
         for node in cluster.nodes:
             cluster.stop(node)
             cluster.up()
