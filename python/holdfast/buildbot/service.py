@@ -6,6 +6,7 @@ database on each master, :mod:`.shared` for one database.
 
 from __future__ import annotations
 
+import functools
 import os
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -20,6 +21,8 @@ from holdfast.buildbot import early
 from holdfast.buildbot.core import internals, signatures, versions
 from holdfast.buildbot.core.cluster import Plugin
 from holdfast.buildbot.core.notes import note_failure
+from holdfast.buildbot.core.patches import Patches
+from holdfast.buildbot.core.stopping import keep_states_in_order
 from holdfast.buildbot.separate.layout import Separate
 from holdfast.buildbot.shared import pitfalls
 
@@ -212,8 +215,13 @@ class Holdfast(BuildbotService, Plugin):
             raise RuntimeError("the plug-in does not run with database='separate'")
         return self.layout
 
+    @functools.cached_property
+    def _patches(self) -> Patches:
+        return Patches()
+
     async def _start(self) -> None:
         await super().startService()
+        keep_states_in_order(self.master.data.updates, self._patches)
         await self.start_layout(self.master)
 
     async def _stop(self) -> None:
@@ -223,6 +231,7 @@ class Holdfast(BuildbotService, Plugin):
         except Exception as error:
             # An error here would keep Buildbot from stopping.
             note_failure(defer.fail(error), "leaving the cluster")
+        self._patches.undo()
         await super().stopService()
 
 

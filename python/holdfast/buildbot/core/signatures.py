@@ -22,6 +22,7 @@ Table = Mapping[str, Mapping[str, str]]
 BOTH = {
     "changes.base:ReconfigurablePollingChangeSource": {"force": ""},
     "config.master:MasterConfig": {"load_services": "filename config_dict"},
+    "data.builds:Build": {"setBuildStateString": "buildid state_string"},
     "data.changes:Change": {
         "addChange": """files comments author committer revision when_timestamp branch category
             revlink properties repository codebase project src _test_changeid"""

@@ -1,4 +1,4 @@
-"""Stops builds with a chosen result.
+"""Stops builds with a chosen result and state.
 
 ``Build.stopBuild`` takes a result, but the interrupted step ends as cancelled, which outranks it.
 """
@@ -6,12 +6,28 @@
 from __future__ import annotations
 
 from typing import Any, Callable
+from weakref import WeakValueDictionary
 
 from buildbot.process.results import statusToString
 from twisted.internet import defer
 
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.core.patches import Patches
+
+
+def keep_states_in_order(updates: Any, patches: Patches) -> None:
+    """Stores the states of a build one after the other.
+
+    Buildbot does not wait for the state that a step leaves. On another thread of the database, that
+    write could replace the final state, which says why the build was stopped.
+    """
+    turns: WeakValueDictionary[int, defer.DeferredLock] = WeakValueDictionary()
+
+    async def store(stock: Callable[..., Any], buildid: int, state_string: str) -> Any:
+        async with turns.setdefault(buildid, defer.DeferredLock()):
+            return await stock(buildid, state_string)
+
+    patches.wrap(updates, "setBuildStateString", store)
 
 
 def finish_as(build: Any, results: int, why: str) -> None:
