@@ -77,7 +77,7 @@ pub use scale::{
     HANG, PATIENCE, Percentiles, bound, is_full, is_timed, lasting, millis, report, scale, timed,
 };
 pub use seeds::given_seeds;
-pub use skip::skip;
+pub use skip::{has_strace, skip};
 pub use stand_in::{Event, StandIn, StandInOptions};
 pub use usage::{Memory, cpu_time};
 pub use user::User;

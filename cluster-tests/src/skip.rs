@@ -2,6 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
+use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 
@@ -25,4 +26,10 @@ pub fn skip(why: &str) -> anyhow::Result<()> {
     // Use a single write, so that concurrent tests do not mix their lines.
     file.and_then(|mut file| file.write_all(line.as_bytes()))
         .with_context(|| format!("append to {}", path.display()))
+}
+
+/// Whether `strace` is installed, and may trace.
+#[must_use]
+pub fn has_strace() -> bool {
+    Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success())
 }

@@ -26,7 +26,7 @@ use tracing::{Level, Metadata};
 
 use crate::files::input;
 use crate::output::{Exit, Failure, Outcome, Output, become_node, shell};
-use crate::system::{StopSignals, program};
+use crate::system::{RestartGuard, StopSignals, program};
 use config_file::ConfigFile;
 
 pub(crate) use args::ServeArgs;
@@ -99,14 +99,16 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
     let runtime = program::runtime(Builder::new_multi_thread().worker_threads(workers()))?;
     let served = runtime.block_on(async {
         let stop = stop_signal()?;
-        Outcome::Ok(holdfast_node::serve_with(config, access, Box::pin(stop)).await)
+        let guard = RestartGuard::listen()?;
+        Outcome::Ok((holdfast_node::serve_with(config, access, Box::pin(stop)).await, guard))
     });
     // Limit the wait for blocked threads, because a service manager may be waiting for this process to exit.
     runtime.shutdown_timeout(SHUTDOWN_WITHIN);
-    match served? {
+    let (served, guard) = served?;
+    match served {
         Ok(()) => Ok(Exit::Done),
         Err(error) if !error.asks_restart() => Err(error.into()),
-        Err(_) if IS_STOPPING.load(Ordering::Relaxed) => Ok(Exit::Done),
+        Err(_) if !guard.may_restart() => Ok(Exit::Done),
         Err(error) if args.config.as_deref().is_some_and(input::is_read_once) => {
             Err(Failure::from(error).cause("it cannot read its configuration a second time"))
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use holdfast_cluster_tests::{
-    Cluster, HANG, NodeProcess, cpu_time, is_timed, report, scale, skip, wait_for,
+    Cluster, HANG, NodeProcess, cpu_time, has_strace, is_timed, report, scale, skip, wait_for,
 };
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ async fn an_idle_cluster_without_one_follower_is_quiet() -> anyhow::Result<()> {
 /// write occasional clock ticks to the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_clients_does_not_sync() -> anyhow::Result<()> {
-    if !Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success()) {
+    if !has_strace() {
         return skip("strace is missing, or not allowed");
     }
     let dir = tempfile::tempdir()?;

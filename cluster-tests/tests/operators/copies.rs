@@ -1,14 +1,15 @@
 //! A stopped cluster that is copied to new disks serves again. Starting a copy does not harm the original nodes. Disks
 //! that were rolled back are detected. // N1, N12
 
-use std::process::Command;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::{Object, Store as _};
 use holdfast_client::{Client, LockOptions};
 use holdfast_cluster_tests::{
-    Cluster, HANG, LONG_TTL, NodeProcess, Options, as_flags, copy_dir, patient, ports,
-    slow_elections, store_at, wait_for,
+    Cluster, HANG, LONG_TTL, NodeProcess, Options, as_flags, copy_dir, has_strace, patient, ports,
+    skip, slow_elections, store_at, wait_for,
 };
 
 // Regression: the copied nodes never elected a leader. The original nodes then exited, reporting outdated data.
@@ -120,15 +121,44 @@ async fn one_moved_voter_of_two_continues_with_the_leader_that_kept_running() ->
     let cluster = Cluster::start(2, Options::electing()).await?;
     let (client, old) = (cluster.client(), cluster.status(0).await?.header.cluster_id);
     let before = numbers(&client, "before").await?;
-    let follower = cluster.follower().await?;
-    let (dir, original) = (cluster.data_dir(follower), cluster.dir().join("original"));
-    cluster.stop(follower).await?;
-    std::fs::rename(&dir, &original)?;
-    copy_dir(&original, &dir)?;
-    cluster.start_node_with(follower, &["--moved".to_owned()])?;
+    move_node(&cluster, cluster.follower().await?).await?;
     has_forked(&cluster, &old).await?;
     have_risen(numbers(&cluster.client(), "after").await?, before)?;
     cluster.finish().await
+}
+
+// Regression: the signal was lost, and the node ran on.
+#[tokio::test(flavor = "multi_thread")]
+async fn sigterm_just_before_the_restart_for_a_fork_stops_the_node() -> anyhow::Result<()> {
+    if !has_strace() {
+        return skip("strace is missing, or not allowed");
+    }
+    let cluster = Cluster::start(2, Options::electing()).await?;
+    let (leader, old) = (cluster.leader().await?, cluster.status(0).await?.header.cluster_id);
+    // The node's last act before the restart is to look up its own program.
+    let mut strace = Command::new("strace")
+        .args(["--trace=/^readlink", "--inject=/^readlink:signal=TERM:when=1"])
+        .arg(format!("--attach={}", cluster.pid(leader).context("it runs")?))
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let mut said = BufReader::new(strace.stderr.take().context("a pipe")?).lines();
+    ensure!(said.next().context("a line")??.contains("attached"));
+    move_node(&cluster, 1 - leader).await?;
+    ensure!(cluster.wait_end(leader, HANG).await?.success());
+    strace.wait()?;
+    ensure!(cluster.log(leader)?.contains("this node starts again"));
+    cluster.start_node(leader)?;
+    has_forked(&cluster, &old).await?;
+    cluster.finish().await
+}
+
+/// Restarts a node on a copy of its directory.
+async fn move_node(cluster: &Cluster, index: usize) -> anyhow::Result<()> {
+    let (dir, original) = (cluster.data_dir(index), cluster.dir().join("original"));
+    cluster.stop(index).await?;
+    std::fs::rename(&dir, &original)?;
+    copy_dir(&original, &dir)?;
+    cluster.start_node_with(index, &["--moved".to_owned()])
 }
 
 // Regression: two nodes were wrongly let back in: one whose HEARD file was deleted, and a rolled-back leader.

@@ -11,7 +11,9 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, ensure};
 use holdfast_client::persistence::Store as _;
 use holdfast_cluster_tests::loopfs::{self, LoopFs};
-use holdfast_cluster_tests::{Cluster, HANG, Options, holdfast, released, report, scale, skip};
+use holdfast_cluster_tests::{
+    Cluster, HANG, Options, has_strace, holdfast, released, report, scale, skip,
+};
 use holdfast_proto::v1;
 use holdfast_proto::v1::upload_request::Staged;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -121,10 +123,6 @@ async fn without_room_the_directory_stays_with_its_release() -> anyhow::Result<(
     let said = serve(&old)?;
     ensure!(said.contains("error[newer-format]"), "{said}");
     Ok(())
-}
-
-fn has_strace() -> bool {
-    Command::new("strace").arg("true").output().is_ok_and(|ended| ended.status.success())
 }
 
 fn archive(release: &str) -> String {
