@@ -61,7 +61,8 @@ impl Operator<'_> {
             // A node needs time after it switches clusters. So restart the `since` timer when an identity changes, too.
             let identities: Vec<_> = operator.site.nodes.iter().map(Node::identity).collect();
             let seen = Some((status.code, identities));
-            if verdict != seen {
+            // The operator waits for an announced fork. On a busy machine, that can take longer than `LASTING`.
+            if verdict != seen || words(&status).contains("is about to continue") {
                 (verdict, since) = (seen, Instant::now());
             }
             if status.code == Some(0) && operator.do_all_vote().await? {
