@@ -143,7 +143,7 @@ def test_pause_prevents_a_failover(rig):
 
 def test_cluster_is_restored_from_before_a_switchover(rig):
     """The steps of docs/guides/patroni.md."""
-    first, old_leader = rig.machines[0], rig.primary()
+    first = rig.machines[0]
     first.run(f"{HOLDFAST} backup old.backup")
     test_switchover(rig)
     rig.wait_for_replicas()
@@ -155,7 +155,8 @@ def test_cluster_is_restored_from_before_a_switchover(rig):
     everywhere(rig, "systemctl stop holdfast; find /var/lib/holdfast -mindepth 1 -delete")
     first.run("holdfast restore old.backup --data-dir /var/lib/holdfast")
     everywhere(rig, "systemctl start holdfast")
-    ctl(rig, "remove buildbot", f"buildbot\nYes I am aware\n{old_leader}\n")
+    first.run(f"{HOLDFAST} lock release --withheld --namespace patroni")
+    ctl(rig, "remove buildbot", "buildbot\nYes I am aware\n")
     assert "uninitialized" in ctl(rig, "list")
     primary.run("systemctl start patroni")
     assert rig.primary() is primary
