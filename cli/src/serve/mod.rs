@@ -99,6 +99,7 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
     let runtime = program::runtime(Builder::new_multi_thread().worker_threads(workers()))?;
     let served = runtime.block_on(async {
         let stop = stop_signal()?;
+        // Not earlier: a signal that only the guard caught would not stop the node.
         let guard = RestartGuard::listen()?;
         Outcome::Ok((holdfast_node::serve_with(config, access, Box::pin(stop)).await, guard))
     });

@@ -58,18 +58,18 @@ impl Operator<'_> {
                 .await;
             operator.read_refusals()?;
             let status = operator.site.run(&["status"])?;
+            let said = words(&status);
             // A node needs time after it switches clusters. So restart the `since` timer when an identity changes, too.
             let identities: Vec<_> = operator.site.nodes.iter().map(Node::identity).collect();
             let seen = Some((status.code, identities));
             // The operator waits for an announced fork. On a busy machine, that can take longer than `LASTING`.
-            if verdict != seen || words(&status).contains("is about to continue") {
+            if verdict != seen || said.contains("is about to continue") {
                 (verdict, since) = (seen, Instant::now());
             }
             if status.code == Some(0) && operator.do_all_vote().await? {
                 return Ok(operator.losses);
             }
             operator.follow(&status, since.max(operator.last_step).elapsed() > LASTING).await?;
-            let said = words(&status);
             ensure!(operator.last_step.elapsed() < HANG, "no way out; status says:\n{said}");
         }
     }

@@ -1,4 +1,4 @@
-"""``buildbot stop --clean`` hands the role over at once, and finishes the builds."""
+"""D11: ``buildbot stop --clean`` hands the role over at once, and finishes the builds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When the role moves, when it stays, and what the heir waits for."""
+"""D9, D10: when the role moves, when it stays, and what the heir waits for."""
 
 from __future__ import annotations
 
