@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from types import SimpleNamespace
 
 import pytest
 
+from holdfast.buildbot.polling import poll_times
 from holdfast.buildbot.shared.services.migration import SLACK_S
 from tests.buildbot.cut import CUT
 from tests.buildbot.masters import Pair, git_source, holdfast, now
@@ -20,12 +22,31 @@ state = master.db.state
 store = state.store_held
 state.store_held = lambda poll: os.kill(os.getpid(), signal.SIGKILL) if poll.found else store(poll)
 """
+# Stock's GitPoller forgets its branches if it is stopped during a poll.
+STOP_POLLING = """
+from holdfast.buildbot.core.activity import finish_polls
+[source] = master.change_svc
+await finish_polls(source)
+await source.doPoll.stop()
+"""
 NAMESPACE = "migration"
 
 
 def finish_a_poll(*masters):
     at = now()
     wait_until(lambda: sum(len(one.polls_since(at)) for one in masters) >= 2, "two polls begin")
+
+
+def wait_for_a_recorded_poll(cluster):
+    """The record dates the cluster's progress. It can be ``PERIOD_S`` late."""
+    with cluster.client(namespace=NAMESPACE) as client:
+        source = client.state.get_object_id("git", poll_times.CLASS_NAME)
+
+        def finished_at():
+            found = client.state.get(source, poll_times.KEY)
+            return found and json.loads(found.value)["finished_at"]
+
+        wait_until(finished_at, "the cluster has the time of a poll")
 
 
 @pytest.fixture(scope="module")
@@ -40,6 +61,7 @@ def before(site, cluster, repository):
             finish_a_poll(master)
             assert master.changes() == commits
             a.stop()
+        wait_for_a_recorded_poll(cluster)
         b.ask(INTERRUPT)
         repository.commit(2)
         wait_until(lambda: not b.is_running, "it dies")
@@ -99,6 +121,7 @@ def test_progress_of_stock_buildbot_stays(before, name, later_s, new_farm, repos
         repository.commit()
         farm.start(host)
         expected = added(farm)
+        assert host.ask(STOP_POLLING) is None
         host.stop()
         farm.sql("UPDATE masters SET last_active = last_active + :s", s=later_s)
         host.write_config(plugin=farm.plugin, mq="holdfast")
