@@ -312,6 +312,17 @@ mod tests {
     }
 
     #[test]
+    fn the_events_of_a_peer_have_fixed_limits() {
+        let actual = |events, heirs| {
+            let event = delimited(4, &delimited(2, &[]).repeat(heirs));
+            let request = delimited(1, &event).repeat(events);
+            let found = SCREENS["/holdfast.peer.v1.Peer/Events"].shape.excess(&request);
+            found.unwrap().map(|excess| excess.actual)
+        };
+        assert_eq!([actual(512, 64), actual(513, 0), actual(1, 65)], [None, Some(513), Some(65)]);
+    }
+
+    #[test]
     fn a_list_without_a_limit_of_its_own_may_grow_with_its_request() {
         let exchange = |method: &str, calls| {
             let call = v1::PipedCall { method: method.to_owned(), ..Default::default() };

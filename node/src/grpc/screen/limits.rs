@@ -19,14 +19,18 @@ use Refuse::{BadRequest, Namespaces, OutOfBounds, TooManyKeys};
 const IDS_PER_LOAD_MAX: u64 = 65_536;
 /// Maximum number of filters per watch. Each event is compared with every filter.
 const FILTERS_MAX: u64 = 64;
+/// Maximum number of events from a peer. A node keeps 100, and compares each event with every other.
+const EVENTS_MAX: u64 = 512;
+/// Maximum number of new owners in one event. A node lists five.
+const HEIRS_MAX: u64 = 64;
 /// A list that is not in [`LIMITS`] may always have this many items.
 const OTHER_ITEMS: u64 = 4096;
 /// In a large request, a list without a specific limit may have one item per this many bytes of the request. The list
 /// of calls in a `Pipeline` message always meets this limit, because each encoded call takes more bytes than this.
 const OTHER_ITEM_BYTES: u64 = 24;
 
-/// The lists in `holdfast.v1` that have a specific limit.
-const LIMITS: [(&str, u64, Refuse); 15] = [
+/// The lists that have a specific limit. Names are relative to `holdfast.v1`.
+const LIMITS: [(&str, u64, Refuse); 17] = [
     ("GetStateManyRequest.names", NAMES_PER_GET_MAX as u64, BadRequest),
     ("ImportRequest.rows", IMPORT_ROWS_MAX, OutOfBounds(Field::Rows, 1)),
     ("AcquireRequest.slot_names", SLOTS_MAX, OutOfBounds(Field::Slots, 1)),
@@ -42,6 +46,8 @@ const LIMITS: [(&str, u64, Refuse); 15] = [
     ("RemoveObjectsRequest.ids", OBJECTS_PER_REQUEST_MAX, OutOfBounds(Field::Ids, 1)),
     ("WatchRequest.filters", FILTERS_MAX, BadRequest),
     ("Credential.namespaces", CREDENTIAL_NAMESPACES_MAX as u64, Namespaces),
+    (".holdfast.peer.v1.EventsRequest.events", EVENTS_MAX, BadRequest),
+    (".holdfast.peer.v1.FailOver.to", HEIRS_MAX, BadRequest),
 ];
 const METADATA: Refuse = OutOfBounds(Field::MetadataEntries, 0);
 

@@ -12,6 +12,8 @@ use prost::Message as _;
 /// Number of events that are kept for each [`Kind`]. People rarely read that many. With the longest names, the kept
 /// events take about 330 KB.
 pub(super) const KEPT_MAX: usize = 20;
+/// A larger event is dropped, because every node would copy and store it. The longest names need half of this.
+pub(super) const EVENT_BYTES_MAX: usize = 16 << 10;
 
 /// The category of an event. Each kind has its own limit, so frequent kinds cannot push out rare ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +28,8 @@ pub(super) enum Kind {
 /// Merges both lists and returns the events to keep, newest first.
 pub(super) fn merged(known: &[Event], offered: Vec<Event>) -> Vec<Event> {
     let mut all = known.to_vec();
-    for event in offered.into_iter().filter(|event| event.what.is_some()) {
+    let is_valid = |event: &Event| event.what.is_some() && event.encoded_len() <= EVENT_BYTES_MAX;
+    for event in offered.into_iter().filter(is_valid) {
         let is_better =
             all.iter().filter(|old| is_same(old, &event)).all(|old| rank(&event) < rank(old));
         if is_better {

@@ -5,7 +5,7 @@ use holdfast_machine::{
 };
 use holdfast_proto::peer::{Election, FailOver, TakeOver};
 
-use super::list::KEPT_MAX;
+use super::list::{EVENT_BYTES_MAX, KEPT_MAX};
 use super::masters::{HEIRS_MAX, PAUSE_MS_MAX};
 use super::*;
 use crate::monitoring::plugin::{MASTER_CLASS, STATUS_KEY};
@@ -289,4 +289,13 @@ fn a_flood_pushes_out_only_events_of_its_own_kind_and_namespace() {
     assert_eq!((after.len(), &after[KEPT_MAX - 1..]), (KEPT_MAX + 2, &quiet[..]));
     events.merge(full);
     assert_eq!(events.all(), (after, version + 1), "an event that was dropped is no news");
+}
+
+#[test]
+fn an_event_above_the_size_limit_is_dropped() {
+    let left = |id, bytes| event(1, &"n".repeat(bytes), What::Left(id));
+    let (largest, events) = (left(1, EVENT_BYTES_MAX - 7), Events::default());
+    assert_eq!(prost::Message::encoded_len(&largest), EVENT_BYTES_MAX);
+    events.merge(vec![largest.clone(), left(2, EVENT_BYTES_MAX - 6)]);
+    assert!(events.all().0 == [largest]);
 }
