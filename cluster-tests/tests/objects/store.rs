@@ -82,7 +82,7 @@ async fn tree_is_one_step_and_a_level_one_round_trip() -> anyhow::Result<()> {
         let tree = store.load(id).await?;
         let loading = began.elapsed();
         let round_trips = reads(&cluster).await? - before;
-        if round_trips <= 3 || first.elapsed() >= bound(Duration::ZERO) {
+        if round_trips <= 3 || first.elapsed() >= HANG {
             break (tree, loading, round_trips);
         }
     };
