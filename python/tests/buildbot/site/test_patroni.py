@@ -162,5 +162,7 @@ def test_cluster_is_restored_from_before_a_switchover(rig):
     assert rig.primary() is primary
     everywhere(rig, "systemctl start patroni")
     wait(lambda: "work_mem: 9MB" in ctl(rig, "show-config"), "the configuration is back")
-    ctl(rig, "resume --wait")
+    if "Maintenance mode: on" in ctl(rig, "list"):
+        ctl(rig, "resume --wait")
+    assert "pause: true" not in ctl(rig, "show-config")
     assert_primary_outlasts_its_ttl(rig, before)
