@@ -153,6 +153,8 @@ pub struct Led {
 pub struct Ended {
     /// When the last injected fault (such as a crash or a partition) ended.
     pub healed: Duration,
+    /// Whether a node still had an outdated address of a voter at that time.
+    pub has_old_addresses: bool,
     /// When the cluster acknowledged the test write that is sent once the injected faults have ended.
     pub wrote: Option<Duration>,
     /// Each node's applied state, after the nodes had time to catch up.

@@ -43,6 +43,14 @@ impl<'a> Losses<'a> {
         let mut nodes = self.nemesis.world.ids();
         nodes.shuffle(random);
         let victim = nodes[0];
+        // An older copy may catch up from a new leader, and stop later, when a former leader reports what it had lost.
+        let has_stopped =
+            |id: &&u64| matches!(self.nemesis.world.away(**id), Some(Away::Forgot(_)));
+        if self.is_whole.load(Ordering::Relaxed)
+            && let Some(stopped) = nodes.iter().find(has_stopped)
+        {
+            self.repair(*stopped, None, random);
+        }
         let is_whole = self.is_whole.load(Ordering::Relaxed);
         match random.random_range(0..10) {
             0..4 => {
@@ -91,13 +99,18 @@ impl<'a> Losses<'a> {
         let before = world.swap_disk(victim, older.unwrap_or_else(|| world.empty_disk()));
         let others = world.ids().into_iter().filter(|id| *id != victim);
         world.tell(victim, &others.collect::<Vec<_>>());
+        self.repair(victim, is_wiped.then_some(before), random);
+    }
+
+    /// Starts the operator's repair. `taken_out` is the disk that an empty one has replaced.
+    fn repair(&self, victim: u64, taken_out: Option<Disk>, random: &mut SmallRng) {
         let repair = Repair {
             plan: self.plan.clone(),
-            world: Arc::clone(world),
+            world: Arc::clone(self.nemesis.world),
             random: SmallRng::seed_from_u64(random.random()),
         };
         // Half of the empty disks simulate a missing mount: the real disk still exists, and the operator puts it back.
-        let found_again = (is_wiped && random.random_bool(0.5)).then_some(before);
+        let found_again = taken_out.filter(|_| random.random_bool(0.5));
         self.is_whole.store(false, Ordering::Relaxed);
         self.busy.fetch_add(1, Ordering::Relaxed);
         let (is_whole, busy) = (Arc::clone(&self.is_whole), Arc::clone(&self.busy));

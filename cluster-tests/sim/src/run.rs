@@ -251,6 +251,13 @@ async fn look_who_leads(shared: Shared) {
     }
 }
 
+/// Whether any node's membership has an outdated address of a voter.
+fn has_old_addresses(world: &World) -> bool {
+    let ids = world.ids();
+    let is_old = |id, voter| ids.contains(&voter) && !world.knows_place(id, voter);
+    ids.iter().any(|id| world.voters(*id).into_iter().any(|voter| is_old(*id, voter)))
+}
+
 /// Ends all injected faults, and waits until the clients have finished and the nodes have caught up.
 async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(), String> {
     let world = &shared.world;
@@ -260,6 +267,7 @@ async fn settle(plan: &Plan, shared: &Shared, random: &mut SmallRng) -> Result<(
     }
     let healed = sim::now();
     shared.recorder.lock().ended.healed = healed;
+    shared.recorder.lock().ended.has_old_addresses = has_old_addresses(world);
     let mut client = Client::new(usize::MAX, shared, random);
     let command = values::Command::Set {
         namespace: NAMESPACE.to_owned(),

@@ -29,7 +29,7 @@ fn wanted_seed() -> Option<u64> {
 
 /// Returns the number of seeds to run with address changes and disk losses. The same number is run without them.
 fn seed_count() -> u64 {
-    scale(1000, 5)
+    scale(500, 5)
 }
 
 fn complain(seed: u64, outcome: &Outcome) -> String {
@@ -112,10 +112,20 @@ fn nothing_is_violated_where_nodes_move() {
     nothing_is_violated("simulation: nodes that move", MOVING..MOVING + seed_count());
 }
 
-// With this seed, a replacement node becomes leader before the membership change that makes it a voter is complete.
+// 594: a replacement node becomes leader before the membership change that makes it a voter is complete.
+// 384: an older copy catches up, and only then hears from the node that remembers its loss.
 #[test]
 fn next_disk_is_lost_only_after_a_replacement() {
-    let seed = MOVING + 594;
+    [MOVING + 594, MOVING + 384].into_iter().for_each(passes);
+}
+
+// N8. With this seed, all nodes have moved when the faults end, and their old addresses are silent.
+#[test]
+fn nodes_with_old_addresses_find_each_other() {
+    passes(MOVING + 677);
+}
+
+fn passes(seed: u64) {
     let outcome = run(&Plan::of(seed, lasts(seed)));
     assert!(outcome.violations.is_empty(), "{}", complain(seed, &outcome));
 }

@@ -10,12 +10,15 @@ const MAX: Duration = Duration::from_secs(5);
 /// Number of extra round trips allowed for distant nodes. The round trips cover new connections, an election, opening a
 /// session, and a write through a follower.
 const ROUND_TRIPS: u32 = 16;
+/// Extra time for nodes that have outdated addresses of each other. A node first greets those addresses, and then
+/// announces itself at one address after another. Each step at a silent address lasts until its timeout.
+const SEARCH_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn check(history: &History) -> Vec<String> {
+    let search = if history.ended.has_old_addresses { SEARCH_MAX } else { Duration::ZERO };
+    let limit = MAX + search + history.round_trip_max * ROUND_TRIPS;
     match history.ended.wrote {
-        Some(wrote)
-            if wrote > history.ended.healed + MAX + history.round_trip_max * ROUND_TRIPS =>
-        {
+        Some(wrote) if wrote > history.ended.healed + limit => {
             vec![format!("the first write took {:?}", wrote - history.ended.healed)]
         }
         Some(_) | None => Vec::new(),
