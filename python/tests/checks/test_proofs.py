@@ -13,13 +13,12 @@ sources = {}
 parts.cuts = { about = "cuts", sources = ["store"], commands = ["true"] }
 promises = [{ section = "Disks", promise = "No loss", how = "", part = "cuts", figures = "cut" }]
 """
-FIGURES = {"earlier": {"No loss": {"figure": "3 cuts", "version": "0.1.0"}}, "parts": {}}
 
 
 @pytest.fixture
 def commit(checkout):
     checkout.write({".config/proofs.toml": PROOFS, ".config/areas.toml": "", "store": "1"})
-    checkout.write({"docs/figures.json": json.dumps(FIGURES)})
+    checkout.write({"docs/figures.json": json.dumps({"parts": {}})})
     git = "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false"
     checkout.run("sh", "-c", f"git init && git add store && {git} commit -m first")
     return checkout.run("git", "rev-parse", "--short=8", "HEAD").strip()
@@ -34,7 +33,7 @@ def prove(checkout, figures, verdict="passed", code=0):
 
 def test_figures_reach_the_page_and_go_stale_with_the_code(checkout, commit):
     checkout.checks("page")
-    assert "| 3 cuts | 0.1.0 |" in checkout.read("docs/proofs.md")
+    assert "| not measured at full count |" in checkout.read("docs/proofs.md")
     assert "never run" in checkout.checks("stale")
     page = prove(checkout, "cut\t20 | 20\nother\t1\n")
     assert f"| cut: 20 \\| 20 | {commit} |" in page

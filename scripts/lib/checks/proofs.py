@@ -94,9 +94,6 @@ class Proofs:
             if has_passed and not _matching(promise, figures):
                 print(f"prove: no figure matches {promise['figures']!r} of {FILE}", file=sys.stderr)
                 has_passed = False
-        if has_passed:
-            for promise in promises:
-                self._figures["earlier"].pop(promise["promise"], None)
         if seconds > MINUTES_MAX * 60:
             print(f"prove: {name} took over {MINUTES_MAX} minutes; split it in {FILE}")
         self._figures["parts"][name] = {
@@ -157,16 +154,14 @@ class Proofs:
         return "\n".join(lines) + "\n"
 
     def _found(self, promise: dict[str, str]) -> tuple[str, str]:
-        """The figure of a promise, and the commit or version that it is from."""
+        """The figure of a promise, and the commit that it is from."""
         last = self._figures["parts"].get(promise["part"])
         if last and not last["passed"]:
             return "**the part failed**", last["commit"]
         if last and (found := _matching(promise, last["figures"])):
-            return "<br>".join(re.sub(r"[\\|<*\[`]", r"\\\g<0>", one) for one in found), last[
-                "commit"
-            ]
-        earlier = self._figures["earlier"].get(promise["promise"], {})
-        return earlier.get("figure", "not measured at full count"), earlier.get("version", "")
+            escaped = (re.sub(r"[\\|<*\[`]", r"\\\g<0>", one) for one in found)
+            return "<br>".join(escaped), last["commit"]
+        return "not measured at full count", ""
 
 
 def _matching(promise: dict[str, Any], figures: dict[str, list[str]]) -> list[str]:
