@@ -23,7 +23,7 @@ from holdfast.stm import (
     Value,
 )
 from tests.support.fork import start_child
-from tests.support.scale import bound
+from tests.support.scale import HANG, bound
 
 spawn = multiprocessing.get_context("spawn")
 
@@ -123,7 +123,8 @@ def count_in_children(endpoints: Sequence[str], namespace: str, children: int, r
 
     Returns the total number of increments by this process and its children.
     """
-    store = Store(Client(endpoints, namespace=namespace, deadline=bound(10.0)))
+    # Transactions do not queue, so one of many rivals for a variable may lose for a long time.
+    store = Store(Client(endpoints, namespace=namespace, deadline=HANG))
     store.transact(increment)
     over = threading.Event()
     counted = [0] * 4
