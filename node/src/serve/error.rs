@@ -123,7 +123,9 @@ impl ServeError {
     pub(crate) fn inaccessible(cause: &str) -> ServeError {
         let help = match is_denied(cause) {
             true => DENIED_HELP,
-            false => "check the disk (dmesg, df -h) and the limit of open files, then try again",
+            false => {
+                "check the disk (dmesg), its free space (df -h) and the limit of open files, then try again"
+            }
         };
         ServeError::new(
             "data-dir-unwritable",
@@ -281,6 +283,14 @@ mod tests {
             let stopped = ServeError::fault(&format!("write /d/log/large/1.new: {error}"));
             assert!(stopped.help().contains("LimitNOFILE="), "{}", stopped.help());
         }
-        assert!(ServeError::fault("write /d/log/db: no space").help().contains("free space"));
+    }
+
+    #[test]
+    fn advice_for_a_full_disk_names_free_space() {
+        let full = StoreError::io("open database", "/d/state-1".as_ref())(Errno::NOSPC.into());
+        let cause = full.to_string();
+        for error in [full.into(), ServeError::inaccessible(&cause), ServeError::fault(&cause)] {
+            assert!(error.help().contains("free space"), "{}", error.help());
+        }
     }
 }

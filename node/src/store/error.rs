@@ -98,7 +98,9 @@ impl StoreError {
             Self::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
                 DENIED_HELP
             }
-            Self::Io { .. } => "check that the data directory is writable and its disk healthy",
+            Self::Io { .. } => {
+                "check the data directory's permissions, its free space (df -h) and its disk (dmesg)"
+            }
             Self::Corrupt { .. } | Self::Missing { .. } => {
                 "do not start this node again from this directory: remove the node from the \
                  cluster, then join a new one with an empty data directory. If it is the only node, run \
