@@ -85,7 +85,8 @@ async fn share_of_put_rate(cluster: &Cluster, watches: usize) -> anyhow::Result<
         watcher.watch(WatchOptions { filters, from_revision: None })
     };
     let (mut without, mut with) = (Vec::new(), Vec::new());
-    for _ in 0..5 {
+    // The medians of a few rounds vary by more than the tenth that the watches may cost.
+    for _ in 0..41 {
         let have_ended = async || (cluster.status(0).await.ok()?.watches == 0).then_some(());
         wait_for("all watches have ended", HANG, have_ended).await?;
         without.push(puts().await?);
