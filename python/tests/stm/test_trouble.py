@@ -156,7 +156,8 @@ def test_philosophers_all_eat(faulty_cluster: Cluster, faulty_stores: Stores) ->
 def test_store_that_is_open_goes_on_after_a_fork(
     cluster: Cluster, store: Store, namespace: str
 ) -> None:
-    children, rounds = scale((16, 100), (4, 10))
+    # Few rounds: all processes compete for one variable, and a child has only HANG seconds.
+    children, rounds = scale(16, 4), 10
     with ProcessPoolExecutor(1, spawn) as processes:
         counting = processes.submit(
             workers.count_in_children, cluster.endpoints, namespace, children, rounds
