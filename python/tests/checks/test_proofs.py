@@ -44,6 +44,14 @@ def test_figures_reach_the_page_and_go_stale_with_the_code(checkout, commit):
     assert f"{commit}-modified" in prove(checkout, "cut\t20\n")
 
 
+def test_benchmark_gets_a_table_only_if_it_passed(checkout, commit):
+    checkout.write({".config/proofs.toml": PROOFS.replace('"cut" ', '"beside", beside = "etcd" ')})
+    figures = "".join(f"beside etcd, put, {n}\t4/s against 2/s; ratio 2\n" for n in (256, 64))
+    table = "| put, 64 | 4/s | 2/s | 2 |\n| put, 256 | 4/s | 2/s | 2 |\n"
+    assert table in prove(checkout, figures)
+    assert "4/s" not in prove(checkout, figures, "", code=1)
+
+
 @pytest.mark.parametrize(("figures", "verdict"), [("cut\t19\n", ""), ("renamed\t20\n", "passed")])
 def test_failure_or_missing_figure_proves_nothing(checkout, commit, figures, verdict):
     assert f"| **the part failed** | {commit} |" in prove(checkout, figures, verdict, code=1)

@@ -143,6 +143,9 @@ class Proofs:
             lines.append(
                 _row(promise["promise"], promise["how"], *self._found(promise), f"`{part.name}`")
             )
+        for promise in self._file["promises"]:
+            if "beside" in promise:
+                lines += self._comparison(promise)
         lines += _heading("Parts", "part", "what it runs", "last run")
         for part in self._parts.values():
             last, text = self._figures["parts"].get(part.name), "not yet run"
@@ -159,14 +162,33 @@ class Proofs:
         if last and not last["passed"]:
             return "**the part failed**", last["commit"]
         if last and (found := _matching(promise, last["figures"])):
-            escaped = (re.sub(r"[\\|<*\[`]", r"\\\g<0>", one) for one in found)
-            return "<br>".join(escaped), last["commit"]
+            text = "in the table below" if "beside" in promise else "<br>".join(map(_escape, found))
+            return text, last["commit"]
         return "not measured at full count", ""
+
+    def _comparison(self, promise: dict[str, str]) -> Iterator[str]:
+        """The table of a promise whose figures come from ``scripts/bench --beside``."""
+        last, other = self._figures["parts"].get(promise["part"]), promise["beside"]
+        if not last or not last["passed"]:
+            return
+        yield from _heading(f"Beside {other}", "what is measured", "Holdfast", other, "ratio")
+        for figure in sorted(_matching(promise, last["figures"]), key=_by_numbers):
+            cells = re.split(": | against |; ratio ", figure.partition(", ")[2])
+            yield _row(*map(_escape, cells))
 
 
 def _matching(promise: dict[str, Any], figures: dict[str, list[str]]) -> list[str]:
     names = [name for name in sorted(figures) if re.match(promise["figures"], name)]
     return [f"{name}: {figure}" for name in names for figure in dict.fromkeys(figures[name])]
+
+
+def _by_numbers(text: str) -> str:
+    """A sort key that puts 64 before 256."""
+    return re.sub(r"\d+", lambda number: number[0].zfill(9), text)
+
+
+def _escape(text: str) -> str:
+    return re.sub(r"[\\|<*\[`]", r"\\\g<0>", text)
 
 
 def _heading(title: str, *columns: str) -> list[str]:
