@@ -44,7 +44,8 @@ def test_figures_reach_the_page_and_go_stale_with_the_code(checkout, commit):
     assert f"{commit}-modified" in prove(checkout, "cut\t20\n")
 
 
-def test_benchmark_gets_a_table_only_if_it_passed(checkout, commit):
+@pytest.mark.usefixtures("commit")
+def test_benchmark_gets_a_table_only_if_it_passed(checkout):
     checkout.write({".config/proofs.toml": PROOFS.replace('"cut" ', '"beside", beside = "etcd" ')})
     figures = "".join(f"beside etcd, put, {n}\t4/s against 2/s; ratio 2\n" for n in (256, 64))
     table = "| put, 64 | 4/s | 2/s | 2 |\n| put, 256 | 4/s | 2/s | 2 |\n"
