@@ -117,7 +117,8 @@ class MariaDB(Server):
     ADMIN = "mysql"
     CREATE = "CREATE DATABASE {name} CHARACTER SET utf8 COLLATE utf8_bin"
     STOP = signal.SIGTERM
-    OPTIONS = "?storage_engine=InnoDB"
+    # The server has no TLS, for which PyMySQL would load all CA certificates at each connection.
+    OPTIONS = "?storage_engine=InnoDB&ssl_disabled=true"
 
     def url(self, database, port=None):
         """The URL of a database; ``port`` is that of a proxy."""
