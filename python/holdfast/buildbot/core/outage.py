@@ -19,6 +19,10 @@ DRIVERS = ("psycopg2", "psycopg", "pg8000", "pymysql", "mysqldb")
 """The drivers whose codes this module can read, by SQLAlchemy's names."""
 
 
+class Withheld(Exception):
+    """A write did not happen, for a reason that needs no traceback in the log."""
+
+
 class Outage(enum.Enum):
     """Why a call has failed that may succeed later."""
 

@@ -26,7 +26,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_outage
+from holdfast.buildbot.core.outage import PAUSE_S, Withheld, cause_of, is_outage
 from holdfast.buildbot.polling import ancestry
 from holdfast.errors import HoldfastError
 
@@ -209,6 +209,9 @@ class _Git(Poller):
         last.update(more)
         try:
             await maybeDeferred(self._process, newRev, branch)
+        except (ClaimLost, Withheld) as error:
+            # GitPoller would also continue, but log a traceback. The poll's progress is not stored.
+            note(f"{self.service.name!r}: {branch!r} is left to the next owner: {error}")
         finally:
             for key in more:
                 last.pop(key, None)

@@ -21,7 +21,7 @@ import sqlalchemy as sa
 from twisted.internet import defer, task
 
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.outage import Outage, outage_of
+from holdfast.buildbot.core.outage import Outage, Withheld, outage_of
 from holdfast.buildbot.shared.database.fence import FencedConnection, Interrupted
 from holdfast.buildbot.shared.database.scope import Scope, current
 
@@ -41,10 +41,6 @@ DOUBLINGS_MAX = 6
 """How many times a call's idle limit may double, so that a slow master's writes succeed."""
 STUCK_S = 60.0
 """How long a stop may go on after a call that hangs or was given up has begun, in seconds."""
-
-
-class Withheld(Exception):
-    """A write did not happen, for a reason that needs no traceback in the log."""
 
 
 class DatabaseAway(Withheld):

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.outage import Withheld
 from holdfast.buildbot.shared.database.scope import guarded
-from holdfast.buildbot.shared.database.transactions import Withheld
 from holdfast.buildbot.shared.failover.cleanup import clean_up
 
 if TYPE_CHECKING:

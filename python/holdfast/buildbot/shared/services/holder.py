@@ -13,9 +13,9 @@ from twisted.internet import defer
 from holdfast.buildbot.core.activity import finish_polls, rest, wake
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.outage import Withheld
 from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared.database.scope import patiently
-from holdfast.buildbot.shared.database.transactions import Withheld
 
 if TYPE_CHECKING:
     import sqlalchemy as sa

@@ -21,12 +21,11 @@ from twisted.internet import defer
 
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most
 from holdfast.buildbot.core.notes import note, note_failure
-from holdfast.buildbot.core.outage import cause_of, is_outage
+from holdfast.buildbot.core.outage import Withheld, cause_of, is_outage
 from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.database.feed import completed
 from holdfast.buildbot.shared.database.ledger import Ledger
 from holdfast.buildbot.shared.database.skipped import Skip, Skipped, Subject
-from holdfast.buildbot.shared.database.transactions import Withheld
 from holdfast.buildbot.shared.services.changes import hand_change
 from holdfast.buildbot.shared.services.holder import Holder
 from holdfast.buildbot.shared.services.scheduling import Scheduling

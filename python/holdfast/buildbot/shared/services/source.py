@@ -20,12 +20,12 @@ from twisted.internet import defer
 from holdfast.buildbot.core.activity import polls_of, wake
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.outage import Withheld
 from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.buildbot.polling.pollers import poller_of
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX, RunningPoll
 from holdfast.buildbot.shared.database.scope import AfterWrite, extended, patiently
-from holdfast.buildbot.shared.database.transactions import Withheld
 from holdfast.buildbot.shared.services.holder import Holder, TenureEnded
 from holdfast.buildbot.shared.services.work import Call, UnitOfWork
 

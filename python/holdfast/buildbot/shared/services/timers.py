@@ -8,7 +8,7 @@ from buildbot.process.properties import Properties
 from buildbot.schedulers.timed import NightlyTriggerable
 
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.shared.database.transactions import Withheld
+from holdfast.buildbot.core.outage import Withheld
 from holdfast.buildbot.shared.services.scheduling import LAST_TRIGGER
 
 if TYPE_CHECKING:
