@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 from twisted.internet import defer
+from twisted.logger import capturedLogs, formatEvent
 
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.polling.pollers import _Git
@@ -22,8 +23,12 @@ def errors_of_a_branch(error):
 
 
 @pytest.mark.parametrize("refusal", [ClaimLost, TenureEnded])
-def test_change_of_a_former_owner_is_refused_without_a_traceback(refusal):
-    assert errors_of_a_branch(refusal("git")) == []
+def test_change_of_a_former_owner_is_refused_with_one_line(refusal):
+    error = refusal("git")
+    with capturedLogs() as events:
+        assert errors_of_a_branch(error) == []
+    lines = [formatEvent(event) for event in events]
+    assert lines.count(f"'git': 'main' is left to the next owner: {error}") == 1
 
 
 def test_other_errors_reach_buildbot():
