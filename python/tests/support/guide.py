@@ -179,11 +179,11 @@ class Guide:
 
 
 class _Session:
-    """The interpreter of a guide: ``tests/guides/session.py`` in a separate process."""
+    """The interpreter of a guide: ``tests/system/guides/session.py`` in a separate process."""
 
     def __init__(self, python: str, directory: Path, environment: Mapping[str, str]) -> None:
         self._process = subprocess.Popen(
-            [python, str(ROOT / "python/tests/guides/session.py")],
+            [python, str(ROOT / "python/tests/system/guides/session.py")],
             cwd=directory,
             env=dict(environment),
             stdin=subprocess.PIPE,

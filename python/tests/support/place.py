@@ -1,7 +1,7 @@
 """Addresses at which, as clients see it, one cluster is replaced by another.
 
 The tests of a file share both clusters, so nothing is restarted: proxies lead first to one cluster,
-then to the other. ``tests/base/test_purged_cluster.py`` does the same with real ports.
+then to the other. ``tests/system/base/test_purged_cluster.py`` does the same with real ports.
 """
 
 from __future__ import annotations

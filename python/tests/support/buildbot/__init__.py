@@ -1,0 +1,1 @@
+"""Real Buildbot masters, for both tiers."""

@@ -1,0 +1,1 @@
+"""The client under faults, signals and forks."""

@@ -1,0 +1,41 @@
+"""B2 in a program that gevent has monkey-patched."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.system.base.test_exit import run  # noqa: F401 - fixture
+
+PATCH = "import gevent.monkey; gevent.monkey.patch_all()"
+
+
+def test_exit_frees_locks_and_does_not_hang_in_a_generator(run, client):  # noqa: F811
+    program = """
+        def values():
+            with connect() as client:
+                client.state.get_object_id("last", "Test")
+                yield
+
+        lock, unfinished = connect().locks.hold("held", ttl=600), values()
+        next(unfinished)
+    """
+    assert run(program, PATCH) == ["handler"]
+    assert client.locks.get("held") is None
+
+
+@pytest.mark.parametrize("first", ["count()", "pool.apply(count)"])
+def test_thread_pool_and_greenlets_share_a_client(run, first):  # noqa: F811
+    program = f"""
+        client, pool = connect(), gevent.get_hub().threadpool
+
+        def count():
+            with client.locks.hold("count", ttl=600):
+                id_ = client.state.get_object_id("count", "Test")
+                client.state.update(id_, "marks", lambda marks: (marks or b"") + b"x")
+                return len(client.state.get(id_, "marks").value)
+
+        {first}
+        counting = [spawn(count) for spawn in (pool.spawn, gevent.spawn) * 2]
+        say(sorted(one.get() for one in counting))
+    """
+    assert run(program, PATCH) == ["[2, 3, 4, 5]", "handler"]

@@ -1,0 +1,227 @@
+"""D12: a resumed build equals an undisturbed one. In doubt it starts over, and says why.
+
+One kill interrupts a build of each case. The master has no standby, and returns.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import signal
+import subprocess
+import sys
+
+import pytest
+from buildbot.process.results import FAILURE, WARNINGS
+
+from holdfast.buildbot.shared.retries import directories
+from tests.support.buildbot.masters import Repository
+from tests.support.scale import NEVER
+
+from .farm import BUILDBOTS_RACE, RETRY, SUCCESS, WORKER
+from .resuming import SECRET, notice, prepare, properties, ran, steps_of
+
+UNSAFE = {
+    "failed": "the step 'shell' ended with failure",
+    "warned": "the step 'shell' ended with warnings",
+    "unrecorded": "the step 'two' ended with failure",
+    "added": "the step 'do' added or removed steps",
+    "changed": "step 3 of the factory has changed",
+    "property": "the property 'flags' has changed",
+    "secret": "the property 'p' contains a secret",
+    "huge": "bytes; the limit is 1,000,000",
+    "tuple": "the property 'p' cannot be stored as JSON",
+    "memory": "a step kept 'found' in the master's memory",
+    "stamps": "a step changed the build's source stamps or workdir",
+    "number": "both finished and remaining steps use the build's number",
+    "emptied": "'one' is gone from the directory 'build'",
+    "replaced": "the directory 'build' was removed or replaced",
+    "used": "used #2 may have used the directory since",
+    "locked": "key #1 may have held the lock 'database' since",
+    "outside": "may have used the directory since",
+    "gone": "it ran on another worker",
+    "local": "the interrupted command may still run",
+    "latent": "the worker is latent",
+}
+KILLED = [*UNSAFE, "rich", "queue"]
+NAMES = [*KILLED, "plain", "tidy", "lost", "key", "pause", "wide"]
+RECORDS = (
+    "SELECT value_json FROM object_state JOIN objects o ON id = objectid AND o.name = 'progress'"
+)
+
+
+def start_worker(farm, name, nth=0):
+    (farm.path / name).mkdir(exist_ok=True)
+    arguments = [name, str(farm.hosts[nth].ports[0]), farm.path / name]
+    process = subprocess.Popen([sys.executable, "-c", WORKER, *arguments])
+    farm.owned.callback(process.wait)
+    farm.owned.callback(process.kill)
+    return process
+
+
+@contextlib.contextmanager
+def inside_step_two(farm, names):
+    with contextlib.ExitStack() as held:
+        for name in names:
+            held.enter_context(farm.holding(f"{name}-two"))
+            farm.hosts[0].hook(name, name)
+        for name in names:
+            farm.wait(lambda name=name: "two" in ran(farm, name), f"{name} is in its step")
+        yield
+
+
+def retry_of(farm, name, result=SUCCESS):
+    farm.wait(lambda: farm.results(name)[-1] not in (None, RETRY), f"{name} ends")
+    assert farm.results(name)[-2:] == [RETRY, result]
+    return farm.builds(name)[-1][0]
+
+
+@pytest.fixture(scope="module")
+def farm(new_farm):
+    with new_farm(a={"has_reporter": False}) as farm:
+        [host] = farm.hosts
+        Repository(farm.path / "repository")
+        prepare(farm, NAMES, build_grace=15)
+        farm.start()
+        start_worker(farm, "worker-b")
+        leaving = start_worker(farm, "worker-c")
+        (farm.path / "hold-rich-three").touch()
+        with inside_step_two(farm, KILLED):
+            host.hook("queue-rival", "queue")
+            host.hook("used-rival", "used")
+            host.hook("key", "key")
+            host.kill()
+            leaving.kill()
+        assert SECRET not in "".join(farm.column(RECORDS))
+        assert max(map(len, farm.column(RECORDS))) <= 60_000
+
+        # As if the master had died between the end of this step and its record.
+        failing = "UPDATE steps SET results = 2 WHERE name = 'two' AND buildid = :id"
+        farm.sql(failing, id=farm.builds("unrecorded")[0][0])
+        home = host.path / "worker"
+        (home / "emptied/build/one").unlink()
+        shutil.copytree((home / "replaced/build").rename(home / "old"), home / "replaced/build")
+        host.write_config(resuming={"names": NAMES, "version": 2})
+        with farm.holding("used"), farm.holding("locked"), farm.holding("outside"):
+            farm.start()
+            for name in sorted(set(KILLED) - {"used", "locked", "outside"}):
+                farm.wait(lambda name=name: len(farm.builds(name)) > 1, f"{name} is retried")
+            farm.wait(lambda: farm.results("used-rival") == [SUCCESS], "the reservation ends")
+            farm.wait(lambda: farm.results("key") == [SUCCESS], "another build has had the lock")
+        host.ask("master.botmaster.maybeStartBuildsForAllBuilders()")
+        yield farm
+
+
+@pytest.mark.parametrize("name", UNSAFE)
+def test_unsafe_case_starts_over_and_says_why(farm, name):
+    result = {"failed": FAILURE, "warned": WARNINGS}.get(name, SUCCESS)
+    said = notice(farm, retry_of(farm, name, result))
+    assert said.startswith("starts over instead of resuming #1: ")
+    assert said.endswith(UNSAFE[name])
+    assert ran(farm, name)[-4:] == ["one", "two"] * 2
+
+
+def test_waiting_request_does_not_take_the_directory(farm):
+    assert notice(farm, retry_of(farm, "queue")) == "resumes #1 after step 1"
+    farm.wait(lambda: farm.results("queue-rival") == [SUCCESS], "the other request is built")
+    assert ran(farm, "queue") == ["one", "two", "two", "one", "two"]
+
+
+@pytest.fixture(scope="module")
+def stopped(farm):
+    """The master has also stopped by SIGTERM, which has interrupted ``rich`` a second time."""
+    [host] = farm.hosts
+    farm.wait(lambda: "three" in ran(farm, "rich"), "the retry goes on")
+    with inside_step_two(farm, ["plain", "tidy"]):
+        host.stop()
+    (farm.path / "hold-rich-three").unlink()
+    farm.start()
+    return farm
+
+
+def test_stop_resumes_unless_the_build_has_tidied_up(stopped):
+    assert notice(stopped, retry_of(stopped, "plain")) == "resumes #1 after step 1"
+    assert "its steps with alwaysRun ran" in notice(stopped, retry_of(stopped, "tidy"))
+
+
+def test_build_that_is_resumed_twice_equals_an_undisturbed_one(stopped):
+    farm, [host] = stopped, stopped.hosts
+    buildid = retry_of(farm, "rich")
+    assert notice(farm, buildid) == "resumes #2 after step 5"
+    assert ran(farm, "rich") == ["two", "two", "three", "three"]
+    steps = steps_of(farm, buildid)
+    assert steps["two"][0] == "skipped: succeeded in #2"
+    assert steps["shell_1"][0] == "skipped: also skipped in #1"
+    text, [report, origin] = steps["do"]
+    assert (text, report["name"]) == ("skipped: succeeded in #1", "report")
+    assert origin["url"].endswith("/builds/1")
+    with host.request(f"api/v2/builds/{buildid}/steps/shell_2/logs/stdio/raw") as answer:
+        assert "\n<word>\n" in answer.read().decode()
+
+    host.reconfigure(resuming={"names": NAMES})
+    host.hook("undisturbed", "rich")
+    farm.wait(lambda: farm.results("undisturbed") == [SUCCESS], "the model is built")
+    model = farm.builds("undisturbed")[0][0]
+    assert properties(farm, buildid) == properties(farm, model)
+    assert [name for name in steps if name != "holdfast_resume"] == list(steps_of(farm, model))
+
+
+def test_build_that_lost_its_worker_starts_over(stopped):
+    with inside_step_two(stopped, ["lost"]):
+        stopped.hosts[0].stop_worker()
+    stopped.start()
+    assert notice(stopped, retry_of(stopped, "lost")).endswith("the worker has disconnected")
+
+
+def test_survey_of_directories_is_limited(stopped):
+    stopped.hosts[0].hook("wide", "wide")
+    stopped.wait(lambda: stopped.results("wide") == [SUCCESS], "it is built")
+    assert properties(stopped, stopped.builds("wide")[0][0])["surveyed"][0] == [16, 200]
+
+
+def test_worker_that_fails_between_two_steps_hangs_no_build(stopped):
+    farm, [host] = stopped, stopped.hosts
+
+    def freeze_worker(revision, number, answer_s):
+        with farm.holding("pause"):
+            host.hook(revision, "pause")
+            farm.wait((farm.path / f"paused-{number}").exists, "the build pauses")
+            host.worker.send_signal(signal.SIGSTOP)
+            host.ask(f"import {directories.__name__} as d; d.ANSWER_S = {answer_s}")
+            host.forget_log()
+        host.wait_log("RemoteCommand 'stat'")
+
+    freeze_worker("dies", 1, NEVER)
+    host.stop_worker()
+    farm.start()
+    assert notice(farm, retry_of(farm, "dies")).endswith("the worker has disconnected")
+
+    freeze_worker("slow", 3, 1)
+    farm.wait(lambda: "did not answer within 1 s" in str(farm.sql(RECORDS)), "the build goes on")
+    host.worker.send_signal(signal.SIGCONT)
+    farm.wait(lambda: farm.results("slow") == [SUCCESS], "it succeeds")
+
+
+def test_records_end_with_their_requests(stopped):
+    [host] = stopped.hosts
+    stopped.settle()
+    host.ask("master.service_manager.namedServices['Holdfast'].layout._resumption.pruning.wake()")
+    stopped.wait(lambda: not stopped.sql(RECORDS), "the records are deleted")
+    # Buildbot logs the lost connections of workers.
+    assert "[holdfast] while" not in host.log()
+    assert "Traceback (most recent" not in BUILDBOTS_RACE.sub("", host.log())
+
+
+@pytest.mark.full
+def test_second_active_master_keeps_the_directory_through_the_grace(new_farm):
+    with new_farm(a={}, b={}) as farm:
+        prepare(farm, ["queue"])
+        a, b = [host.wait_running() for host in [host.start() for host in farm.hosts]]
+        worker = start_worker(farm, "worker-a")
+        with inside_step_two(farm, ["queue"]):
+            b.hook("rival", "queue")
+            a.kill()
+            worker.kill()
+        start_worker(farm, "worker-a", 1)
+        assert notice(farm, retry_of(farm, "queue")) == "resumes #1 after step 1"
+        farm.wait(lambda: farm.results("rival") == [SUCCESS], "the other request is built")

@@ -1,0 +1,1 @@
+"""Stored objects under faults, and in several processes."""

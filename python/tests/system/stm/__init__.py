@@ -1,0 +1,1 @@
+"""Transactions under faults, and beside Axon."""
