@@ -1,8 +1,8 @@
 """Calls ``/v1`` at whichever node answers.
 
 Invariants:
-- A call ends by its deadline, even if a name server hangs. A primary that waited longer would
-  demote itself after its lock has ended.
+- A call with senders ends by its deadline, even if a name server hangs. A primary that waited
+  longer would demote itself after its lock has ended.
 - All attempts of a write have one idempotency key, so it is applied once.
 - Only an answer of a node says that something is absent or taken. All else is a ``StoreError``.
 """
@@ -11,13 +11,11 @@ from __future__ import annotations
 
 import functools
 import json
-import queue
 import ssl
-import threading
 import time
 import uuid
 from collections.abc import Mapping
-from typing import Any, Callable, NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 import urllib3
@@ -28,6 +26,7 @@ from holdfast._engine.clock import monotonic
 from holdfast._engine.credential import Credential
 from holdfast._engine.endpoint import split
 from holdfast.errors import AccessDenied
+from holdfast.patroni.senders import Senders
 from holdfast.patroni.settings import Settings
 
 _OUTCOMES = ("absent", "lock-taken", "lease-lost", "not-owner", "precondition-failed")
@@ -54,10 +53,14 @@ class Answer(NamedTuple):
 
 
 class Nodes:
-    """The nodes of a cluster. The one that answered last is asked first. Thread-safe."""
+    """The nodes of a cluster. The one that answered last is asked first. Thread-safe.
 
-    def __init__(self, settings: Settings) -> None:
+    Without ``senders``, the caller's thread sends, and waits as long as a lookup takes.
+    """
+
+    def __init__(self, settings: Settings, senders: Senders | None) -> None:
         self._settings = settings
+        self._senders = senders
         self._first = 0
 
     def call(
@@ -94,7 +97,10 @@ class Nodes:
             endpoint, limit_s = endpoints[nth % len(endpoints)], min(left_s, share_s + wait_s)
             try:
                 send = functools.partial(_pool(endpoint, ca).urlopen, method, url, content, headers)
-                response = _within(limit_s, send)
+                if self._senders is None:
+                    response = send(timeout=limit_s)
+                else:
+                    response = self._senders.send(endpoint, len(set(endpoints)), limit_s, send)
                 if 400 <= response.status < 500:
                     refusing.add(endpoint)
                 return _answer_of(response)
@@ -133,29 +139,6 @@ def _pool(endpoint: str, ca: str | None) -> Any:
     return urllib3.HTTPSConnectionPool(
         *split(endpoint), ssl_context=context, server_hostname=tls.SERVER_NAME, **options
     )
-
-
-def _within(seconds: float, send: Callable[..., Any]) -> Any:
-    """Sends on another thread, because a socket's time-out limits each step, and no lookup."""
-    results: queue.SimpleQueue[Any] = queue.SimpleQueue()
-
-    def run() -> None:
-        try:
-            results.put(send(timeout=seconds))
-        except Exception as error:
-            results.put(error)
-
-    try:
-        threading.Thread(target=run, name="holdfast-call", daemon=True).start()
-        result = results.get(timeout=seconds)
-    except queue.Empty:
-        raise TimeoutError(f"no answer within {seconds:.1f} s") from None
-    except RuntimeError as error:
-        # The process is out of threads. Patroni demotes a primary only after a store's error.
-        raise OSError(str(error)) from None
-    if isinstance(result, Exception):
-        raise result
-    return result
 
 
 def _answer_of(response: Any) -> Answer:

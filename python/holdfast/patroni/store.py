@@ -9,6 +9,7 @@ Invariants:
   False would mean that the key is lost, and Patroni would skip its ``failsafe_mode``.
 - Other writes log their error and return False, as in Patroni's own stores.
 - Each call ends within ``retry_timeout``.
+- Only the constructor starts threads.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from patroni.exceptions import PatroniFatalException
 from holdfast.errors import AccessDenied
 from holdfast.patroni.keys import Holder, Keys, Value
 from holdfast.patroni.nodes import Nodes, StoreError
+from holdfast.patroni.senders import Senders
 from holdfast.patroni.settings import Settings, unknown_keys
 
 Result = TypeVar("Result")
@@ -46,9 +48,11 @@ class Holdfast(dcs.AbstractDCS):
         for key in unknown_keys(config):
             _log.warning("ignoring the unknown setting holdfast.%s", key)
         try:
-            self._nodes = Nodes(Settings.of(config))
+            settings = Settings.of(config)
         except (ValueError, AccessDenied) as error:
             raise PatroniFatalException(f"holdfast: {error}") from None
+        self._nodes = Nodes(settings, Senders())
+        self._watched = Nodes(settings, None)
         self._ttl = int(config.get("ttl") or 30)
         self._retry_timeout = float(config.get("retry_timeout") or 10)
         self._member_fence: int | None = None
@@ -56,7 +60,10 @@ class Holdfast(dcs.AbstractDCS):
         """This member's value as last read or written; None if it is absent or in doubt."""
         self._departed: dict[str, int] = {}
         """The versions of the values that members have left behind, by key."""
-        self._watches: dict[str, threading.Thread] = {}
+        self._watches = (
+            self._start_watch(self._LEADER, Keys.await_lock, lambda cluster: cluster.leader),
+            self._start_watch(self._CONFIG, Keys.await_value, lambda cluster: cluster.config),
+        )
 
     @property
     def ttl(self) -> int:
@@ -147,9 +154,8 @@ class Holdfast(dcs.AbstractDCS):
 
     def watch(self, leader_version: int | None, timeout: float) -> bool:
         """Sleeps until the leader or the configuration changes; returns False after ``timeout``."""
-        if (cluster := self.cluster) is not None:
-            self._watch(self._LEADER, Keys.await_lock, cluster.leader and cluster.leader.version)
-            self._watch(self._CONFIG, Keys.await_value, cluster.config and cluster.config.version)
+        for is_wanted in self._watches:
+            is_wanted.set()
         is_woken = bool(super().watch(leader_version, timeout))
         if is_woken:
             self.event.clear()
@@ -238,15 +244,23 @@ class Holdfast(dcs.AbstractDCS):
             _log.error("%s", error)
             raise
 
-    def _watch(
-        self, key: str, wait: Callable[[Keys, str, int | None, int], int | None], seen: int | None
-    ) -> None:
-        """Wakes the loop when a key changes. The watch ends if the loop stops reading the store."""
+    def _start_watch(
+        self,
+        key: str,
+        wait: Callable[[Keys, str, int | None, int], int | None],
+        part_of: Callable[[Any], Any],
+    ) -> threading.Event:
+        """Starts the thread that wakes the loop when a key changes.
+
+        It watches from when the returned event is set until the loop stops reading the store.
+        """
+        is_wanted = threading.Event()
 
         def follow(seen: int | None) -> None:
             while self.cluster is not None:
+                keys = Keys(self._watched, self.client_path(""), self._retry_timeout + _WATCH_S)
                 try:
-                    present = wait(self._keys(_WATCH_S), key, seen, _WATCH_S)
+                    present = wait(keys, key, seen, _WATCH_S)
                 except StoreError as error:
                     # The loop meets the same error, and reports it.
                     _log.debug("watching %s: %s", key, error)
@@ -256,9 +270,18 @@ class Holdfast(dcs.AbstractDCS):
                     seen = present
                     self.event.set()
 
-        if key not in self._watches or not self._watches[key].is_alive():
-            self._watches[key] = threading.Thread(target=follow, args=(seen,), daemon=True)
-            self._watches[key].start()
+        def run() -> None:
+            while is_wanted.wait():
+                is_wanted.clear()
+                cluster = self.cluster
+                known = None if cluster is None else part_of(cluster)
+                try:
+                    follow(known.version if known else None)
+                except Exception:
+                    _log.exception("watching %s", key)
+
+        threading.Thread(target=run, name="holdfast-watch", daemon=True).start()
+        return is_wanted
 
     def _put(self, key: str, text: str, version: int | None = None) -> int | None:
         return self._attempt(lambda keys: keys.put(key, text, version))
@@ -270,5 +293,5 @@ class Holdfast(dcs.AbstractDCS):
             _log.error("%s", error)
             return None
 
-    def _keys(self, wait_s: int = 0) -> Keys:
-        return Keys(self._nodes, self.client_path(""), self._retry_timeout + wait_s)
+    def _keys(self) -> Keys:
+        return Keys(self._nodes, self.client_path(""), self._retry_timeout)

@@ -18,6 +18,7 @@ from patroni.postgresql.mpp import get_mpp
 
 from holdfast.patroni.keys import TTL_S_MAX
 from holdfast.patroni.nodes import Nodes
+from holdfast.patroni.senders import THREADS, Senders
 from holdfast.patroni.store import Holdfast
 from tests.support.cluster import wait_until
 from tests.support.proxy import Flow, Proxy
@@ -184,6 +185,33 @@ def test_hung_name_server_ends_with_the_call(member, monkeypatch):
     with pytest.raises(DCSError, match="no answer within"):
         member("a", endpoints="node.invalid:7480", retry_timeout=1).get_cluster()
     has_ended.set()
+
+
+def test_no_thread_starts_after_the_store(member, monkeypatch):
+    a, b = member("a"), member("b")
+    monkeypatch.setattr(threading.Thread, "start", lambda _: pytest.fail("a thread starts"))
+    for change in (a.acquire_leader_lock, lambda: a.set_config_value("{}")):
+        b.get_cluster()
+        assert not b.watch(None, 0.1)
+        assert change()
+        assert b.watch(None, HANG)
+
+
+def test_hung_lookups_leave_senders_for_the_renewal():
+    senders, has_ended = Senders(), threading.Event()
+
+    def hang(endpoint, nodes):
+        for _ in range(THREADS + 1):
+            with pytest.raises(TimeoutError):
+                senders.send(endpoint, nodes, 0.05, lambda **_: has_ended.wait(NEVER))
+
+    # The REST API has used up its senders on the good node, and the loop its share on another.
+    with ThreadPoolExecutor(1) as rest_api:
+        rest_api.submit(hang, "good", 1).result()
+    hang("hung", 2)
+    assert senders.send("good", 2, HANG, lambda **_: "renewed") == "renewed"
+    has_ended.set()
+    assert senders.send("hung", 2, HANG, lambda **_: "renewed") == "renewed"
 
 
 def test_credential_can_be_rotated_and_its_removal_is_not_a_lost_key(member, secured):
