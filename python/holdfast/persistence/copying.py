@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from holdfast.persistence.envelope import Envelope
 from holdfast.persistence.errors import DamagedObject, NothingCopied
 from holdfast.persistence.objects import ObjectStore
 from holdfast.persistence.store import make_store
@@ -51,7 +52,8 @@ def copy_store(old: Any, new: ObjectStore, ids_file: Path) -> dict[str, str]:
             why = f"the copies that {ids_file} lists do not exist there; use another file"
             raise NothingCopied(new.name, why)
         return ids.new
-    objects = [old.load(id_) for id_ in old.list()]
+    loaded = ((id_, old.load(id_)) for id_ in old.list())
+    objects = [obj if hasattr(obj, "persistent_id") else Envelope(obj, id_) for id_, obj in loaded]
     if not objects:
         raise NothingCopied(new.name, f"{old.url} has no objects")
     copy(objects, new, ids)

@@ -26,6 +26,7 @@ from blake3 import blake3
 from holdfast._engine import arguments
 from holdfast.persistence import ids
 from holdfast.persistence.backend import Absent, Backend, Filter
+from holdfast.persistence.envelope import Envelope, unwrapped, wrapped
 from holdfast.persistence.errors import (
     DamagedObject,
     LoadError,
@@ -37,7 +38,15 @@ from holdfast.persistence.errors import (
 from holdfast.persistence.family import Family, View
 from holdfast.persistence.live import Live, Look, Written
 from holdfast.persistence.persistable import Object, Persistable
-from holdfast.persistence.pickling import Parts, Plain, Unpickling, children_in, dump, first_refused
+from holdfast.persistence.pickling import (
+    Parts,
+    PickledByName,
+    Plain,
+    Unpickling,
+    children_in,
+    dump,
+    first_refused,
+)
 from holdfast.persistence.record import (
     CODEC,
     SIGNATURE,
@@ -126,14 +135,16 @@ class ObjectStore(Store):
         siblings: if it comes to an attribute with more than 16 stored objects, this one among them,
         it takes the others only if their ``changed``, or that of the attribute's owner, is True.
 
+        An object that cannot carry an id, such as a list, gets a new id with each save, and each
+        load returns a new copy of it. :meth:`replace` overwrites it.
+
         Raises:
             UnstorableObject: For example, it cannot be pickled. Nothing was sent or written.
             ObjectTooLarge: Nothing was sent or written.
             UnissuedId: Its id belongs to another store.
             StoreUnavailable: ``applied`` says whether it may have been saved.
         """
-        self._put([obj])
-        id_: str = obj.persistent_id
+        id_: str = self._put([obj])[0].persistent_id
         return id_
 
     def save_all(self, objects: Iterable[Any]) -> builtins.list[str]:
@@ -143,9 +154,7 @@ class ObjectStore(Store):
             StoreError: See :meth:`save`.
         """
         roots = list(objects)
-        if roots:
-            self._put(roots)
-        return [obj.persistent_id for obj in roots]
+        return [root.persistent_id for root in self._put(roots)] if roots else []
 
     def replace(self, id_: str, obj: Any) -> None:
         """As :meth:`save`, but stores a copy of the object under this id instead of its own.
@@ -180,7 +189,7 @@ class ObjectStore(Store):
         root = self._load_tree(number, text)
         if text not in (root.persistent_id, str(number)):
             raise self._load_error(text, None)
-        return root
+        return unwrapped(root)
 
     def remove(self, id_: str) -> None:
         """Removes an object, but not its children. Succeeds if the object does not exist.
@@ -243,7 +252,7 @@ class ObjectStore(Store):
 
     def class_name(self, obj: Any) -> str:
         """The class name that is stored with an object."""
-        return obj.class_name if type(obj) is Object else type(obj).__name__
+        return obj.class_name if type(obj) is Object else type(unwrapped(obj)).__name__
 
     def metadata(self, obj: Any) -> dict[str, object]:
         """The searchable metadata of an object, without extra fields."""
@@ -277,14 +286,17 @@ class ObjectStore(Store):
         roots: builtins.list[Any],
         copy_to: int | None = None,
         class_name: str | None = None,
-    ) -> None:
+    ) -> builtins.list[Any]:
         """Saves objects and all objects that they refer to, atomically.
+
+        Returns the roots, or the envelopes that carry their ids.
 
         Args:
             roots: The objects.
             copy_to: The id under which to store a copy of the first one, instead of its own id.
             class_name: The class name to store with the first one, instead of its own.
         """
+        roots = [wrapped(root) for root in roots]
         first = roots[0]
         if copy_to == self.number_of(first):
             copy_to = None
@@ -300,11 +312,21 @@ class ObjectStore(Store):
                 raise
         if copy_to is not None and was_changed:
             first.changed = True
+        return roots
 
     def _family(self, roots: builtins.list[Any], *, is_copy: bool) -> Family:
-        """Encodes objects and their children, and assigns missing ids, but not to a copied root."""
+        """Encodes objects and their children, and assigns missing ids, but not to a copied root.
+
+        Replaces each of the ``roots`` that turns out to refuse an id by its envelope.
+        """
         while True:
-            family = Family(roots, self)
+            try:
+                family = Family(roots, self)
+            except UnstorableObject as error:
+                cause = error.__cause__
+                if isinstance(cause, PickledByName) and self._wrap(roots, cause.obj):
+                    continue
+                raise
             members = family.members[is_copy:]
             unnamed = [member for member in members if self.number_of(member.obj) is None]
             if not unnamed:
@@ -314,11 +336,23 @@ class ObjectStore(Store):
                 with self._live.lock:
                     for member, number in zip(unnamed, fresh):
                         # Another thread may be saving it at the same time.
-                        if self.number_of(member.obj) is None:
+                        if self.number_of(member.obj) is not None:
+                            continue
+                        try:
                             self.give_id(member.obj, number, member.encoded.class_name)
+                        except UnstorableObject:
+                            if not self._wrap(roots, member.obj):
+                                raise
             finally:
                 # They are encoded again, because the stored bytes contain the ids.
                 family.flag_again()
+
+    def _wrap(self, roots: builtins.list[Any], obj: Any) -> bool:
+        """Replaces a root by its envelope. Returns False for a child, which needs its own id."""
+        if self.is_child(obj):
+            return False
+        roots[:] = [Envelope(root) if root is obj else root for root in roots]
+        return True
 
     def _write(self, family: Family, copy_to: int | None, written: Mapping[int, Written]) -> None:
         numbers = family.numbers(copy_to)
@@ -427,7 +461,7 @@ class ObjectStore(Store):
         metadata = self.metadata(obj)
         for name, value_of in self._extra_fields.items():
             try:
-                metadata[name] = value_of(obj)
+                metadata[name] = value_of(unwrapped(obj))
             except Exception as error:  # as GC3Pie documents it for its extra fields
                 log.warning(
                     "cannot compute %s of %r: %s: %s", name, obj, type(error).__name__, error
@@ -526,7 +560,14 @@ class ObjectStore(Store):
             obj = made[stored.id]
             with _of(stored):
                 unpickling.build()
-                self.give_id(obj, stored.id, stored.record.class_name)
+                try:
+                    self.give_id(obj, stored.id, stored.record.class_name)
+                except UnstorableObject:
+                    # `replace` sets no id, so it has not noticed that this object refuses one.
+                    if self.is_child(obj):
+                        raise
+                    obj = made[stored.id] = Envelope(obj)
+                    self.give_id(obj, stored.id, stored.record.class_name)
                 if hasattr(obj, "changed"):
                     obj.changed = False
 

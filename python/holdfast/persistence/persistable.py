@@ -9,9 +9,12 @@ from typing import Any
 class Persistable:
     """A mix-in for objects that are stored once under their own id, however often referenced.
 
-    Any object that can be pickled and has attributes can be saved, and its contents are pickled
-    with it. Instances of this class inside it are not: they are stored separately, and other
-    objects refer to them by their ids. They may refer to each other in cycles.
+    Any object that can be pickled can be saved, and its contents are pickled with it. Instances of
+    this class inside it are not: they are stored separately, and other objects refer to them by
+    their ids. They may refer to each other in cycles.
+
+    The constructor passes its arguments on to the next base class. If there is none, it takes
+    ``persistent_id`` from them, and ignores the others.
 
     Each instance is equal only to itself, so that sets and dict keys are the same after a load. Two
     copies of one object have the same id, but are not equal. In GC3Pie's class of this name, such
@@ -30,7 +33,11 @@ class Persistable:
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self.changed = True
-        super().__init__(*args, **kwargs)
+        bases = type(self).__mro__
+        if any("__init__" in vars(base) for base in bases[bases.index(Persistable) + 1 : -1]):
+            super().__init__(*args, **kwargs)
+        elif "persistent_id" in kwargs:
+            self.persistent_id = kwargs["persistent_id"]
 
 
 class Object(Persistable):

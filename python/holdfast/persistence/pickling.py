@@ -38,17 +38,25 @@ class Parts(NamedTuple):
     """The values that were pickled for it."""
 
 
+class PickledByName(TypeError):
+    """An object is pickled by its name, so a load cannot give it an id."""
+
+    def __init__(self, obj: object, name: str) -> None:
+        super().__init__(f"it is pickled by its name, {name}")
+        self.obj = obj
+
+
 def dump(obj: object, is_child: Callable[[object], bool], protocol: int) -> Parts:
     """Pickles an object.
 
     Raises:
-        TypeError: It is pickled by its name, so it cannot be stored under an id.
+        PickledByName: It cannot be stored without an envelope.
         Exception: The error that prevents pickling.
     """
     reduce = copyreg.dispatch_table.get(type(obj))
     reduced = reduce(obj) if reduce else obj.__reduce_ex__(protocol)
     if isinstance(reduced, str):
-        raise TypeError(f"it is pickled by its name, {reduced}")
+        raise PickledByName(obj, reduced)
     # As documented for __reduce__, the elements after the arguments may be missing.
     parts: list[Any] = [*reduced, None, None, None, None]
     make, arguments, state, items, pairs, build = parts[:6]

@@ -67,7 +67,7 @@ class Store(abc.ABC):
 
     @abc.abstractmethod
     def save(self, obj: Any) -> str:
-        """Saves an object and returns its id, which is also set on the object."""
+        """Saves an object and returns its id, which is also set on the object if possible."""
 
 
 _constructors: dict[str, Callable[..., Store]] = {}

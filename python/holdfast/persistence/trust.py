@@ -40,6 +40,7 @@ _HARMLESS = frozenset(
         "datetime.timedelta",
         "datetime.timezone",
         "decimal.Decimal",
+        "holdfast.persistence.envelope.Envelope",
         "uuid.UUID",
     }
 )

@@ -33,12 +33,6 @@ class Bare:
         self.x = x
 
 
-class Nameless:
-    """Accepts no attributes."""
-
-    __slots__ = ()
-
-
 class Named(dict):  # type: ignore[type-arg]
     """A dict with attributes."""
 

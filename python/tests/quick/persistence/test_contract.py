@@ -278,7 +278,7 @@ def test_nothing_is_stored_if_one_object_cannot_be(open_store):
     store = open_store()
     loop = classes.Pair(None, None)
     loop.left = loop
-    for wrong in (Job("", classes.Unpicklable()), classes.Nameless(), len, [], loop):
+    for wrong in (Job("", classes.Unpicklable()), [classes.Unpicklable()], lambda: 0, loop):
         with pytest.raises(UnstorableObject):
             store.save(wrong)
     root = Job("root", Job("child"), Object("Large", bytes(BODY_BYTES_MAX + 1)))
