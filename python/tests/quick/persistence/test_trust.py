@@ -60,7 +60,7 @@ def test_what_is_not_signed_does_not_run(tmp_path, attack):
 
 
 def test_what_is_not_allowed_does_not_run(tmp_path, attack):
-    with pytest.raises(UntrustedObject, match=r"tests\.persistence\.test_trust\.run"):
+    with pytest.raises(UntrustedObject, match=r"tests\.quick\.persistence\.test_trust\.run"):
         FilesystemStore(tmp_path, allow=["tests.quick.persistence.*"]).load(attack)
     assert ran == []
     FilesystemStore(tmp_path, allow=[f"{__name__}.run", f"{classes.__name__}.*"]).load(attack)

@@ -187,7 +187,7 @@ def test_signed_and_allowed(url, tmp_path, monkeypatch):
     with pytest.raises(UntrustedObject, match="not signed"):
         make_store(url).load(unsigned)
     monkeypatch.setenv("HOLDFAST_PICKLE_ALLOW", "gc3libs.*")
-    with pytest.raises(UntrustedObject, match=r"tests\.gc3\.tasks"):
+    with pytest.raises(UntrustedObject, match=r"tests\.system\.gc3\.tasks"):
         make_store(url).load(id_)
     # A session with a different key reports that, and forgets nothing.
     monkeypatch.delenv("HOLDFAST_PICKLE_ALLOW")
