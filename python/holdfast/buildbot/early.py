@@ -32,8 +32,9 @@ from buildbot.util.service import BuildbotServiceManager
 from twisted.application.service import MultiService
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.notes import note_failure
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared import settings
 from holdfast.buildbot.shared.database.arrival import wait_for_database
 
@@ -41,86 +42,76 @@ if TYPE_CHECKING:
     from buildbot.util.service import BuildbotService
 
 
+Call = Callable[..., Any]
+
+
 def wrap(plugin: type[BuildbotService]) -> None:
     """Wraps the methods. ``plugin.check_sources`` gets the change sources of a configuration."""
-    load_services = MasterConfig.load_services
-    reconfigure = BuildbotServiceManager.reconfigServiceWithBuildbotConfig
-    set_up_queue = MQConnector.setup
-    stop = BuildMaster.disownServiceParent
-
-    @functools.wraps(load_services)
-    def load_and_check(self: Any, filename: str, config_dict: dict[str, Any]) -> None:
-        load_services(self, filename, config_dict)
-        plugins = _plugins(self.services, plugin)
-        for service in plugins:
-            service.check_sources(self.change_sources)
-            service.check_site(self, filename)
-        for conflict in settings.conflicts(self, is_shared=any(one.is_shared for one in plugins)):
-            config.error(f"Holdfast: {conflict}")
-
-    async def join_early(connector: Any) -> None:
-        await set_up_queue(connector)
-        for service in _plugins(connector.master.config.services, plugin):
-            if service.is_shared:
-                await service.start_layout(connector.master)
-
-    @functools.wraps(set_up_queue)
-    def set_up_and_join(self: Any) -> defer.Deferred[None]:
-        return defer.Deferred.fromCoroutine(join_early(self))
-
-    async def start_first(manager: Any, new_config: Any) -> None:
-        for service in _plugins(manager.get_service_config(new_config), plugin):
-            before = manager.namedServices.get(service.name)
-            if before is None or not before.canReconfigWithSibling(service):
-                await _replace(manager, before, service)
-        await reconfigure(manager, new_config)
-
-    @functools.wraps(reconfigure)
-    def reconfigure_plugin_first(self: Any, new_config: Any) -> defer.Deferred[None]:
-        return defer.Deferred.fromCoroutine(start_first(self, new_config))
-
-    @functools.wraps(stop)
-    def stop_in_a_new_turn(self: Any) -> defer.Deferred[None]:
-        turn: defer.Deferred[None] = defer.Deferred()
-        turn.addCallback(lambda _: _log_errors_of_stops(self))
-        turn.addCallback(lambda _: stop(self))
-        note_failure(turn, "stopping the master")
-        self.reactor.callFromThread(turn.callback, None)
-        return turn
-
-    _wait_before_first_query(plugin)
-    BuildMaster.disownServiceParent = stop_in_a_new_turn
-    MasterConfig.load_services = load_and_check
-    BuildbotServiceManager.reconfigServiceWithBuildbotConfig = reconfigure_plugin_first
-    MQConnector.setup = set_up_and_join
-    MQConnector.classes[settings.MQ_TYPE] = {
-        "class": "holdfast.buildbot.shared.messages.mq.HoldfastMQ",
-        "keys": {"debug"},
-    }
+    for kind, hook, wrapper in (
+        (MasterConfig, adapter.master.LOAD_SERVICES, _load_and_check),
+        (Model, adapter.database.IS_CURRENT, _wait_and_ask),
+        (MQConnector, adapter.messages.SET_UP, _set_up_and_join),
+        (BuildbotServiceManager, adapter.services.RECONFIGURE, _start_plugin_first),
+    ):
+        Patches().wrap(kind, hook, functools.partial(wrapper, plugin))
+    Patches().wrap(BuildMaster, adapter.master.TERMINATE, _stop_in_a_new_turn)
+    queue = {"class": "holdfast.buildbot.shared.messages.mq.HoldfastMQ", "keys": {"debug"}}
+    adapter.messages.add_type(settings.MQ_TYPE, queue)
 
 
-def _wait_before_first_query(plugin: type[BuildbotService]) -> None:
-    is_current = Model.is_current
+def _load_and_check(
+    plugin: type[BuildbotService], load: Call, site: Any, filename: str, config_dict: dict[str, Any]
+) -> None:
+    load(site, filename, config_dict)
+    plugins = _plugins(site.services, plugin)
+    for service in plugins:
+        service.check_sources(site.change_sources)
+        service.check_site(site, filename)
+    for conflict in settings.conflicts(site, is_shared=any(one.is_shared for one in plugins)):
+        config.error(f"Holdfast: {conflict}")
 
-    async def wait_and_ask(model: Any) -> Any:
-        master = model.db.master
-        plugins = _plugins(master.config.services, plugin)
-        # Commands such as `buildbot upgrade-master` never start their master, and do not wait.
-        if any(one.is_shared for one in plugins) and master.initLock.locked:
-            await wait_for_database(master)
-        return await is_current(model)
 
-    @functools.wraps(is_current)
-    def is_current_when_there(self: Any) -> defer.Deferred[Any]:
-        return defer.Deferred.fromCoroutine(wait_and_ask(self))
+async def _wait_and_ask(plugin: type[BuildbotService], is_current: Call, model: Any) -> Any:
+    master = model.db.master
+    plugins = _plugins(master.config.services, plugin)
+    # Commands such as `buildbot upgrade-master` never start their master, and do not wait.
+    if any(one.is_shared for one in plugins) and master.initLock.locked:
+        await wait_for_database(master)
+    return await is_current(model)
 
-    Model.is_current = is_current_when_there
+
+async def _set_up_and_join(plugin: type[BuildbotService], set_up: Call, connector: Any) -> None:
+    await set_up(connector)
+    for service in _plugins(connector.master.config.services, plugin):
+        if service.is_shared:
+            await service.start_layout(connector.master)
+
+
+async def _start_plugin_first(
+    plugin: type[BuildbotService], reconfigure: Call, manager: Any, new_config: Any
+) -> None:
+    for service in _plugins(manager.get_service_config(new_config), plugin):
+        before = manager.namedServices.get(service.name)
+        if before is None or not before.canReconfigWithSibling(service):
+            await _replace(manager, before, service)
+    await reconfigure(manager, new_config)
+
+
+def _stop_in_a_new_turn(stop: Call, master: Any) -> defer.Deferred[None]:
+    turn: defer.Deferred[None] = defer.Deferred()
+    turn.addCallback(lambda _: _log_errors_of_stops(master))
+    turn.addCallback(lambda _: stop(master))
+    note_failure(turn, "stopping the master")
+    master.reactor.callFromThread(turn.callback, None)
+    return turn
 
 
 def _log_errors_of_stops(parent: Any) -> None:
     """Keeps one service's error from cutting short the stop of the others."""
     for service in parent if isinstance(parent, MultiService) else ():
-        Patches().wrap(service, "stopService", functools.partial(_stop_and_log, service.name))
+        Patches().wrap(
+            service, adapter.services.STOP, functools.partial(_stop_and_log, service.name)
+        )
         _log_errors_of_stops(service)
 
 
@@ -138,7 +129,7 @@ async def _replace(manager: Any, before: Any, service: Any) -> None:
     """Replaces a service the way Buildbot would, so that Buildbot has nothing left to do."""
     if before is not None:
         await before.stopService()
-        before.stopService = lambda: None
+        Patches().set(before, adapter.services.STOP, lambda: None)
         await before.disownServiceParent()
     kind = type(service)
     name = f"{kind.__module__}.{kind.__name__}"

@@ -17,11 +17,13 @@ from buildbot.util.service import BuildbotService
 from twisted.internet import defer
 
 from holdfast._engine.credential import NOT_A_PATH, hide_tokens, is_secret
-from holdfast.buildbot import early
-from holdfast.buildbot.core import internals, signatures, versions
+from holdfast.buildbot import adapter, early
+from holdfast.buildbot.adapter import guards
+from holdfast.buildbot.adapter.parts import Use
+from holdfast.buildbot.adapter.patches import Patches
+from holdfast.buildbot.core import versions
 from holdfast.buildbot.core.cluster import Plugin
 from holdfast.buildbot.core.notes import note_failure
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.core.stopping import keep_states_in_order
 from holdfast.buildbot.separate.layout import Separate
 from holdfast.buildbot.shared import pitfalls
@@ -72,7 +74,7 @@ class Holdfast(BuildbotService, Plugin):
     """
 
     name = "Holdfast"
-    compare_attrs: ClassVar[Sequence[str]] = ("name", "_config_args", "_config_kwargs")
+    compare_attrs: ClassVar[Sequence[str]] = ("name", *adapter.services.ARGUMENTS)
     is_shared = False
     layout: Separate | Shared | None = None
 
@@ -140,12 +142,8 @@ class Holdfast(BuildbotService, Plugin):
     def check_sources(self, sources: Sequence[Any]) -> None:
         """Checks the change sources of a configuration, and Buildbot itself."""
         versions.warn_if_untested()
-        parts = internals.SHARED if self.is_shared else internals.SEPARATE
-        replaced = (signatures.BOTH, signatures.SHARED if self.is_shared else signatures.SEPARATE)
-        lack = internals.complaint(parts, sources) or signatures.complaint(replaced, sources)
-        if lack is None and self.settings().standby:
-            lack = internals.complaint([internals.STANDBY], [])
-            lack = lack or signatures.complaint([signatures.STANDBY], [])
+        use = Use.SHARED if self.is_shared else Use.SEPARATE
+        lack = guards.complaint(use | Use.STANDBY if self.settings().standby else use, sources)
         if lack is not None:
             config.error(f"Holdfast: {lack}")
         for source in sources:
@@ -158,7 +156,7 @@ class Holdfast(BuildbotService, Plugin):
 
     def reconfigService(self, *args: Any, **kwargs: Any) -> defer.Deferred[None]:  # noqa: N802
         """Applies new settings. Only the shared layout can change settings while running."""
-        self._config_args, self._config_kwargs = args, kwargs
+        adapter.services.set_arguments(self, args, kwargs)
         if self.layout is not None and not isinstance(self.layout, Separate):
             return defer.Deferred.fromCoroutine(self.layout.reconfigure(self.settings()))
         return defer.succeed(None)

@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred
 
 from holdfast._engine import task
 from holdfast._engine.credential import namespace_of, path_of
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core import tether
 from holdfast.buildbot.core.notes import note
 from holdfast.changesources import ChangeSources, Fence
@@ -85,15 +86,14 @@ class Plugin:
 
     everywhere: frozenset[str] = frozenset()
     """The services that also run on a standby."""
-    _config_args: tuple[Any, ...]
-    _config_kwargs: dict[str, Any]
 
     def settings(self) -> ClusterSettings:
         """The arguments, with their defaults."""
-        given = {name: value for name, value in self._config_kwargs.items() if value is not None}
+        args, kwargs = adapter.services.arguments_of(self)
+        given = {name: value for name, value in kwargs.items() if value is not None}
         # A change of these needs no new lease.
         given = {name: given[name] for name in given.keys() - {"everywhere", "resume", "silence"}}
-        return ClusterSettings(*self._config_args, **given)
+        return ClusterSettings(*args, **given)
 
 
 def plugins_in(config: Any) -> list[Plugin]:

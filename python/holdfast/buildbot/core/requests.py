@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 from buildbot.process.results import RETRY
 
+from holdfast.buildbot import adapter
+
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
@@ -30,5 +32,5 @@ async def settle(master: BuildMaster, masterid: int) -> list[int]:
 
 async def free(master: BuildMaster, masterid: int, unbuilt: list[int]) -> None:
     """Deletes a master's claims on requests whose builds have ended, and notifies the builders."""
-    await master.db.buildrequests._unclaim_buildrequests_for_master(unbuilt, masterid)
+    await adapter.master.free_requests_of(master, masterid, unbuilt)
     await master.data.rtypes.buildrequest.generateEvent(unbuilt, "unclaimed")

@@ -11,8 +11,9 @@ from weakref import WeakValueDictionary
 from buildbot.process.results import statusToString
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.notes import note_failure
-from holdfast.buildbot.core.patches import Patches
 
 
 def keep_states_in_order(updates: Any, patches: Patches) -> None:
@@ -27,7 +28,7 @@ def keep_states_in_order(updates: Any, patches: Patches) -> None:
         async with turns.setdefault(buildid, defer.DeferredLock()):
             return await stock(buildid, state_string)
 
-    patches.wrap(updates, "setBuildStateString", store)
+    patches.wrap(updates, adapter.database.SET_BUILD_STATE, store)
 
 
 def finish_as(build: Any, results: int, why: str) -> None:
@@ -41,7 +42,7 @@ def finish_as(build: Any, results: int, why: str) -> None:
         return stock([statusToString(results), why], results)
 
     if not (build.stopped or build.finished):
-        Patches().wrap(build, "buildFinished", finish)
+        Patches().wrap(build, adapter.builds.FINISH, finish)
 
 
 def stop_at_once(build: Any, why: str, results: int) -> None:

@@ -18,8 +18,10 @@ from buildbot.process.build import Build
 from buildbot.process.buildrequestdistributor import BuildRequestDistributor
 from buildbot.steps.download_secret_to_worker import RemoveWorkerFileSecret
 
-from holdfast.buildbot.core import internals, signatures
-from holdfast.buildbot.core.patches import Patches
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter import guards
+from holdfast.buildbot.adapter.parts import Use
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.locks.owners import without_plugin
 from holdfast.buildbot.locks.real import RealLock, in_cluster, needs_of
 from holdfast.buildbot.locks.service import LockService, plugin_of
@@ -49,19 +51,17 @@ def install() -> None:
 
 @functools.cache
 def _wrap() -> str | None:
-    lack = internals.complaint([internals.LOCKS], []) or signatures.complaint(
-        [signatures.LOCKS], []
-    )
+    lack = guards.complaint(Use.LOCKS)
     if lack is None:
         wrap = Patches().wrap
-        wrap(MasterConfig, "check_locks", _check_locks)
-        wrap(BuildRequestDistributor, "_maybeStartBuildsOnBuilder", _pass)
-        wrap(builder_module.Builder, "canStartBuild", _can_start_build)
-        wrap(builder_module, "get_real_locks_from_accesses_raw", _locks_of_request)
-        wrap(Build, "startBuild", _start_build)
-        wrap(Build, "_setup_locks", _set_up_locks)
-        wrap(Build, "acquireLocks", _acquire_locks)
-        wrap(Build, "getNextStep", _get_next_step)
+        wrap(MasterConfig, adapter.locks.CHECK, _check_locks)
+        wrap(BuildRequestDistributor, adapter.distributor.PASS, _pass)
+        wrap(builder_module.Builder, adapter.distributor.BUILDER_CAN_START, _can_start_build)
+        wrap(builder_module, adapter.locks.OF_REQUEST, _locks_of_request)
+        wrap(Build, adapter.builds.START, _start_build)
+        wrap(Build, adapter.locks.SET_UP, _set_up_locks)
+        wrap(Build, adapter.locks.ACQUIRE, _acquire_locks)
+        wrap(Build, adapter.builds.NEXT_STEP, _get_next_step)
     return lack
 
 
@@ -129,7 +129,7 @@ async def _start_build(start: Call, build: Any, worker: Any) -> None:
 async def _set_up_locks(set_up: Call, build: Any) -> None:
     worker = build.workerforbuilder.worker
     await set_up(build)
-    build._locks_to_acquire = [*build._locks_to_acquire, *in_cluster(worker and worker.locks)]
+    adapter.builds.add_locks(build, in_cluster(worker and worker.locks))
 
 
 def _acquire_locks(acquire: Call, build: Any, *result: Any) -> Any:
@@ -139,7 +139,7 @@ def _acquire_locks(acquire: Call, build: Any, *result: Any) -> Any:
 
 
 def _get_next_step(get: Call, build: Any) -> Any:
-    needs = needs_of(build._locks_to_acquire)
+    needs = needs_of(adapter.builds.locks_of(build))
     if needs and not LockService.of(build.master).owners.is_inside(build):
         # Buildbot would run the steps with `alwaysRun`, although another build may have the lock.
         build.steps[:] = [one for one in build.steps if isinstance(one, RemoveWorkerFileSecret)]

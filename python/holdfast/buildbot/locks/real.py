@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from buildbot.locks import LockAccess, RealMasterLock
 from buildbot.worker.base import AbstractWorker
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.locks.calls import Need
 from holdfast.buildbot.locks.service import LockService
 
@@ -43,7 +44,7 @@ class RealLock(RealMasterLock):
 
     def waitUntilMaybeAvailable(self, owner: Any, _access: Any) -> Deferred[None]:  # noqa: N802
         """Queues for all of the owner's locks in the cluster."""
-        return self._owners.wait(owner, needs_of(owner._locks_to_acquire))
+        return self._owners.wait(owner, needs_of(adapter.builds.locks_of(owner)))
 
     def stopWaitingUntilAvailable(self, owner: Any, _access: Any, d: Deferred[None]) -> None:  # noqa: N802
         """Leaves the queues, and fires the Deferred unless it has fired."""

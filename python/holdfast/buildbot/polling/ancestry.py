@@ -16,6 +16,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
+from holdfast.buildbot import adapter
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
@@ -107,7 +109,4 @@ class Ancestry:
         return {one: words[0] for one, words in zip(asked, found) if words[1] in ("commit", "tag")}
 
     async def _git(self, command: str, args: list[str], stdin: str | None = None) -> str:
-        poller = self._poller
-        more = {} if stdin is None else {"initial_stdin": stdin}
-        printed: str = await poller._dovccmd(command, args, path=poller.workdir, **more)
-        return printed
+        return await adapter.pollers.run_git(self._poller, command, args, stdin)

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any, Callable
 from buildbot.changes.base import ReconfigurablePollingChangeSource
 from twisted.internet import defer, task
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import BRIEF_S, RETRY_S
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.errors import HoldfastError, Refused
@@ -38,7 +40,7 @@ class PollRequests:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._reactor = cluster.reactor
-        self._services: dict[str, tuple[Any, Callable[[], Any]]] = {}
+        self._services: dict[str, tuple[Any, Callable[[], Any], Patches]] = {}
         """The pollers with their original ``force``, by name."""
         self._waiting: dict[str, int] = {}
         """The revisions of the requests in the cluster, by change source."""
@@ -78,15 +80,15 @@ class PollRequests:
                 self._send()
             return force()
 
-        service.force = force_anywhere
-        self._services[service.name] = (service, force)
+        patches = Patches()
+        patches.set(service, adapter.pollers.FORCE, force_anywhere)
+        self._services[service.name] = (service, force, patches)
         self._serve()
 
     def remove(self, service: Any) -> None:
         """Restores ``force``, if it was replaced."""
         if service.name in self._services and self._services[service.name][0] is service:
-            del self._services[service.name]
-            del service.force
+            self._services.pop(service.name)[2].undo()
 
     async def _watch(self) -> None:
         while True:
@@ -111,7 +113,7 @@ class PollRequests:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         for source in self._waiting.keys() & self._services.keys():
-            service, force = self._services[source]
+            service, force, _ = self._services[source]
             if _is_polling(service):
                 self._unsent.setdefault(source, self._waiting.pop(source))
                 note_failure(defer.maybeDeferred(force), f"polling {source!r} on request")

@@ -15,7 +15,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Callable
 
-from buildbot.changes.gerritchangesource import GerritChangeSource, build_gerrit_event_hash
+from buildbot.changes.gerritchangesource import GerritChangeSource
 from buildbot.changes.gitpoller import GitError, GitPoller
 from buildbot.changes.hgpoller import HgPoller
 from buildbot.changes.p4poller import P4Source
@@ -24,6 +24,8 @@ from buildbot.util import runprocess
 from twisted.internet import task
 from twisted.internet.defer import Deferred, maybeDeferred
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import PAUSE_S, Withheld, cause_of, is_outage
@@ -32,6 +34,10 @@ from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
     from buildbot.util.service import ClusteredBuildbotService
+
+    from holdfast.buildbot.adapter.parts import Hook
+
+Call = Callable[..., Any]
 
 HASH_DIGITS = 40
 """Length of a changeset's hash in Mercurial."""
@@ -45,6 +51,7 @@ class Poller:
 
     def __init__(self, service: Any) -> None:
         self.service = service
+        self._patches = Patches()
 
     async def activating(self) -> None:
         """Called before Buildbot activates the change source, which this master owns."""
@@ -52,12 +59,13 @@ class Poller:
     async def polled(self) -> None:
         """Called after a poll in which nothing was refused."""
 
-    def receivers(self) -> list[tuple[Any, str]]:
-        """Returns the callbacks that handle events and store progress, as object and attribute."""
+    def receivers(self) -> list[tuple[Any, Hook]]:
+        """Returns the callbacks that handle events and store progress, as object and hook."""
         return []
 
     def remove(self) -> None:
         """Restores the change source."""
+        self._patches.undo()
 
 
 class _Gerrit(Poller):
@@ -72,32 +80,15 @@ class _Gerrit(Poller):
 
     def __init__(self, service: Any) -> None:
         super().__init__(service)
-        store = self._then_store(service._update_last_event_ts)
-        service._update_last_event_ts = lambda: Deferred.fromCoroutine(self._if_possible(store))
-        service.deactivate = self._then_store(service.deactivate)
-        receive = service.eventReceived
-        service.eventReceived = lambda event: Deferred.fromCoroutine(self._insist(receive, event))
+        self._patches.wrap(service, adapter.pollers.GERRIT_STORE_TIME, self._store_if_possible)
+        self._patches.wrap(service, adapter.activity.DEACTIVATE, self._then_store)
+        self._patches.wrap(service, adapter.pollers.GERRIT_EVENT, self._insist)
 
-    def receivers(self) -> list[tuple[Any, str]]:
-        stream, log = self.service._stream_connector, self.service._poll_connector
-        return [(stream, "on_line_received_cb"), *([(log, "_on_lines_received_cb")] if log else [])]
-
-    def remove(self) -> None:
-        del self.service._update_last_event_ts
-        del self.service.deactivate
-        del self.service.eventReceived
+    def receivers(self) -> list[tuple[Any, Hook]]:
+        return adapter.pollers.gerrit_receivers(self.service)
 
     async def activating(self) -> None:
-        service, state = self.service, self.service.master.db.state
-        last = await state.getState(service._oid, "last_event_ts", None)
-        service._last_event_ts = service._last_event_ts_saved = last
-        hashes = await state.getState(service._oid, "last_event_hashes", None)
-        service._last_second_event_hashes = hashes
-        service._last_second_events.clear()
-        service._queued_stream_events.clear()
-        # After a deactivation, the watchdog keeps its cancelled timer and fails on every stream
-        # line.
-        service._stream_activity_watchdog._delayed_call = None
+        await adapter.pollers.gerrit_load(self.service)
 
     async def _insist(self, receive: Callable[[Any], Any], event: Any) -> Any:
         """Handles an event, waiting for the database as long as the change source is active."""
@@ -114,24 +105,18 @@ class _Gerrit(Poller):
                 is_first = False
             await task.deferLater(service.master.reactor, PAUSE_S)
 
-    async def _if_possible(self, store: Callable[[], Deferred[None]]) -> None:
+    async def _store_if_possible(self, store_time: Callable[[], Any]) -> None:
         try:
-            await store()
+            await self._then_store(store_time)
         except ClaimLost:
             raise
         except HoldfastError as error:
             note(f"{self.service.name!r}: its progress is stored with the next event: {error}")
-            self.service._last_event_ts_saved = None
+            adapter.pollers.gerrit_mark_unsaved(self.service)
 
-    def _then_store(self, function: Callable[[], Any]) -> Callable[[], Deferred[None]]:
-        async def store() -> None:
-            service = self.service
-            await function()
-            events = [build_gerrit_event_hash(event) for event in service._last_second_events]
-            hashes = [*(service._last_second_event_hashes or ()), *events]
-            await service.master.db.state.setState(service._oid, "last_event_hashes", hashes)
-
-        return lambda: Deferred.fromCoroutine(store())
+    async def _then_store(self, function: Callable[[], Any]) -> None:
+        await function()
+        await adapter.pollers.gerrit_store_hashes(self.service)
 
 
 class _Git(Poller):
@@ -146,28 +131,18 @@ class _Git(Poller):
         """The branches that have moved since then."""
         self._stand_ins: dict[str, list[str]] | None = None
         """For the running poll, by branch. None until a branch has new commits."""
-        self._process = service._process_changes
-        service._process_changes = lambda *args, **kwargs: Deferred.fromCoroutine(
-            self._process_changes(*args, **kwargs)
-        )
-        self._reconfigure = service.reconfigService
-        service.reconfigService = lambda *args, **kwargs: Deferred.fromCoroutine(
-            self._keep_last(*args, **kwargs)
-        )
+        self._patches.wrap(service, adapter.pollers.GIT_BRANCH, self._process_branch)
+        self._patches.wrap(service, adapter.pollers.GIT_RECONFIGURE, self._keep_last)
 
-    def remove(self) -> None:
-        del self.service._process_changes
-        del self.service.reconfigService
-
-    async def _keep_last(self, *args: Any, **kwargs: Any) -> None:
+    async def _keep_last(self, reconfigure: Call, *args: Any, **kwargs: Any) -> None:
         """Keeps ``lastRev``: a reconfiguration clears it, so a running poll would skip commits."""
         service, last = self.service, self.service.lastRev
 
         def restore() -> None:
-            if service.lastRev is None and service.doPoll._currently_executing:
+            if service.lastRev is None and adapter.activity.is_executing(service.doPoll):
                 service.lastRev = last
 
-        reconfiguring = maybeDeferred(self._reconfigure, *args, **kwargs)
+        reconfiguring = maybeDeferred(reconfigure, *args, **kwargs)
         # Restore before it finishes, too: if the interval changed, it waits for the poll.
         restore()
         await reconfiguring
@@ -198,7 +173,7 @@ class _Git(Poller):
             await service.setState(ancestry.KEY, value)
         self._ancestry.stored, self._tips, self._moved = value, tips, {}
 
-    async def _process_changes(self, newRev: str, branch: str) -> None:  # noqa: N803
+    async def _process_branch(self, process: Call, newRev: str, branch: str) -> None:  # noqa: N803
         last = self.service.lastRev or {}
         if last.get(branch) != newRev:
             self._moved[branch] = None
@@ -208,7 +183,7 @@ class _Git(Poller):
         more = {f" {one}": one for found in (self._stand_ins or {}).values() for one in found}
         last.update(more)
         try:
-            await maybeDeferred(self._process, newRev, branch)
+            await maybeDeferred(process, newRev, branch)
         except (ClaimLost, Withheld) as error:
             # GitPoller would also continue, but log a traceback. The poll's progress is not stored.
             note(f"{self.service.name!r}: {branch!r} is left to the next owner: {error}")
@@ -265,17 +240,12 @@ class _Mercurial(Poller):
 
     def __init__(self, service: Any) -> None:
         super().__init__(service)
-        self._get_head = service._getHead
-        self._list = service._getRevNodeList
-        service._getHead = lambda branch: Deferred.fromCoroutine(self._head(branch))
-        service._getRevNodeList = lambda revset: Deferred.fromCoroutine(self._revisions(revset))
+        self._list: Call = getattr(service, adapter.pollers.HG_REVISIONS.name)
+        self._patches.wrap(service, adapter.pollers.HG_HEAD, self._head)
+        self._patches.set(service, adapter.pollers.HG_REVISIONS, self._revisions)
 
-    def remove(self) -> None:
-        del self.service._getHead
-        del self.service._getRevNodeList
-
-    async def _head(self, branch: str) -> str | None:
-        head = await self._get_head(branch)
+    async def _head(self, get_head: Call, branch: str) -> str | None:
+        head = await get_head(branch)
         if head is None:
             return None
         last = self.service.lastRev.get(branch)
@@ -288,7 +258,7 @@ class _Mercurial(Poller):
         """Replaces a revision number that was stored without the plug-in and is valid here."""
         found = await self._list(f"present({number})")
         if found:
-            await self.service._setCurrentRev(found[0][1], branch)
+            await adapter.pollers.hg_set_last(self.service, branch, found[0][1])
         else:
             note(f"{self.service.name!r}: unknown revision {number}, starting at the newest one")
             del self.service.lastRev[branch]

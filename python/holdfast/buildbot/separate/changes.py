@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import cause_of, is_outage
@@ -33,19 +35,17 @@ class Changes:
         self._add: Callable[..., Any] = master.data.updates.addChange
         self._add_row: Callable[..., Any] = master.db.changes.addChange
         self._do: Callable[..., Any] = master.db.pool.do
+        self._patches = Patches()
 
     def install(self) -> None:
         """Replaces the methods."""
-        self._master.data.updates.addChange = self.add_change
-        self._master.db.changes.addChange = self.add_row
-        self._master.db.pool.do = self.do
+        self._patches.set(self._master.data.updates, adapter.database.ADD_CHANGE, self.add_change)
+        self._patches.set(self._master.db.changes, adapter.database.INSERT_CHANGE, self.add_row)
+        self._patches.set(self._master.db.pool, adapter.database.DO, self.do)
 
     def remove(self) -> None:
         """Restores the methods."""
-        self._master.data.updates.addChange = self._add
-        # The database's method is defined on the class.
-        del self._master.db.changes.addChange
-        self._master.db.pool.do = self._do
+        self._patches.undo()
 
     def add_change(self, *args: Any, **change: Any) -> defer.Deferred[int | None]:
         """``addChange`` of the data API. Fires with None if the change is repeated or skipped.

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.activity import claim_now, running
 from holdfast.buildbot.core import requests
-from holdfast.buildbot.core.activity import claim_now, running
 from holdfast.buildbot.core.notes import note
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ async def replace(master: BuildMaster, crashed: Mapping[int, str]) -> None:
     for masterid, name in crashed.items():
         note(f"{name} has crashed: this master takes over its schedulers and build requests")
         # masterStopped marks the master inactive before it cleans up, and never cleans up twice.
-        await master.data.rtypes.master._masterDeactivatedHousekeeping(masterid, name)
+        await adapter.master.end_builds_of(master, masterid, name)
         await master.data.updates.masterStopped(name=name, masterid=masterid)
     for scheduler in running(master.scheduler_manager):
         claim_now(scheduler)

@@ -25,7 +25,9 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from twisted.internet import defer
 
-from holdfast.buildbot.core.activity import claim_now, polls_of
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.activity import claim_now, polls_of
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.cluster import RETRY_S, is_final
 from holdfast.buildbot.core.notes import note, note_failure
@@ -81,7 +83,7 @@ class Guard:
         self._is_pushed = False
         self._is_resting = False
         self._stepping_down: defer.Deferred[None] | None = None
-        self._pollers: list[tuple[Any, Callable[[Any], Any]]] = []
+        self._patches = Patches()
         self._running: set[RunningPoll] = set()
         self._pause = 0.0
         """The pause before the next claim, in seconds; 0 unless the last poll has failed."""
@@ -127,20 +129,15 @@ class Guard:
     def remove(self) -> None:
         """Restores the service."""
         self._cancel_claim()
-        for poller, function in self._pollers:
-            poller.fn = function
-        self._pollers = []
+        self._patches.undo()
         self._poller.remove()
-        del self.service.activate
-        del self.service.stopService
 
     def _install(self) -> None:
-        service = self.service
+        service, patches = self.service, self._patches
         for poller in polls_of(service):
-            self._pollers.append((poller, poller.fn))
-            poller.fn = self._guarded(poller)
-        service.activate = self._activated(service.activate)
-        service.stopService = self._stopped(service.stopService)
+            patches.set(poller, adapter.activity.POLL, self._guarded(poller))
+        patches.set(service, adapter.activity.ACTIVATE, self._activated(service.activate))
+        patches.set(service, adapter.activity.STOP, self._stopped(service.stopService))
 
     def _guarded(self, poller: Any) -> Callable[[Any], Any]:
         function = poller.fn
@@ -161,7 +158,7 @@ class Guard:
         return lambda instance: defer.Deferred.fromCoroutine(poll(instance))
 
     async def _timed(self, poll: Poll, function: Callable[[Any], Any], instance: Any) -> None:
-        running = RunningPoll(self.service, lambda: setattr(poll, "is_broken", True))
+        running = RunningPoll(self.service, poll.give_up)
 
         async def run() -> None:
             await self._run(poll, running.start, function, instance)
@@ -204,7 +201,7 @@ class Guard:
                     return
                 if poll.is_broken:
                     return
-                if self._pollers:
+                if polls_of(self.service):
                     self._times.activated(self.service)
                 else:
                     self._pause = 0.0
@@ -271,9 +268,8 @@ class Guard:
 
     async def _deactivate(self) -> None:
         service = self.service
-        if service._activityPollCall is not None:
-            # The service is still being activated, and can only be stopped afterwards.
-            await service._activityPollDeferred
+        # A service that is being activated can only be stopped afterwards.
+        await adapter.activity.finish_claim(service)
         if service.active:
             service.active = False
             # State that it stores now is refused if the claim is lost.
@@ -292,13 +288,8 @@ class Guard:
         service = self.service
         if self._is_resting or not service.running or not self.is_idle:
             return
-        if service._activityPollCall is None:
-            service._startActivityPolling()
-        elif service._activityPollCall.call is None:
-            # An activity poll is running, and may fail.
+        if not adapter.activity.claim_again(service):
             self.claim_later(RETRY_S)
-        else:
-            claim_now(service)
 
     def _cancel_claim(self) -> None:
         if self._claim_timer is not None and self._claim_timer.active():

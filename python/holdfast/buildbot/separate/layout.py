@@ -18,7 +18,9 @@ from buildbot.db.changesources import ChangeSourceAlreadyClaimedError
 from buildbot.util.service import ClusteredBuildbotService
 from twisted.internet import defer, task
 
-from holdfast.buildbot.core.activity import finish_polls, rest, running, wake
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.activity import finish_polls, rest, running, wake
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import BRIEF_S, DEADLINE_S, START_S, Cluster, ClusterSettings
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note, note_failure
@@ -80,6 +82,7 @@ class Separate:
         """Starts sharing change sources. Waits up to 4 seconds for the cluster."""
         master = self.master
         self._guards: dict[str, Guard] = {}
+        self._connectors = Patches()
         self._is_in_place = False
         self._all_stopped: defer.Deferred[None] | None = None
         self._patient_until = master.reactor.seconds() + START_S
@@ -161,9 +164,9 @@ class Separate:
             if service.active:
                 service.active = False
                 await defer.maybeDeferred(service.deactivate)
-                await service._unclaimService()
-        master.db.changesources = self._sources
-        master.db.state = self._state
+                await adapter.activity.release(service)
+        self._connectors.set(master.db, adapter.database.SOURCES, self._sources)
+        self._connectors.set(master.db, adapter.database.STATE, self._state)
         self._changes.install()
         self._is_in_place = True
         for service in services:
@@ -183,8 +186,7 @@ class Separate:
             await self._ownership.withdraw(service.name)
         await self._ownership.suspend()
         await self._database.disown()
-        master.db.changesources = self._sources.stock
-        master.db.state = self._state.stock
+        self._connectors.undo()
         self._state.stop()
         self._changes.remove()
         for guard in self._guards.values():

@@ -47,6 +47,10 @@ class Poll:
         """Whether Buildbot has asked the poll to end early."""
         return self._poller is not None and not self._poller.running
 
+    def give_up(self) -> None:
+        """Refuses all further writes of the poll."""
+        self.is_broken = True
+
     def fail(self, cause: str) -> None:
         """Marks the poll as broken: it adds and stores nothing more, and a later poll redoes it."""
         self.is_broken = True

@@ -13,10 +13,11 @@ import sqlalchemy as sa
 from buildbot import config
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
 from holdfast.buildbot.shared import subscriptions
 from holdfast.buildbot.shared.database import dialects
@@ -252,7 +253,7 @@ class Shared:
 
     def _install(self) -> None:
         master, patches = self._master, self._patches
-        self._fence.set(master.db.pool, "do", self._transactions.do)
+        self._fence.set(master.db.pool, adapter.database.DO, self._transactions.do)
         hooks.install(master, patches)
         subscriptions.install(master, patches, self._events, self._reports, self._waits)
         self._events.install(patches)
@@ -260,16 +261,18 @@ class Shared:
         self._resumption.install(patches)
         self._orphans.install(patches)
         self._backlog.install(patches)
-        patches.set(master.data.updates, "masterStopped", self._master_stopped)
-        patches.set(master.data.updates, "expireMasters", self._takeovers.expire)
+        patches.set(master.data.updates, adapter.master.CLEAN_UP, self._master_stopped)
+        patches.set(master.data.updates, adapter.master.EXPIRE, self._takeovers.expire)
         # Buildbot's heartbeat calls these, and ends for good at its first error.
-        patches.wrap(master.data.updates, "expireMasters", patiently)
-        patches.wrap(master.data.updates, "masterActive", patiently)
-        self._fence.wrap(master.db.masters, "setMasterState", self._set_master_state)
-        patches.wrap(master.config_loader, "loadConfig", self._load)
-        patches.wrap(master, "reconfigServiceWithBuildbotConfig", self._apply)
-        patches.wrap(master, "stopService", self._stop_master)
-        patches.wrap(master.db, "stopService", self._stop_database)
+        patches.wrap(master.data.updates, adapter.master.EXPIRE, patiently)
+        patches.wrap(master.data.updates, adapter.master.BEAT, patiently)
+        self._fence.wrap(
+            master.db.masters, adapter.database.SET_MASTER_STATE, self._set_master_state
+        )
+        patches.wrap(master.config_loader, adapter.master.LOAD, self._load)
+        patches.wrap(master, adapter.master.APPLY, self._apply)
+        patches.wrap(master, adapter.master.STOP, self._stop_master)
+        patches.wrap(master.db, adapter.services.STOP, self._stop_database)
 
     async def _listen(self) -> None:
         """Subscribes permanently, after the services have ended their subscriptions.
@@ -439,7 +442,7 @@ class Shared:
             self._transactions.hurry(STOP_S)
             self._handing_over = spawn(self._claims.hand_over(), "handing over")
             distributor = self._master.botmaster.brd
-            self._patches.wrap(distributor, "disownServiceParent", self._stop_starting_builds)
+            self._patches.wrap(distributor, adapter.distributor.STOP, self._stop_starting_builds)
             if self._role is not None:
                 await self._role.stop()
         await stop()

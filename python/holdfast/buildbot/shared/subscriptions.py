@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from buildbot.reporters.base import ReporterBase
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.reports.delivery import reporter_of
 from holdfast.buildbot.shared.services.scheduling import Scheduling
@@ -15,7 +16,7 @@ from holdfast.buildbot.shared.services.scheduling import Scheduling
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.messages.waits import Waits
     from holdfast.buildbot.shared.reports.delivery import Reports
     from holdfast.buildbot.shared.reports.events import Events
@@ -46,16 +47,17 @@ def install(
             return defer.succeed(fed)
         return stock(waits.confirming(callback), filter, *args, **kwargs)
 
-    patches.wrap(master.mq, "produce", produce)
-    patches.wrap(master.mq, "startConsuming", start_consuming)
-    patches.set(master.mq, "waitUntilEvent", waits.until_event)
+    patches.wrap(master.mq, adapter.messages.PRODUCE, produce)
+    patches.wrap(master.mq, adapter.messages.CONSUME, start_consuming)
+    patches.set(master.mq, adapter.messages.WAIT, waits.until_event)
 
 
 async def resubscribe_reporters(master: BuildMaster) -> None:
     """Resubscribes the running reporters after the plug-in was added or removed."""
     for reporter in master.service_manager:
         if isinstance(reporter, ReporterBase):
-            for filter_, consumer in list(reporter._event_consumers.items()):
+            consume = adapter.messages.consumer_of(reporter)
+            subscriptions = adapter.messages.subscriptions_of(reporter)
+            for filter_, consumer in list(subscriptions.items()):
                 await defer.maybeDeferred(consumer.stopConsuming)
-                subscription = await master.mq.startConsuming(reporter._got_event, filter_)
-                reporter._event_consumers[filter_] = subscription
+                subscriptions[filter_] = await master.mq.startConsuming(consume, filter_)

@@ -22,6 +22,7 @@ SHARED = [
     "shared",
 ]
 MAY_IMPORT = {
+    "adapter": [],
     "core": [],
     "polling": ["core"],
     "connectors": ["core"],
@@ -63,7 +64,7 @@ def test_parts_import_only_lower_parts():
         f"{module_of(path)} imports {name}"
         for path, part in parts.items()
         for name in imports_of(path)
-        if part != TOP and part_of(name) not in (part, *MAY_IMPORT[part])
+        if part != TOP and part_of(name) not in (part, "adapter", *MAY_IMPORT[part])
     ]
     assert upward == []
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet import defer
 
-from holdfast.buildbot.core.patches import Patches
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.stopping import keep_states_in_order
 
 

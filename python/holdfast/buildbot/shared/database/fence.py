@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Callable
 
 import sqlalchemy as sa
 
+from holdfast.buildbot.adapter.connection import ObservedConnection
 from holdfast.buildbot.core.outage import Outage, cause_of, outage_of
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ class Interrupted(Exception):
         self.is_write = is_write
 
 
-class FencedConnection(sa.Connection):
+class FencedConnection(ObservedConnection):
     """The connection of one attempt.
 
     Args:
@@ -114,15 +115,15 @@ class FencedConnection(sa.Connection):
     def _is_fenced(self) -> bool:
         return self._fenced is not None and self._fenced is self.get_transaction()
 
-    def _rollback_to_savepoint_impl(self, name: str) -> None:
-        # This may undo the write to the fence row.
+    def before_partial_rollback(self) -> None:
+        """This may undo the write to the fence row."""
         self._fenced = None
-        super()._rollback_to_savepoint_impl(name)
 
-    def _commit_impl(self) -> None:
+    def around_commit(self, commit: Callable[[], None]) -> None:
+        """Commits. If the answer is lost, the count shows whether that has succeeded."""
         is_fenced = self._is_fenced()
         try:
-            super()._commit_impl()
+            commit()
         except sa.exc.DBAPIError as error:
             outage = outage_of(error)
             if outage is None or not is_fenced:

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any, Callable
 import sqlalchemy as sa
 from buildbot.process.results import CANCELLED, RETRY
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core import requests
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.core.stopping import finish_as
 
 if TYPE_CHECKING:
@@ -28,8 +29,7 @@ async def clean_up(master: BuildMaster, masterid: int, name: str) -> list[int]:
     unbuilt = await requests.settle(master, masterid)
     await updates.deconfigureAllWorkersForMaster(masterid)
     builders = await db.pool.do_with_transaction(_remove_builders, db.model, masterid)
-    masters = master.data.rtypes.master
-    await masters._masterDeactivatedHousekeeping(masterid, name)
+    await adapter.master.end_builds_of(master, masterid, name)
     await requests.free(master, masterid, unbuilt)
 
     for builderid, builder in builders:
@@ -40,6 +40,7 @@ async def clean_up(master: BuildMaster, masterid: int, name: str) -> list[int]:
     for workerid in await db.pool.do(lambda conn: list(conn.scalars(connected))):
         await updates.workerDisconnected(workerid=workerid, masterid=masterid)
     if await db.masters.setMasterState(masterid=masterid, active=False):
+        masters = master.data.rtypes.master
         masters.produceEvent({"masterid": masterid, "name": name, "active": False}, "stopped")
     return unbuilt
 
@@ -65,7 +66,7 @@ async def retry_running_builds(master: BuildMaster) -> None:
         for request in [request for request in build.requests if request.waitedFor]:
             buildset = await master.db.buildsets.getBuildset(request.bsid)
             request.waitedFor = buildset.parent_buildid in mine
-        Patches().wrap(build, "stopBuild", functools.partial(_stop_build, build))
+        Patches().wrap(build, adapter.builds.STOP, functools.partial(_stop_build, build))
 
 
 def _stop_build(

@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.rows import Rows
 
 THOROUGH = 5
@@ -48,13 +49,11 @@ class Backlog:
 
     def install(self, patches: Patches) -> None:
         """Observes the passes, because Buildbot does not repeat one that fails."""
-        patches.set(self._master.botmaster.brd, "_maybeStartBuildsOnBuilder", self._pass)
+        patches.set(self._master.botmaster.brd, adapter.distributor.PASS, self._pass)
 
     async def _pass(self, builder: Any) -> None:
-        distributor = self._master.botmaster.brd
         try:
-            # Looked up each time: the first HoldfastLock wraps the method of the class.
-            await type(distributor)._maybeStartBuildsOnBuilder(distributor, builder)
+            await adapter.distributor.stock_pass(self._master.botmaster.brd, builder)
         except Exception:
             self._failed.add(builder.name)
             raise

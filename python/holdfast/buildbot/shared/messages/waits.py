@@ -8,6 +8,7 @@ from buildbot.schedulers.triggerable import Triggerable
 from buildbot.util import tuplematch
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import SWEEP_S, Loop
 from holdfast.buildbot.shared.database.feed import completed
 
@@ -49,14 +50,14 @@ class Waits:
     def confirming(self, callback: Any) -> Any:
         """Returns the consumer to subscribe. A ``Triggerable`` gets the result in the database."""
         owner = getattr(callback, "__self__", None)
-        if isinstance(owner, Triggerable) and callback == owner._buildset_complete_cb:
+        if isinstance(owner, Triggerable) and callback == adapter.schedulers.consumer_of(owner):
             return lambda *got: defer.Deferred.fromCoroutine(self._finish_trigger(owner, *got))
         return callback
 
     async def _finish_trigger(self, scheduler: Any, key: Any, message: Any) -> None:
-        if message["bsid"] in scheduler._waiters:
+        if message["bsid"] in adapter.schedulers.awaited_by(scheduler):
             for bsid, results in (await completed(self._master, [message["bsid"]])).items():
-                scheduler._buildset_complete_cb(key, {"bsid": bsid, "results": results})
+                adapter.schedulers.consumer_of(scheduler)(key, {"bsid": bsid, "results": results})
 
     async def _is_confirmed(self, key: Any) -> bool:
         """False for the end of a build request that the database does not know to have ended."""
@@ -70,8 +71,8 @@ class Waits:
             bsid: scheduler
             for scheduler in self._master.scheduler_manager
             if isinstance(scheduler, Triggerable)
-            for bsid in scheduler._waiters
+            for bsid in adapter.schedulers.awaited_by(scheduler)
         }
         for bsid, results in (await completed(self._master, waiting)).items():
             key = ("buildsets", str(bsid), "complete")
-            waiting[bsid]._buildset_complete_cb(key, {"bsid": bsid, "results": results})
+            adapter.schedulers.consumer_of(waiting[bsid])(key, {"bsid": bsid, "results": results})

@@ -16,6 +16,7 @@ from buildbot.reporters.base import ReporterBase
 from buildbot.util import epoch2datetime, tuplematch
 from twisted.internet import defer, task
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database.configured import REPORTS_CLASS, Configured, Filter
@@ -48,7 +49,8 @@ class _Row(NamedTuple):
 def reporter_of(callback: Callable[..., Any]) -> ReporterBase | None:
     """Returns the reporter that a consumer belongs to, if any."""
     owner = getattr(callback, "__self__", None)
-    return owner if isinstance(owner, ReporterBase) and callback == owner._got_event else None
+    is_own = isinstance(owner, ReporterBase) and callback == adapter.messages.consumer_of(owner)
+    return owner if is_own else None
 
 
 class Reports:
@@ -93,7 +95,7 @@ class Reports:
         """Replaces a reporter's subscription to the message queue."""
         objectid = await self._master.db.state.getObjectId(reporter.name, REPORTS_CLASS)
         live = [one for one in self._subscriptions.get(objectid, ()) if one.callback is not None]
-        subscription = Subscription(reporter._got_event, filter_)
+        subscription = Subscription(adapter.messages.consumer_of(reporter), filter_)
         self._subscriptions[objectid] = [*live, subscription]
         self._registry.add(self.wanted)
         self.loop.wake()

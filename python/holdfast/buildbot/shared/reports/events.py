@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from buildbot.util import tuplematch
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database.rows import VALUE_BYTES_MAX, Rows
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.reports.delivery import Reports
     from holdfast.buildbot.shared.services.registry import Registry
 
@@ -49,8 +50,10 @@ class Events:
 
     def install(self, patches: Patches) -> None:
         """Wraps the calls that end builds and buildsets."""
-        patches.wrap(self._master.db.builds, "finishBuild", self._finish_build)
-        patches.wrap(self._master.db.buildsets, "completeBuildset", self._complete_buildset)
+        patches.wrap(self._master.db.builds, adapter.database.STORE_RESULT, self._finish_build)
+        patches.wrap(
+            self._master.db.buildsets, adapter.database.COMPLETE_BUILDSET, self._complete_buildset
+        )
 
     def produced(self, key: batches.Key, message: Any) -> None:
         """Queues the event of a message that this master produces."""

@@ -14,13 +14,14 @@ from typing import TYPE_CHECKING, Any, Callable
 import sqlalchemy as sa
 from buildbot.interfaces import ILatentWorker
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.shared.database.scope import AfterWrite, extended
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.rows import Rows
 
 Call = Callable[..., Any]
@@ -35,8 +36,10 @@ class Absences:
 
     def install(self, patches: Patches) -> None:
         """Wraps the calls that begin and report an absence."""
-        patches.wrap(self._master.db.workers, "workerDisconnected", self._disconnected)
-        patches.wrap(self._master.data.updates, "workerMissing", self._missing)
+        patches.wrap(
+            self._master.db.workers, adapter.database.WORKER_DISCONNECTED, self._disconnected
+        )
+        patches.wrap(self._master.data.updates, adapter.database.WORKER_MISSING, self._missing)
 
     def _disconnected(self, disconnect: Call, workerid: int, masterid: int) -> Any:
         def begin(conn: sa.Connection, result: Any) -> None:

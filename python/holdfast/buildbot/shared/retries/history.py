@@ -8,6 +8,7 @@ import sqlalchemy as sa
 from buildbot.locks import BaseLockId, WorkerLock
 from buildbot.process.results import EXCEPTION, FAILURE, WARNINGS, statusToString
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.definitions import Walk
 from holdfast.buildbot.shared.retries.records import Unsafe
 
@@ -45,7 +46,7 @@ async def check_rivals(build: Any, last: Any, *, works_outside: bool) -> None:
             raise Unsafe(f"{name} #{number} may have used the directory since")
         exclusive = {
             access.lockid.name
-            for lock, access in build._locks_to_acquire
+            for lock, access in adapter.builds.locks_of(build)
             if access.mode == "exclusive" or access.count >= lock.maxCount
             if is_here or not isinstance(access.lockid, WorkerLock)
         }

@@ -12,6 +12,7 @@ from typing import Any
 
 from buildbot.process.properties import Secret
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.definitions import Walk
 from holdfast.buildbot.shared.retries.records import Unsafe
 
@@ -48,7 +49,7 @@ class Memory:
             "runtime": sorted(build.properties.runtime),
             "env": self._changes("environment variable", self._env, build.env),
             "text": self.storable("the build's summary", build.text),
-            "secrets": [shown[1:-1] for shown in build.properties._used_secrets.values()],
+            "secrets": list(adapter.builds.secrets_of(build).values()),
         }
 
     def storable(self, what: str, value: Any) -> Any:
@@ -59,7 +60,9 @@ class Memory:
             text = None
         if text is None or json.loads(text) != value:
             raise Unsafe(f"{what} cannot be stored as JSON")
-        if any(json.dumps(secret)[1:-1] in text for secret in self._build.properties._used_secrets):
+        if any(
+            json.dumps(secret)[1:-1] in text for secret in adapter.builds.secrets_of(self._build)
+        ):
             raise Unsafe(f"{what} contains a secret")
         return json.loads(text)
 

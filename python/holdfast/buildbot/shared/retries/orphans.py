@@ -13,9 +13,10 @@ import sqlalchemy as sa
 from buildbot.process.results import CANCELLED, RETRY
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note, note_failure
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared.database.scope import patiently
 
 if TYPE_CHECKING:
@@ -52,7 +53,9 @@ class Orphans:
 
     def install(self, patches: Patches) -> None:
         """Keeps orphans from starting before they are cancelled."""
-        patches.wrap(self._master.botmaster.brd, "createBuildChooser", self._create_chooser)
+        patches.wrap(
+            self._master.botmaster.brd, adapter.distributor.CREATE_CHOOSER, self._create_chooser
+        )
 
     def stop_builds(self, _key: Any, message: Any) -> None:
         """Consumes :data:`ORPHANED`."""
@@ -81,7 +84,7 @@ class Orphans:
             return await defer.maybeDeferred(stock, worker, request)
 
         if self._has_standby:
-            Patches().wrap(chooser, "canStartBuild", can_start)
+            Patches().wrap(chooser, adapter.distributor.CAN_START, can_start)
         return chooser
 
     async def _sweep(self) -> None:

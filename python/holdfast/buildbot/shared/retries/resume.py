@@ -8,6 +8,7 @@ from buildbot.process.build import Build
 from buildbot.process.results import EXCEPTION
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.definitions import Walk
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note_failure
@@ -18,7 +19,7 @@ from holdfast.buildbot.shared.retries.returns import Returns
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.rows import Rows
 
 Call = Callable[..., Any]
@@ -44,7 +45,7 @@ class Resumption:
     def install(self, patches: Patches) -> None:
         """Wraps the choice of workers, and the start of each step."""
         self._returns.install(patches)
-        patches.wrap(Build, "startNextStep", self._start_next_step)
+        patches.wrap(Build, adapter.builds.START_STEP, self._start_next_step)
 
     def configure(self, config: Any) -> None:
         """Reads a new configuration before it runs, because steps may change their arguments."""

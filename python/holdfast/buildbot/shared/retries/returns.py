@@ -14,8 +14,9 @@ import sqlalchemy as sa
 from buildbot.process.results import RETRY
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import Loop
-from holdfast.buildbot.core.patches import Patches
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -64,7 +65,9 @@ class Returns:
 
     def install(self, patches: Patches) -> None:
         """Joins in the choice of workers. The site's ``nextWorker`` and ``canStartBuild`` apply."""
-        patches.wrap(self._master.botmaster.brd, "createBuildChooser", self._create_chooser)
+        patches.wrap(
+            self._master.botmaster.brd, adapter.distributor.CREATE_CHOOSER, self._create_chooser
+        )
 
     def _create_chooser(self, create: Callable[..., Any], bldr: Any, master: BuildMaster) -> Any:
         chooser = create(bldr, master)
@@ -81,7 +84,7 @@ class Returns:
             return False
 
         if self.builders and hasattr(chooser, "canStartBuild"):
-            Patches().wrap(chooser, "canStartBuild", can_start)
+            Patches().wrap(chooser, adapter.distributor.CAN_START, can_start)
         return chooser
 
     async def _wake(self) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from buildbot.changes.changes import Change
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.services.scheduling import Scheduling
@@ -37,13 +38,13 @@ async def hand_change(
         important = is_important(change) if is_important else True
         if only_important and not important:
             return
-        await service._change_consumption_lock.run(service.gotChange, change, important)
+        await adapter.schedulers.change_lock(service).run(service.gotChange, change, important)
     else:
         # A subclass has its own version. The lock is free again when ``gotChange`` has ended.
         await defer.maybeDeferred(
             replaced, key, message, is_important, change_filter, only_important
         )
-        await service._change_consumption_lock.run(lambda: None)
+        await adapter.schedulers.change_lock(service).run(lambda: None)
     unit = scope.current.get().unit
     if isinstance(unit, Scheduling):
         unit.is_wanted = True

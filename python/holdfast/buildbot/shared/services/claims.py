@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar
 from buildbot.util.service import ClusteredBuildbotService
 from twisted.internet import defer
 
-from holdfast.buildbot.core.activity import claim_now, running, wake
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.activity import claim_now, running, wake
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.shared.database.claim_tables import ClaimTable
 from holdfast.buildbot.shared.services.holder import RELEASED, Holder
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.rows import Rows
 
 H = TypeVar("H", bound=Holder)
@@ -75,7 +76,7 @@ class Claims:
                 holder.adopt()
             return add(service)
 
-        patches.wrap(manager, "addService", add_service)
+        patches.wrap(manager, adapter.services.ADD, add_service)
         found = [holder for holder in map(keep, running(manager)) if holder is not None]
         await _all(found, lambda holder: holder.adopt_running(), "adopting")
 

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from twisted.internet import defer
 
-from holdfast.buildbot.core.activity import finish_polls, rest, wake
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.activity import finish_polls, rest, wake
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Withheld
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared.database.scope import patiently
 
 if TYPE_CHECKING:
@@ -74,10 +75,10 @@ class Holder:
 
     def adopt(self) -> None:
         """Takes charge of a service that is not active."""
-        self.patches.set(self.service, "_claimService", self._claim)
-        self.patches.set(self.service, "_unclaimService", self._release)
-        self.patches.wrap(self.service, "stopService", self._stop)
-        self.patches.wrap(self.service, "reconfigServiceWithSibling", self._reconfigure)
+        self.patches.set(self.service, adapter.activity.CLAIM, self._claim)
+        self.patches.set(self.service, adapter.activity.RELEASE, self._release)
+        self.patches.wrap(self.service, adapter.activity.STOP, self._stop)
+        self.patches.wrap(self.service, adapter.activity.RECONFIGURE, self._reconfigure)
 
     async def adopt_running(self) -> None:
         """Takes charge of a service that runs without the plug-in. It keeps its claim."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.services.scheduling import Scheduling
 from holdfast.buildbot.shared.services.source import Poll
@@ -15,7 +16,7 @@ from holdfast.buildbot.shared.services.work import Call, UnitOfWork
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
 
 U = TypeVar("U", bound=UnitOfWork)
 
@@ -23,17 +24,17 @@ U = TypeVar("U", bound=UnitOfWork)
 def install(master: BuildMaster, patches: Patches) -> None:
     """Wraps the connectors of a master."""
     db, updates = master.db, master.data.updates
-    patches.wrap(db.state, "getState", _get_state)
-    patches.wrap(db.state, "setState", _set_state)
-    patches.wrap(updates, "addChange", _add_change)
-    patches.wrap(updates, "addBuildset", _add_buildset)
-    patches.wrap(db.buildsets, "addBuildset", _insert_buildset)
-    patches.wrap(db.schedulers, "getChangeClassifications", _get_classified)
-    patches.wrap(db.schedulers, "flushChangeClassifications", _flush_classified)
+    patches.wrap(db.state, adapter.database.GET_STATE, _get_state)
+    patches.wrap(db.state, adapter.database.SET_STATE, _set_state)
+    patches.wrap(updates, adapter.database.ADD_CHANGE, _add_change)
+    patches.wrap(updates, adapter.database.ADD_BUILDSET, _add_buildset)
+    patches.wrap(db.buildsets, adapter.database.INSERT_BUILDSET, _insert_buildset)
+    patches.wrap(db.schedulers, adapter.database.GET_CLASSIFIED, _get_classified)
+    patches.wrap(db.schedulers, adapter.database.FLUSH_CLASSIFIED, _flush_classified)
     # These read after they write. A time-out in between would leave a request claimed for good.
-    patches.wrap(updates, "claimBuildRequests", scope.patiently)
-    patches.wrap(updates, "completeBuildRequests", scope.patiently)
-    patches.wrap(updates, "finishBuild", scope.patiently)
+    patches.wrap(updates, adapter.database.CLAIM_REQUESTS, scope.patiently)
+    patches.wrap(updates, adapter.database.COMPLETE_REQUESTS, scope.patiently)
+    patches.wrap(updates, adapter.database.FINISH_BUILD, scope.patiently)
 
 
 def _running(kind: type[U]) -> U | None:

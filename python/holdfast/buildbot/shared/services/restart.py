@@ -14,6 +14,9 @@ from buildbot.reporters.irc import IRC, IrcStatusFactory
 from buildbot.statistics.stats_service import StatsService
 from buildbot.util.service import AsyncMultiService
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
+
 
 async def start(service: Any, parent: Any) -> None:
     """Starts a service that is new, or that :func:`stop` has stopped."""
@@ -53,7 +56,10 @@ def _hang_up(bot: Any) -> list[Any]:
         for factory in getattr(client, "args", ()):
             if isinstance(factory, IrcStatusFactory):
                 factory.shutdown()
-                # The factory keeps no handle of a reconnection that it has already scheduled.
-                factory.startedConnecting = lambda connector: connector.stopConnecting()
+                Patches().set(factory, adapter.services.IRC_CONNECTING, _stop_connecting)
                 spent += [client, factory.p]
     return [child for child in bot if child in spent]
+
+
+def _stop_connecting(connector: Any) -> None:
+    connector.stopConnecting()

@@ -19,6 +19,7 @@ from buildbot.schedulers.forcesched import ForceScheduler
 from buildbot.schedulers.timed import NightlyTriggerable, Timed
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import Withheld, cause_of, is_outage
@@ -123,19 +124,19 @@ class Scheduler(Holder):
         """See :meth:`Holder.adopt`."""
         super().adopt()
         service, wrap = self.service, self.patches.wrap
-        wrap(service, "activate", self._activate)
-        wrap(service, "deactivate", self._deactivate_between_units)
-        wrap(service, "startConsumingChanges", self._start_consuming)
-        wrap(service, "_changeCallback", functools.partial(hand_change, service))
-        wrap(service, "addBuildsetForChanges", self._add_for_changes)
-        wrap(service, "addBuildsetForSourceStamps", self._in_a_unit)
+        wrap(service, adapter.activity.ACTIVATE, self._activate)
+        wrap(service, adapter.activity.DEACTIVATE, self._deactivate_between_units)
+        wrap(service, adapter.schedulers.CONSUME_CHANGES, self._start_consuming)
+        wrap(service, adapter.schedulers.HANDLE_CHANGE, functools.partial(hand_change, service))
+        wrap(service, adapter.schedulers.BUILD_CHANGES, self._add_for_changes)
+        wrap(service, adapter.schedulers.BUILD_SOURCES, self._in_a_unit)
         if not isinstance(service, NightlyTriggerable):
-            wrap(service, "setState", self._in_a_unit)
-        self.patches.set(service, "startConsumingEnableEvents", lambda: defer.succeed(None))
+            wrap(service, adapter.schedulers.SET_STATE, self._in_a_unit)
+        self.patches.set(service, adapter.schedulers.CONSUME_SWITCHES, lambda: defer.succeed(None))
         if isinstance(service, BaseBasicScheduler):
-            wrap(service, "stableTimerFired", Timers(self).stable)
+            wrap(service, adapter.schedulers.STABLE_TIMER, Timers(self).stable)
         if isinstance(service, Timed):
-            wrap(service, "_actuate", Timers(self).timed)
+            wrap(service, adapter.schedulers.TIMER, Timers(self).timed)
 
     async def leave(self) -> None:
         """Handles the newest changes first, for up to :data:`LEAVING_S`."""
@@ -159,12 +160,9 @@ class Scheduler(Holder):
         service = self.service
         self._loop.stop()
         self._subscriptions = []
-        if service._enable_consumer:
-            # It would activate the scheduler again without a claim.
-            service._enable_consumer.stopConsuming()
-            service._enable_consumer = None
+        adapter.schedulers.ignore_switches(service)
         service.enabled = True
-        self._forget_cached_state()
+        adapter.schedulers.forget_state(self.service)
 
     def subscribe(self, callback: Call, filter_: tuple[str | None, ...]) -> Subscription | None:
         """Returns a subscription if such messages can be read from the database."""
@@ -218,7 +216,7 @@ class Scheduler(Holder):
                 self._written, self._written_at = ledger, time.monotonic()
             self.ledger = ledger
         except Exception:
-            self._forget_cached_state()
+            adapter.schedulers.forget_state(self.service)
             raise
         finally:
             unit.is_over = True
@@ -227,8 +225,7 @@ class Scheduler(Holder):
 
     async def _round(self) -> None:
         if self.is_ready and self.is_enabled != self.service.enabled:
-            key = ("schedulers", str(self.service.serviceid), "updated")
-            await self.service._enabledCallback(key, {"enabled": self.is_enabled})
+            await adapter.schedulers.switch(self.service, is_enabled=self.is_enabled)
         async with self.turn:
             try:
                 await self._handle(self._listings)
@@ -247,10 +244,10 @@ class Scheduler(Holder):
 
     async def _handle_upstream(self) -> None:
         service = self.service
-        await service._updateCachedUpstreamBuilds()
-        complete = await completed(self.master, service._cached_upstream_bsids)
+        followed = await adapter.schedulers.upstream_of(service)
+        complete = await completed(self.master, followed)
         # One message is enough: a Dependent then handles all of them, in its own order.
-        first = next((bsid for bsid in service._cached_upstream_bsids if bsid in complete), None)
+        first = next((bsid for bsid in followed if bsid in complete), None)
         if first is not None:
             await self._deliver(Subject("buildsets", first, service.serviceid), _COMPLETE)
 
@@ -331,7 +328,7 @@ class Scheduler(Holder):
         if key == UPSTREAM:
             # A retry announces the buildset as new, so the Dependent follows it again.
             await self.work(
-                key, lambda: service._removeUpstreamBuildsets([subject.id]), None, record
+                key, lambda: adapter.schedulers.unfollow(service, subject.id), None, record
             )
         else:
             await self.work(key, lambda: None, subject, record)
@@ -345,11 +342,6 @@ class Scheduler(Holder):
     async def _write_ledger(self) -> None:
         if self.ledger != self._written:
             await self.work(None, lambda: None)
-
-    def _forget_cached_state(self) -> None:
-        for name in ("_lastCodebases", "_cached_upstream_bsids"):
-            if getattr(self.service, name, None) is not None:
-                setattr(self.service, name, None)
 
     async def _activate(self, activate: Call) -> None:
         async with self.turn:

@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet import defer
 
-from holdfast.buildbot.core.activity import polls_of, wake
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.activity import polls_of, wake
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Withheld
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.buildbot.polling.pollers import poller_of
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX, RunningPoll
@@ -140,7 +141,7 @@ class Source(Holder):
     def adopt(self) -> None:
         """See :meth:`Holder.adopt`."""
         super().adopt()
-        self.patches.wrap(self.service, "activate", self._activate)
+        self.patches.wrap(self.service, adapter.activity.ACTIVATE, self._activate)
 
     def deactivated(self) -> None:
         """See :meth:`Holder.deactivated`."""
@@ -164,10 +165,11 @@ class Source(Holder):
         self._adapter = poller_of(service)
         self._link().poll_requests.install(service)
         if self._adapter.receivers():
-            self._equipment.wrap(service, "deactivate", self._stop_receiving)
+            self._equipment.wrap(service, adapter.activity.DEACTIVATE, self._stop_receiving)
         for poller in polls_of(service):
-            # Buildbot's timer holds the function itself, so replacing the method has no effect.
-            self._equipment.wrap(poller, "fn", functools.partial(self._poll, poller))
+            self._equipment.wrap(
+                poller, adapter.activity.POLL, functools.partial(self._poll, poller)
+            )
 
     def _let_go(self) -> None:
         if self._adapter is not None:
@@ -193,8 +195,8 @@ class Source(Holder):
         unit = Poll(self, tenure)
         try:
             await unit.run(self._adapter.activating)
-            for owner, name in self._adapter.receivers():
-                self._listening.wrap(owner, name, functools.partial(self._receive, tenure))
+            for owner, hook in self._adapter.receivers():
+                self._listening.wrap(owner, hook, functools.partial(self._receive, tenure))
             await unit.run(activate)
             await unit.finish()
         except Withheld as error:

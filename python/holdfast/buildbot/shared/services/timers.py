@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from buildbot.process.properties import Properties
 from buildbot.schedulers.timed import NightlyTriggerable
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Withheld
 from holdfast.buildbot.shared.services.scheduling import LAST_TRIGGER
@@ -34,8 +35,9 @@ class Timers:
 
     async def stable(self, fire: Call, timer_name: Any) -> None:
         """``stableTimerFired``: the end of a ``treeStableTimer``."""
-        if self._service._stable_timers.get(timer_name):
-            fired = self._service._stable_timers[timer_name] = _Fired()
+        timers = adapter.schedulers.stable_timers(self._service)
+        if timers.get(timer_name):
+            fired = timers[timer_name] = _Fired()
             await self._run(fired, lambda: fire(timer_name))
 
     async def timed(self, actuate: Call) -> None:
@@ -63,6 +65,7 @@ class Timers:
         """Buildbot reads the trigger only on activation, but any master's build may have set it."""
         stored = await self._service.getState(LAST_TRIGGER, None)
         if not stored:
-            self._service._lastTrigger = None
+            adapter.schedulers.set_trigger(self._service, None)
         elif isinstance(stored[0], list):
-            self._service._lastTrigger = (stored[0], Properties.fromDict(stored[1]), *stored[2:])
+            trigger = (stored[0], Properties.fromDict(stored[1]), *stored[2:])
+            adapter.schedulers.set_trigger(self._service, trigger)

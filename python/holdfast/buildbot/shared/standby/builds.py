@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 import sqlalchemy as sa
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import spawn
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared.database.scope import patiently
 from holdfast.buildbot.shared.standby import latent
 
@@ -57,10 +58,10 @@ class Builds:
         self._due: set[str] = set()
         self._looking = defer.DeferredLock()
         botmaster = master.botmaster
-        patches.wrap(botmaster.brd, "maybeStartBuildsOn", self._if_open)
-        patches.wrap(botmaster.brd, "createBuildChooser", self._chooser)
-        patches.set(botmaster, "maybeStartBuildsForWorker", self._wake_for_worker)
-        patches.set(botmaster, "maybeStartBuildsForAllBuilders", self.wake)
+        patches.wrap(botmaster.brd, adapter.distributor.WAKE, self._if_open)
+        patches.wrap(botmaster.brd, adapter.distributor.CREATE_CHOOSER, self._chooser)
+        patches.set(botmaster, adapter.distributor.WAKE_FOR_WORKER, self._wake_for_worker)
+        patches.set(botmaster, adapter.distributor.WAKE_ALL, self.wake)
 
     @property
     def is_choosing(self) -> bool:
@@ -111,7 +112,7 @@ class Builds:
 
     def _chooser(self, create: Call, builder: Any, master: BuildMaster) -> Any:
         chooser = create(builder, master)
-        Patches().wrap(chooser, "canStartBuild", self._can_start)
+        Patches().wrap(chooser, adapter.distributor.CAN_START, self._can_start)
         return chooser
 
     async def _can_start(self, can_start: Call, slot: Any, request: Any) -> bool:

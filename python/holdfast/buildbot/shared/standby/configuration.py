@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet import threads
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.cluster import Plugin
 from holdfast.buildbot.core.definitions import Walk
 
@@ -40,7 +41,8 @@ def digest_of(config: Any, salt: str, directory: str, host: str) -> str:
     parts: list[Any] = [config.properties.asDict()]
     parts += [_common(vars(one)) for one in sorted(config.builders, key=lambda one: one.name)]
     for one in sorted(services, key=lambda one: (str(one.name), type(one).__name__)):
-        parts.append([type(one).__name__, one.name, one._config_args, _common(one._config_kwargs)])
+        args, kwargs = adapter.services.arguments_of(one)
+        parts.append([type(one).__name__, one.name, args, _common(kwargs)])
     found = hashlib.sha256(salt.encode())
     for part in Walk().through(parts):
         if isinstance(part, (str, PurePath)):

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import sqlalchemy as sa
 from buildbot.schedulers.triggerable import Triggerable
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import wait_until
 from holdfast.buildbot.shared.database.role import DRAIN, HEIR, Share
 from holdfast.buildbot.shared.standby.builds import running_builds
@@ -84,7 +85,9 @@ class Drain:
         master = self._master
         ids = [build.buildid for build in running_builds(master)]
         has_children = await master.db.pool.do(self._has_children, ids)
-        self.is_waiting = has_children or any(map(_waits_for_lock, running_builds(master)))
+        self.is_waiting = has_children or any(
+            map(adapter.builds.waits_for_lock, running_builds(master))
+        )
         if view.active is not None:
             needed = await self._needed_for_children(view.active.masterid)
             async with master.botmaster.brd.activity_lock:
@@ -169,12 +172,9 @@ class Drain:
         return conn.scalar(mine.limit(1)) is not None
 
 
-def _waits_for_lock(build: Any) -> bool:
-    return bool(build._acquiringLock or (build.currentStep and build.currentStep._waitingForLocks))
-
-
 def _is_entering(build: Any) -> bool:
     """Whether a build has started, and will ask for its locks in a moment."""
-    if build.finished or build.executedSteps or build._is_substantiating or build._acquiringLock:
+    is_waiting = adapter.builds.waits_for_instance(build) or adapter.builds.waits_for_lock(build)
+    if build.finished or build.executedSteps or is_waiting:
         return False
     return bool(build.locks or getattr(build.workerforbuilder.worker, "locks", None))

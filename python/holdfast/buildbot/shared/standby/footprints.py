@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.shared.database.leftovers import Footprint
 from holdfast.buildbot.shared.standby import latent
 from holdfast.buildbot.shared.standby.builds import running_builds
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.rows import Rows
     from holdfast.buildbot.shared.database.scope import Call
 
@@ -34,9 +35,8 @@ class Footprints:
         self._instances: dict[int, tuple[Any, Footprint]] = {}
         self._written: dict[str, Footprint] = {}
         self._writing = defer.DeferredLock()
-        # Each step waits for this call between taking its locks and running, even without locks.
-        patches.wrap(master.data.updates, "set_step_locks_acquired_at", self._before_step)
-        patches.wrap(master.workers, "addService", self._add_worker)
+        patches.wrap(master.data.updates, adapter.database.STEP_HAS_LOCKS, self._before_step)
+        patches.wrap(master.workers, adapter.services.ADD, self._add_worker)
 
     async def write(self) -> None:
         """Brings the rows up to date."""
@@ -77,7 +77,9 @@ class Footprints:
 
     def _add_worker(self, add: Call, worker: Any) -> Any:
         if latent.is_latent(worker):
-            self._patches.wrap(worker, "start_instance", functools.partial(self._start, worker))
+            self._patches.wrap(
+                worker, adapter.workers.START_INSTANCE, functools.partial(self._start, worker)
+            )
         return add(worker)
 
     async def _start(self, worker: Any, start: Call, build: Any) -> Any:

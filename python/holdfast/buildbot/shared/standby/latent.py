@@ -16,6 +16,8 @@ from buildbot.worker.kubernetes import KubeLatentWorker
 from buildbot.worker.latent import AbstractLatentWorker, States
 from twisted.internet import defer, threads
 
+from holdfast.buildbot import adapter
+
 _LOCAL_SCHEMES = ("", "unix", "http+unix", "npipe")
 _LOCAL_HOSTS = (None, "localhost", "127.0.0.1", "::1")
 
@@ -63,7 +65,7 @@ async def remove(worker: Any, instance: dict[str, Any]) -> bool:
 
 
 def _remove_container(worker: Any, address: str | None) -> bool:
-    client = worker._getDockerClient({**worker.client_args, "base_url": address})
+    client = adapter.workers.docker_client(worker, address)
     try:
         name = worker.getContainerName()
         similar = client.containers(all=1, filters={"name": name})

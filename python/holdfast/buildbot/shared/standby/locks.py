@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from buildbot.locks import RealMasterLock
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.shared.database.leftovers import EXCLUSIVE, Units
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.scope import Call
 
 
@@ -36,7 +37,7 @@ class Locks:
         self.wants_turn = False
         self._before_turn: dict[int, defer.Deferred[None]] = {}
         """The builds and steps that wait only for the turn, by their ``id``."""
-        patches.wrap(master.botmaster, "addService", self._add)
+        patches.wrap(master.botmaster, adapter.services.ADD, self._add)
 
     def update(self, foreign: Iterable[Units], *, has_turn: bool) -> bool:
         """Sets what decides an entry. Returns whether a refused one may now succeed."""
@@ -47,7 +48,7 @@ class Locks:
             return False
         self.wants_turn = False
         for lock in self._all:
-            lock._tryWakeUp()
+            adapter.locks.wake(lock)
         waiting, self._before_turn = self._before_turn, {}
         for one in waiting.values():
             one.callback(None)
@@ -68,11 +69,13 @@ class Locks:
     def _add(self, add: Call, lock: Any) -> Any:
         if _is_local(lock):
             self._all.append(lock)
-            self._patches.set(lock, "isAvailable", functools.partial(self._is_available, lock))
-            self._patches.wrap(
-                lock, "stopWaitingUntilAvailable", functools.partial(self._leave, lock)
+            self._patches.set(
+                lock, adapter.locks.IS_AVAILABLE, functools.partial(self._is_available, lock)
             )
-            self._patches.wrap(lock, "waitUntilMaybeAvailable", functools.partial(self._wait, lock))
+            self._patches.wrap(
+                lock, adapter.locks.STOP_WAITING, functools.partial(self._leave, lock)
+            )
+            self._patches.wrap(lock, adapter.locks.WAIT, functools.partial(self._wait, lock))
             lock.subscribeToReleases(functools.partial(self._released, lock))
         return add(lock)
 
@@ -105,7 +108,7 @@ class Locks:
 
     def _leave(self, lock: Any, leave: Call, owner: Any, access: Any, _woken: Any) -> None:
         """A step that was woken in vain leaves once for each wait, which Buildbot refuses."""
-        place = lock._find_waiting(owner)
+        place = adapter.locks.place_of(lock, owner)
         if place is not None:
             leave(owner, access, lock.waiting[place][2])
         if id(owner) in self._before_turn:
@@ -117,8 +120,8 @@ def units_of(build: Any) -> Units:
     step, worker = build.currentStep, build.workerforbuilder.worker
     units: Counter[str] = Counter()
     for owner, locks in (
-        (build, build._locks_to_acquire),
-        (step, getattr(step, "_locks_to_acquire", ())),
+        (build, adapter.builds.locks_of(build)),
+        (step, adapter.builds.locks_of(step)),
         (worker, getattr(worker, "locks", ())),
     ):
         for lock, access in locks:

@@ -14,12 +14,13 @@ from typing import TYPE_CHECKING, Any, Callable
 from twisted.internet import endpoints
 from twisted.spread.pb import PBServerFactory
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.notes import note
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.scope import Call
 
 SOLE = b"holdfast-sole"
@@ -44,7 +45,7 @@ class Ports:
         self._is_open = False
         self._failing: set[str] = set()
         for manager in self._managers:
-            patches.wrap(manager, "addService", self._add)
+            patches.wrap(manager, adapter.services.ADD, self._add)
 
     def open(self) -> None:
         """Opens the ports that are closed. On one machine, the last master may still have them."""
@@ -67,9 +68,9 @@ class Ports:
         # A wrong address or a missing key must fail now, not when this master is needed.
         endpoints.serverFromString(self._reactor, dispatcher.portstr)  # type: ignore[no-untyped-call]
         listen = functools.partial(self._listen, dispatcher.portstr)
-        self._patches.wrap(dispatcher, "start_listening_port", listen)
+        self._patches.wrap(dispatcher, adapter.ports.LISTEN, listen)
         if isinstance(dispatcher.serverFactory, PBServerFactory):
-            self._patches.wrap(dispatcher.serverFactory, "buildProtocol", self._greet)
+            self._patches.wrap(dispatcher.serverFactory, adapter.ports.GREET, self._greet)
         return add(dispatcher)
 
     def _listen(self, address: str, listen: Call) -> Any:

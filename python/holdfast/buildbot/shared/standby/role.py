@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 
+from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most, wait_until
 from holdfast.buildbot.core.notes import note
-from holdfast.buildbot.core.patches import Patches
 from holdfast.buildbot.shared.database.role import RoleRows, View
 from holdfast.buildbot.shared.services.holder import RELEASED
 from holdfast.buildbot.shared.standby import configuration, latent, status, web
@@ -95,8 +96,8 @@ class Role:
         self._footprints = Footprints(master, patches, remains.footprints)
         self._leftovers = Leftovers(master, rows.rows, peers.has_beaten)
         self._digest: str | None = None
-        patches.wrap(master, "reconfigServiceWithBuildbotConfig", self._configure)
-        patches.wrap(master.botmaster, "cleanShutdown", self._shut_down)
+        patches.wrap(master, adapter.master.APPLY, self._configure)
+        patches.wrap(master.botmaster, adapter.distributor.CLEAN_SHUTDOWN, self._shut_down)
         claims.rest()
         self.loop = Loop(master.reactor, "following the role", self._round, BUSY_PERIOD_S)
 

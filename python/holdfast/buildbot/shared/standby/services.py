@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from buildbot.reporters.base import ReporterBase
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.cluster import Plugin, plugins_in
 from holdfast.buildbot.core.loops import spawn, wait_at_most
 from holdfast.buildbot.shared.services import restart
@@ -15,7 +16,7 @@ from holdfast.buildbot.shared.services import restart
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.scope import Call
 
 START_S = 10.0
@@ -50,7 +51,7 @@ class Services:
         self._named = self._manager.namedServices = _Named()
         self._is_open = False
         self._changing: dict[str, defer.DeferredLock] = collections.defaultdict(defer.DeferredLock)
-        patches.wrap(self._manager, "get_service_config", self._configured)
+        patches.wrap(self._manager, adapter.services.CONFIGURED, self._configured)
 
     async def open(self) -> None:
         """Starts the services."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet import task, tcp
 from twisted.web.http import HTTPChannel
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import wait_until
 
 if TYPE_CHECKING:
@@ -30,8 +31,9 @@ async def close(master: BuildMaster) -> None:
     if www.port_service is None:
         return
     for port in reactor.getReaders():
+        is_web = isinstance(port, tcp.Port) and port.factory is www.site
         # A socket from systemd stays open for the next start.
-        if isinstance(port, tcp.Port) and port.factory is www.site and port._shouldShutdown:
+        if is_web and not adapter.ports.is_inherited(port):
             _accept_the_rest(port)
     service, www.port_service = www.port_service, None
     service.disownServiceParent()
@@ -48,8 +50,7 @@ def _accept_the_rest(port: Any) -> None:
 
 
 def _is_posting(connection: Any) -> bool:
-    protocol = getattr(connection, "protocol", None)
-    channel = getattr(getattr(protocol, "wrappedProtocol", protocol), "_channel", None)
+    channel = adapter.ports.http_channel(connection)
     # A request has no method until its body is complete.
     return isinstance(channel, HTTPChannel) and any(
         one.method != b"GET" for one in channel.requests

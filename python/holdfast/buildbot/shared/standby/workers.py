@@ -10,6 +10,7 @@ from buildbot.machine.latent import States as MachineStates
 from buildbot.worker.local import LocalWorker
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note_failure
 from holdfast.buildbot.shared.standby import latent
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.core.patches import Patches
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.scope import Call
 
 
@@ -34,16 +35,16 @@ class Workers:
         """The workers that are being disconnected."""
         self.foreign_siblings: Collection[int] = ()
         """The workers of the latent machines that another master uses."""
-        patches.wrap(master.workers, "addService", self._add)
-        patches.wrap(master.machine_manager, "addService", self._add_machine)
+        patches.wrap(master.workers, adapter.services.ADD, self._add)
+        patches.wrap(master.machine_manager, adapter.services.ADD, self._add_machine)
 
     async def read_pauses(self) -> None:
         """Buildbot reads them only at its start, and this master may have missed a message."""
         stored = await self._master.db.workers.getWorkers(paused=True)
         reasons = {one.id: one.pause_reason for one in stored}
         for worker in self._master.workers:
-            worker._paused = worker.workerid in reasons
-            worker._pause_reason = reasons.get(worker.workerid)
+            reason = reasons.get(worker.workerid)
+            adapter.workers.set_pause(worker, reason, is_paused=worker.workerid in reasons)
 
     def open(self) -> None:
         """Does what Buildbot does for each worker at its start."""
@@ -85,19 +86,19 @@ class Workers:
         """Lets the other idle workers go. The distributor must not be choosing one meanwhile."""
         for worker in (one for one in self.kept() if one.name not in needed):
             # A login that is cut off slows down all later ones of that worker.
-            is_logging_in = worker.conn is not None and worker._old_builder_list is None
+            is_logging_in = adapter.workers.is_logging_in(worker)
             if not (worker.name in self.leaving or is_logging_in or _is_busy(worker)):
                 self.leaving.add(worker.name)
                 spawn(self._release(worker), f"letting the worker {worker.name!r} go")
         for machine in self.machines():
             if machine.state is MachineStates.STARTED:
-                # This does nothing while one of its workers builds.
-                note_failure(machine._stop(), f"stopping the machine {machine.name!r}")
+                stopping = adapter.workers.stop_if_idle(machine)
+                note_failure(stopping, f"stopping the machine {machine.name!r}")
 
     async def _release(self, worker: Any) -> None:
         try:
             if latent.is_latent(worker):
-                await worker._soft_disconnect(stopping_service=True)
+                await adapter.workers.stop_instance(worker)
                 return
             await worker.disconnect()
             if isinstance(worker, LocalWorker) and worker.running:
@@ -109,9 +110,11 @@ class Workers:
     def _add(self, add: Call, worker: Any) -> Any:
         # The timer of a latent worker limits its start.
         if not latent.is_latent(worker):
-            self._patches.wrap(worker, "startMissingTimer", self._if_open)
+            self._patches.wrap(worker, adapter.workers.START_MISSING_TIMER, self._if_open)
         if isinstance(worker, LocalWorker):
-            self._patches.wrap(worker, "addService", functools.partial(self._add_child, worker))
+            self._patches.wrap(
+                worker, adapter.services.ADD, functools.partial(self._add_child, worker)
+            )
         return add(worker)
 
     def _add_machine(self, add: Call, machine: Any) -> Any:
@@ -120,7 +123,7 @@ class Workers:
             return None if is_shared else stop()
 
         if isinstance(machine, AbstractLatentMachine):
-            self._patches.wrap(machine, "stop_machine", stop_unless_shared)
+            self._patches.wrap(machine, adapter.workers.STOP_MACHINE, stop_unless_shared)
         return add(machine)
 
     def _if_open(self, start: Call) -> Any:

@@ -24,7 +24,7 @@ state.store_held = lambda poll: os.kill(os.getpid(), signal.SIGKILL) if poll.fou
 """
 # Stock's GitPoller forgets its branches if it is stopped during a poll.
 STOP_POLLING = """
-from holdfast.buildbot.core.activity import finish_polls
+from holdfast.buildbot.adapter.activity import finish_polls
 [source] = master.change_svc
 await finish_polls(source)
 await source.doPoll.stop()

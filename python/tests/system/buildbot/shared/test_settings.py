@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import ast
 import re
 import warnings
-from pathlib import Path
 from types import SimpleNamespace
 
 import buildbot
@@ -22,7 +20,6 @@ from buildbot.schedulers.triggerable import Triggerable
 
 import holdfast.buildbot
 from holdfast.buildbot import Holdfast, HoldfastOne
-from holdfast.buildbot.core import internals, signatures
 from holdfast.buildbot.shared.database.dialects import unfit
 from tests.support.checkout import ROOT
 
@@ -120,23 +117,10 @@ def test_database_that_cannot_check_fences_is_refused(server):
 
 
 def test_later_buildbot_without_a_needed_part_is_refused(monkeypatch):
-    assert (
-        internals.complaint([*internals.SHARED, *internals.SEPARATE, internals.POLLERS], []) is None
-    )
     monkeypatch.delattr(Triggerable, "_buildset_complete_cb")
     with pytest.raises(ConfigErrors, match=r"4.3.0: Triggerable\._buildset_complete_cb\."):
         load()
     load(services=[shared(database="separate")], mq={"type": "simple"})
-
-
-TABLES = [
-    signatures.BOTH,
-    signatures.SEPARATE,
-    signatures.SHARED,
-    signatures.STANDBY,
-    signatures.POLLERS,
-    signatures.LOCKS,
-]
 
 
 @pytest.mark.parametrize(
@@ -152,7 +136,6 @@ TABLES = [
 def test_replaced_function_with_other_parameters_is_refused(
     monkeypatch, module, function, is_refused
 ):
-    assert signatures.complaint(TABLES, []) is None
     function.__module__ = module
     monkeypatch.setattr(Build, "stopBuild", function)
     if is_refused:
@@ -169,32 +152,3 @@ def test_untested_buildbot_loads_with_a_warning(monkeypatch, version, count):
         warnings.simplefilter("always")
         load()
     assert sum(f"this is Buildbot {version}" in str(one.message) for one in caught) == count
-
-
-def test_all_patched_functions_have_a_signature():
-    source = "".join(one.read_text() for one in Path(internals.__file__).parents[1].rglob("*.py"))
-    patched = set(re.findall(r'\b(?:wrap|set)\(\s*[\w.]+, "(\w+)",', source))
-    listed = {name for table in TABLES for functions in table.values() for name in functions}
-    # That is a poller's own function.
-    assert patched - listed == {"fn"}
-
-
-def test_all_private_attributes_of_others_are_listed():
-    ours, used = set(), set()
-    for path in Path(internals.__file__).parents[1].rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Attribute):
-                is_own = isinstance(node.value, ast.Name) and node.value.id == "self"
-                (ours if is_own else used).add(node.attr)
-    listed = str(
-        [
-            internals.SHARED,
-            internals.SEPARATE,
-            internals.STANDBY,
-            internals.POLLERS,
-            internals.LOCKS,
-        ]
-    )
-    private = {name for name in used - ours if name[0] == "_" and name[1] != "_"}
-    # These belong to os and to named tuples.
-    assert {name for name in private if name not in listed} == {"_exit", "_replace"}

@@ -11,7 +11,7 @@ from buildbot.locks import MasterLock, RealMasterLock
 from buildbot.machine.latent import AbstractLatentMachine
 from buildbot.plugins import steps, util, worker
 
-from holdfast.buildbot.core.patches import Patches
+from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.shared.database.leftovers import EXCLUSIVE
 from holdfast.buildbot.shared.standby.configuration import digest_of
 from holdfast.buildbot.shared.standby.locks import Locks

@@ -1,32 +1,36 @@
-"""Replaces attributes of Buildbot's objects, and restores them."""
+"""Attaches functions to hooks, and detaches them."""
 
 from __future__ import annotations
 
 import functools
 import inspect
-from typing import Any, Callable
+from typing import TYPE_CHECKING, Any, Callable
 
 from twisted.internet import defer
+
+if TYPE_CHECKING:
+    from holdfast.buildbot.adapter.parts import Hook
 
 _INHERITED = object()
 
 
 class Patches:
-    """Attributes that were set on instances, until :meth:`undo`."""
+    """Hooks that were replaced on instances, classes or modules, until :meth:`undo`."""
 
     def __init__(self) -> None:
         self._before: list[tuple[Any, str, Any]] = []
 
-    def set(self, owner: Any, name: str, value: Any) -> None:
-        """Sets an attribute. If it is a coroutine function, its callers get a Deferred."""
+    def set(self, owner: Any, hook: Hook, value: Any) -> None:
+        """Replaces a hook. The callers of a coroutine function get a Deferred."""
+        name = hook.name
         self._before.append((owner, name, vars(owner).get(name, _INHERITED)))
         setattr(owner, name, _deferring(value) if inspect.iscoroutinefunction(value) else value)
 
-    def wrap(self, owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
+    def wrap(self, owner: Any, hook: Hook, wrapper: Callable[..., Any]) -> None:
         """Replaces a method with ``wrapper``, which gets the method as its first argument."""
-        stock = getattr(owner, name)
+        stock = getattr(owner, hook.name)
         call = _deferring(wrapper) if inspect.iscoroutinefunction(wrapper) else wrapper
-        self.set(owner, name, functools.wraps(stock)(lambda *a, **kw: call(stock, *a, **kw)))
+        self.set(owner, hook, functools.wraps(stock)(lambda *a, **kw: call(stock, *a, **kw)))
 
     def undo(self) -> None:
         """Restores all attributes."""

@@ -1,0 +1,43 @@
+"""The only code that patches Buildbot, Twisted or SQLAlchemy, or uses their private names.
+
+A later release may change these without notice. So each is declared once (:mod:`.parts`), in the
+file of its subject, and :mod:`.guards` checks the declarations when a configuration is loaded.
+
+The rest of the plug-in calls the functions of these files, and attaches to their hooks::
+
+    patches.wrap(build, adapter.builds.STOP, wrapper)
+
+The adapter has no rules of the plug-in, and imports nothing from it.
+"""
+
+from holdfast.buildbot.adapter import (
+    activity,
+    builds,
+    connection,
+    database,
+    distributor,
+    locks,
+    master,
+    messages,
+    pollers,
+    ports,
+    schedulers,
+    services,
+    workers,
+)
+
+__all__ = [
+    "activity",
+    "builds",
+    "connection",
+    "database",
+    "distributor",
+    "locks",
+    "master",
+    "messages",
+    "pollers",
+    "ports",
+    "schedulers",
+    "services",
+    "workers",
+]

@@ -1,0 +1,59 @@
+"""Running builds and their steps."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from holdfast.buildbot.adapter.parts import Part, Use
+
+_BUILD = Part("buildbot.process.build:Build")
+_STEP = Part("buildbot.process.buildstep:BuildStep")
+_PROPERTIES = Part("buildbot.process.properties:Properties")
+
+_BUILD.uses(Use.SHARED | Use.LOCKS, "stopped finished steps currentStep workerforbuilder")
+_BUILD.uses(Use.SHARED, "stopped_reason executedSteps terminate text conn env sources")
+_STEP.uses(Use.LOCKS, "cmd")
+_PROPERTIES.uses(Use.SHARED, "runtime")
+
+START = _BUILD.hook(Use.LOCKS, "startBuild(workerforbuilder)")
+"""A build takes over the locks that were reserved for its request."""
+NEXT_STEP = _BUILD.hook(Use.LOCKS, "getNextStep()")
+"""A build that has lost a lock must not run its steps with ``alwaysRun``."""
+START_STEP = _BUILD.hook(Use.SHARED, "startNextStep()")
+"""Progress is recorded and restored between two steps."""
+STOP = _BUILD.hook(Use.SHARED | Use.LOCKS, "stopBuild(reason, results)")
+"""Shows which builds a stopping master means to retry."""
+FINISH = _BUILD.hook(Use.SHARED | Use.LOCKS, "buildFinished(text, results)")
+"""An interrupted step ends as cancelled, which outranks the result that the stop was given."""
+
+
+@_BUILD.uses(Use.SHARED | Use.LOCKS, "_locks_to_acquire")
+@_STEP.uses(Use.STANDBY | Use.LOCKS, "_locks_to_acquire")
+def locks_of(owner: Any) -> list[tuple[Any, Any]]:
+    """Returns the locks that a build or step needs, each with its access."""
+    return list(getattr(owner, "_locks_to_acquire", ()))
+
+
+@_BUILD.uses(Use.LOCKS, "_locks_to_acquire")
+def add_locks(build: Any, locks: list[Any]) -> None:
+    """Makes a build acquire more locks."""
+    build._locks_to_acquire = [*build._locks_to_acquire, *locks]
+
+
+@_BUILD.uses(Use.STANDBY, "_acquiringLock")
+@_STEP.uses(Use.STANDBY, "_waitingForLocks")
+def waits_for_lock(build: Any) -> bool:
+    """Whether a build or its current step waits for a lock."""
+    return bool(build._acquiringLock or (build.currentStep and build.currentStep._waitingForLocks))
+
+
+@_BUILD.uses(Use.STANDBY, "_is_substantiating")
+def waits_for_instance(build: Any) -> bool:
+    """Whether a build waits for its latent worker to start."""
+    return bool(build._is_substantiating)
+
+
+@_PROPERTIES.uses(Use.SHARED, "_used_secrets")
+def secrets_of(build: Any) -> dict[str, str]:
+    """Returns the names of the secrets that a build has read, by their values."""
+    return {value: shown[1:-1] for value, shown in build.properties._used_secrets.items()}

@@ -1,0 +1,44 @@
+"""The distributor, which chooses a worker for each build request, and the botmaster above it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from holdfast.buildbot.adapter.parts import Part, Use
+
+_BOTMASTER = Part("buildbot.process.botmaster:BotMaster")
+_DISTRIBUTOR = Part("buildbot.process.buildrequestdistributor:BuildRequestDistributor")
+_CHOOSER = Part("buildbot.process.buildrequestdistributor:BasicBuildChooser")
+_BUILDER = Part("buildbot.process.builder:Builder")
+_REQUEST = Part("buildbot.process.buildrequest:BuildRequest")
+
+_BOTMASTER.uses(Use.SHARED | Use.LOCKS, "brd builders getBuilderById")
+_BOTMASTER.uses(Use.STANDBY, "shuttingDown")
+_DISTRIBUTOR.uses(Use.STANDBY | Use.LOCKS, "distribute_only_waited_childs")
+_DISTRIBUTOR.uses(Use.STANDBY, "active activity_lock")
+_DISTRIBUTOR.uses(Use.LOCKS, "can_distribute")
+_REQUEST.uses(Use.SHARED | Use.LOCKS, "waitedFor")
+
+WAKE = _DISTRIBUTOR.hook(Use.SHARED | Use.LOCKS, "maybeStartBuildsOn(new_builders)")
+"""A standby makes no passes."""
+WAKE_FOR_WORKER = _BOTMASTER.hook(Use.STANDBY, "maybeStartBuildsForWorker(worker_name)")
+"""Buildbot makes two queries for each of the worker's builders, even without requests."""
+WAKE_ALL = _BOTMASTER.hook(Use.STANDBY, "maybeStartBuildsForAllBuilders()")
+"""Buildbot makes two queries for each builder, even without requests."""
+PASS = _DISTRIBUTOR.hook(Use.SHARED | Use.LOCKS, "_maybeStartBuildsOnBuilder(bldr)")
+"""Buildbot does not repeat a pass that fails. Locks are reserved during a pass."""
+CREATE_CHOOSER = _DISTRIBUTOR.hook(Use.SHARED, "createBuildChooser(bldr, master)")
+"""Each pass has a new chooser."""
+CAN_START = _CHOOSER.hook(Use.SHARED, "canStartBuild(worker, breq)")
+"""Holds back requests and workers."""
+BUILDER_CAN_START = _BUILDER.hook(Use.LOCKS, "canStartBuild(workerforbuilder, buildrequest)")
+"""A lock does not learn for which request the distributor asks."""
+STOP = _DISTRIBUTOR.hook(Use.SHARED, "disownServiceParent()")
+"""A stopping master interrupts its builds right after this."""
+CLEAN_SHUTDOWN = _BOTMASTER.hook(Use.STANDBY, "cleanShutdown(quickMode, stopReactor)")
+"""``buildbot stop --clean`` hands the role over first."""
+
+
+def stock_pass(distributor: Any, builder: Any) -> Any:
+    """Runs :data:`PASS` as the class has it now. The first ``HoldfastLock`` wraps it there."""
+    return getattr(type(distributor), PASS.name)(distributor, builder)

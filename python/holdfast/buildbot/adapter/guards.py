@@ -1,0 +1,99 @@
+"""Compares the declarations of :mod:`.parts` with the installed Buildbot.
+
+Otherwise a change in Buildbot would show at the first call, perhaps in the middle of a take-over.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import inspect
+from typing import TYPE_CHECKING, Any
+
+import buildbot
+
+from holdfast.buildbot.adapter.parts import DECLARED, Name, Use
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+_PACKAGES = ("buildbot.", "sqlalchemy.", "twisted.")
+_ADVICE = "Use Buildbot 4.3 with SQLAlchemy 2, or a later release of Holdfast"
+
+
+def complaint(use: Use, sources: Iterable[Any] = ()) -> str | None:
+    """Returns an error if Buildbot differs in what a configuration with these sources needs."""
+    kinds = {kind.__name__ for source in sources for kind in type(source).__mro__}
+    needed = [
+        one
+        for one in DECLARED
+        if one.use & use or (one.use is Use.POLLER and one.part.kind in kinds)
+    ]
+    missing = dict.fromkeys(filter(None, map(_missing, needed)))
+    if missing:
+        return (
+            f"this configuration needs parts that are missing with Buildbot {buildbot.version}: "
+            f"{', '.join(missing)}. {_ADVICE}"
+        )
+    changed = list(filter(None, map(_changed, needed)))
+    if changed:
+        return (
+            f"this configuration replaces functions that differ in Buildbot {buildbot.version}: "
+            f"{'; '.join(changed)}. {_ADVICE}"
+        )
+    return None
+
+
+def _label(one: Name) -> str:
+    return f"{one.part.kind or one.part.module}.{one.name}"
+
+
+def _missing(one: Name) -> str | None:
+    owner = one.part.find()
+    if owner is None:
+        return f"{one.part.module}.{one.part.kind}".rstrip(".")
+    if one.parameters is not None:
+        is_there = callable(getattr(owner, one.name, None))
+    else:
+        is_there = one.name in dir(owner) or one.name in _instance_attributes(owner)
+    return None if is_there else _label(one)
+
+
+@functools.cache
+def _instance_attributes(kind: Any) -> set[str]:
+    """Returns the attributes that the methods of a class set."""
+    found: set[str] = set()
+    for base in getattr(kind, "__mro__", ()):
+        methods = (getattr(value, "__func__", value) for value in vars(base).values())
+        for method in filter(inspect.isfunction, methods):
+            steps = dis.get_instructions(inspect.unwrap(method))
+            found.update(step.argval for step in steps if step.opname == "STORE_ATTR")
+    return found
+
+
+def _changed(one: Name) -> str | None:
+    if one.parameters is None:
+        return None
+    function = getattr(one.part.find(), one.name)
+    signature = inspect.signature(function)
+    found = tuple(_shown(each) for each in signature.parameters.values() if each.name != "self")
+    # A site's own patch may rename parameters, or take *args.
+    is_patch = not getattr(function, "__module__", "").startswith(_PACKAGES)
+    count = bool(one.part.kind) + sum(each[0] != "*" for each in one.parameters)
+    if found == one.parameters or (is_patch and _may_take(signature, count)):
+        return None
+    return f"{_label(one)} takes ({', '.join(found)}), not ({', '.join(one.parameters)})"
+
+
+def _shown(parameter: inspect.Parameter) -> str:
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        return "*"
+    return "**" if parameter.kind is parameter.VAR_KEYWORD else parameter.name
+
+
+def _may_take(signature: inspect.Signature, count: int) -> bool:
+    """Whether a function may accept so many arguments, by position or by name."""
+    named = [one for one in signature.parameters.values() if _shown(one)[0] != "*"]
+    is_variable = len(named) < len(signature.parameters)
+    required = sum(one.default is one.empty for one in named)
+    return required <= count and (is_variable or count <= len(named))

@@ -1,0 +1,40 @@
+"""The message queue, and the reporters that it feeds."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from holdfast.buildbot.adapter.parts import Part, Use
+
+_CONNECTOR = Part("buildbot.mq.connector:MQConnector")
+_QUEUE = Part("buildbot.mq.simple:SimpleMQ")
+_REPORTER = Part("buildbot.reporters.base:ReporterBase")
+
+_QUEUE.uses(Use.SHARED, "qrefs invokeQref")
+
+SET_UP = _CONNECTOR.hook(Use.ALWAYS, "setup()")
+"""A master joins the others as soon as it has a queue, before it cleans up after its last run."""
+PRODUCE = _QUEUE.hook(Use.SHARED, "produce(routingKey, data)")
+"""Events for reporters are queued in the database."""
+CONSUME = _QUEUE.hook(Use.SHARED, "startConsuming(callback, filter, persistent_name)")
+"""Reporters and schedulers are fed from the database."""
+WAIT = _QUEUE.hook(Use.SHARED, "waitUntilEvent(filter, check_callback)")
+"""Buildbot checks only once, and fails on a repeated message."""
+
+
+@_CONNECTOR.uses(Use.ALWAYS, "classes")
+def add_type(name: str, entry: dict[str, Any]) -> None:
+    """Adds a type for ``c['mq']``."""
+    _CONNECTOR.find().classes[name] = entry
+
+
+@_REPORTER.uses(Use.SHARED, "_got_event")
+def consumer_of(reporter: Any) -> Any:
+    """Returns the method with which a reporter subscribes."""
+    return reporter._got_event
+
+
+@_REPORTER.uses(Use.SHARED, "_event_consumers")
+def subscriptions_of(reporter: Any) -> Any:
+    """Returns the reporter's own dictionary of its subscriptions, by their filters."""
+    return reporter._event_consumers

@@ -1,0 +1,83 @@
+"""Declares what the plug-in needs of a class or module of another program.
+
+A *hook* is a function that the plug-in may replace or wrap. Its docstring says why::
+
+    _BUILD = Part("buildbot.process.build:Build")
+
+    STOP = _BUILD.hook(Use.SHARED, "stopBuild(reason, results)")
+
+A private name is declared on the function that uses it::
+
+    @_BUILD.uses(Use.STANDBY, "_acquiringLock")
+    def waits_for_lock(build): ...
+
+Public names that Buildbot does not document are declared with a plain call of ``uses``.
+"""
+
+from __future__ import annotations
+
+import enum
+import importlib
+from typing import Any, Callable, NamedTuple, TypeVar
+
+F = TypeVar("F")
+
+
+class Use(enum.Flag):
+    """The configurations that need a declaration."""
+
+    SEPARATE = enum.auto()
+    SHARED = enum.auto()
+    STANDBY = enum.auto()
+    LOCKS = enum.auto()
+    """There is a ``HoldfastLock``."""
+    POLLER = enum.auto()
+    """There is a change source of the declared class."""
+    ALWAYS = SEPARATE | SHARED
+
+
+class Name(NamedTuple):
+    """One attribute of a part."""
+
+    part: Part
+    use: Use
+    name: str
+    parameters: tuple[str, ...] | None = None
+    """Those of a function, without ``self``. ``*`` and ``**`` stand for variable arguments."""
+
+
+class Hook(Name):
+    """An attribute that :class:`.patches.Patches` may replace."""
+
+    __slots__ = ()
+
+
+DECLARED: list[Name] = []
+
+
+class Part:
+    """A class, as ``module:Class``, or a module. It is not imported until it is checked."""
+
+    def __init__(self, path: str) -> None:
+        self.module, _, self.kind = path.partition(":")
+
+    def hook(self, use: Use, signature: str) -> Hook:
+        """Declares a function as ``name(a, b)``, or an attribute of the instances as ``name``."""
+        name, is_function, listed = signature.rstrip(")").partition("(")
+        parameters = tuple(listed.replace(",", " ").split()) if is_function else None
+        hook = Hook(self, use, name, parameters)
+        DECLARED.append(hook)
+        return hook
+
+    def uses(self, use: Use, names: str) -> Callable[[F], F]:
+        """Declares attributes, separated by spaces. As a decorator, it changes nothing."""
+        DECLARED.extend(Name(self, use, name) for name in names.split())
+        return lambda function: function
+
+    def find(self) -> Any:
+        """Returns the class or module, or None if it does not exist."""
+        try:
+            module = importlib.import_module(self.module)
+        except ImportError:
+            return None
+        return getattr(module, self.kind, None) if self.kind else module
