@@ -66,6 +66,8 @@ class Holdfast(BuildbotService, Plugin):
             the commands of a dead master.
         resume: the names of the builders whose builds, after their master has died or stopped, skip
             the steps that had succeeded. Only on a shared database.
+        repeatable: the names of steps that give the same result when they run again after an
+            interruption. Most plain shell steps, checkouts, transfers and tests need no entry.
         silence: the warnings of ``buildbot checkconfig`` to hide, each as ``'KIND'`` or
             ``'KIND:NAME'``.
         standby: of the masters with this setting, one is active, and the others wait for its role.
@@ -91,6 +93,7 @@ class Holdfast(BuildbotService, Plugin):
         database: str = "separate",
         build_grace: float | None = None,
         resume: Sequence[str] = (),
+        repeatable: Sequence[str] = (),
         silence: Sequence[str] = (),
         standby: bool = False,
         everywhere: Sequence[str] = (),
@@ -121,6 +124,7 @@ class Holdfast(BuildbotService, Plugin):
         _check_standby(database, standby)
         self.is_shared = database == "shared"
         self.resumed_builders = _listed("resume", resume)
+        self.repeatable = _listed("repeatable", repeatable)
         self.everywhere = _listed("everywhere", everywhere)
         self._silenced = _listed("silence", silence)
 

@@ -53,6 +53,12 @@ def waits_for_instance(build: Any) -> bool:
     return bool(build._is_substantiating)
 
 
+@_STEP.uses(Use.SHARED, "_pendingLogObservers")
+def has_observers(step: Any) -> bool:
+    """Whether a step that has not started will read its logs."""
+    return bool(step._pendingLogObservers)
+
+
 @_PROPERTIES.uses(Use.SHARED, "_used_secrets")
 def secrets_of(build: Any) -> dict[str, str]:
     """Returns the names of the secrets that a build has read, by their values."""

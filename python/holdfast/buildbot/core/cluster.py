@@ -86,13 +86,16 @@ class Plugin:
 
     everywhere: frozenset[str] = frozenset()
     """The services that also run on a standby."""
+    repeatable: frozenset[str] = frozenset()
+    """The steps that the site has marked as repeatable."""
 
     def settings(self) -> ClusterSettings:
         """The arguments, with their defaults."""
         args, kwargs = adapter.services.arguments_of(self)
         given = {name: value for name, value in kwargs.items() if value is not None}
         # A change of these needs no new lease.
-        given = {name: given[name] for name in given.keys() - {"everywhere", "resume", "silence"}}
+        for name in ("everywhere", "repeatable", "resume", "silence"):
+            given.pop(name, None)
         return ClusterSettings(*args, **given)
 
 

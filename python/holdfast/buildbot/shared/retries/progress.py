@@ -5,6 +5,7 @@ Invariants:
 - A step is recorded after Buildbot has stored its result and properties, and before the next step.
 - All recorded steps had succeeded, or their own ``doStepIf`` had skipped them. So none of them had
   changed the build's result.
+- While a step runs that is not repeatable, the record says only that.
 - A retry replaces the record before it adds a step, so a record describes the latest try that ran.
 """
 
@@ -25,8 +26,11 @@ from holdfast.buildbot.shared.retries import directories, history
 from holdfast.buildbot.shared.retries.memory import Memory
 from holdfast.buildbot.shared.retries.orphans import awaited
 from holdfast.buildbot.shared.retries.records import Record, Unsafe, encode
+from holdfast.buildbot.shared.retries.repeatable import is_repeatable
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from holdfast.buildbot.shared.retries.records import Records
 
 _SHUTDOWN = "Master Shutdown"
@@ -40,12 +44,16 @@ class Progress:
         build: the build.
         records: where its record goes.
         definition: hashes of the builder's parts, by their names for users.
+        repeatable: the names of the steps that the site has marked as repeatable.
     """
 
-    def __init__(self, build: Any, records: Records, definition: dict[str, str]) -> None:
+    def __init__(
+        self, build: Any, records: Records, definition: dict[str, str], repeatable: Collection[str]
+    ) -> None:
         self._build = build
         self._master = build.master
         self._records = records
+        self._repeatable = repeatable
         self._worker = build.workerforbuilder.worker
         self._planned = list(build.steps)
         self._memory = Memory(build)
@@ -92,11 +100,12 @@ class Progress:
         build = self._build
         if self._obstacle is None and not self._is_interrupted():
             try:
-                record = Record(build.buildid, None, await self._save(build.executedSteps[-1]))
+                progress = await self._save(build.executedSteps[-1])
+                obstacle = await self._unless_repeatable(len(self._done))
             except Exception as error:
                 await self._give_up(_why(error))
             else:
-                await self._write(record)
+                await self._write(Record(build.buildid, obstacle, "" if obstacle else progress))
 
     async def settle(self) -> None:
         """Withdraws the record of an interrupted build, unless its master merely stops."""
@@ -132,6 +141,19 @@ class Progress:
         surveyed = await directories.survey(build, paths)
         return encode(
             {"inputs": self._inputs, "steps": self._done, "memory": memory, "directories": surveyed}
+        )
+
+    async def _unless_repeatable(self, index: int) -> str | None:
+        """Returns the obstacle that an interruption of a planned step is."""
+        if index == len(self._planned) or is_repeatable(self._planned[index]):
+            return None
+        name = await self._build.render(self._planned[index].name)
+        if name in self._repeatable:
+            return None
+        name = self._build.properties.cleanupTextFromSecrets(name)
+        return (
+            f"the step {name!r} was interrupted. "
+            f"If it gives the same result when it runs again, add {name!r} to repeatable=[…]"
         )
 
     async def _examine(self, record: Record, last: Any) -> dict[str, Any]:

@@ -16,7 +16,8 @@ from holdfast.buildbot.shared.database.rows import VALUE_BYTES_MAX
 if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.rows import Rows
 
-VERSION = 1
+VERSION = 2
+"""Release 0.4.0 wrote version 1. It had other hashes, and took every step for repeatable."""
 PROGRESS_BYTES_MAX = 1_000_000
 """The progress is written again after each step, so its size is limited."""
 _PART_BYTES = VALUE_BYTES_MAX // 2 - 1
@@ -88,5 +89,6 @@ class Records:
 def _decode(text: str) -> Record:
     head = json.loads(text)
     if head["version"] != VERSION:
-        return Record(head["build"], "a later release of Holdfast has recorded it")
+        release = "an earlier" if head["version"] < VERSION else "a later"
+        return Record(head["build"], f"{release} release of Holdfast has recorded it")
     return Record(head["build"], head["obstacle"])

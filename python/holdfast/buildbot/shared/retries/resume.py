@@ -9,6 +9,7 @@ from buildbot.process.results import EXCEPTION
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.core.definitions import Walk
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note_failure
@@ -36,6 +37,7 @@ class Resumption:
         self._records = Records(master.db.model, rows)
         self._returns = Returns(master, self._records, grace_s)
         self._definitions: dict[str, dict[str, str]] = {}
+        self._repeatable: set[str] = set()
         self._running: dict[int, Progress] = {}
         """By the id of the build."""
         self._has_records = True
@@ -51,6 +53,7 @@ class Resumption:
         """Reads a new configuration before it runs, because steps may change their arguments."""
         services = config.services.values()
         names = {name for one in services for name in getattr(one, "resumed_builders", ())}
+        self._repeatable = {name for one in plugins_in(config) for name in one.repeatable}
         builders = {one.name: one for one in config.builders if one.name in names}
         # A starting master gives its configuration twice.
         if builders == self._returns.builders:
@@ -69,7 +72,8 @@ class Resumption:
         try:
             progress = self._running.get(build.buildid)
             if progress is None:
-                progress = Progress(build, self._records, self._definition_of(build))
+                definition = self._definition_of(build)
+                progress = Progress(build, self._records, definition, self._repeatable)
                 self._running[build.buildid] = progress
                 await progress.begin()
             else:

@@ -16,6 +16,9 @@ from holdfast.buildbot.shared.retries import directories
 SECRET = "open-sesame"
 GATE = 'touch "$2"; echo "$2" >>"$0/ran-$1"; while [ -e "$0/hold-$1-$2" ]; do sleep 0.3; done'
 
+MAKE = f"[ -e one.o ] || echo one.c:1: warn''ing: unused; touch one.o; {GATE}"
+"""As ``make``, it warns only when it compiles the file. Buildbot also searches the command."""
+
 
 class Do(steps.BuildStep):
     """Calls a function with itself."""
@@ -93,6 +96,13 @@ def add(c, site, port, names, version=1):
         command = ["sh", "-c", GATE, site, util.Property("buildername"), name]
         return steps.ShellCommand(name=name, command=command, **more)
 
+    def make(name, **more):
+        command = ["sh", "-c", MAKE, site, util.Property("buildername"), "two"]
+        return steps.Compile(name=name, command=command, logEnviron=False, **more)
+
+    def checkout(**more):
+        return steps.Git(repourl=f"{site}/repository", branch="main", alwaysUseLatest=True, **more)
+
     def shell(command, **more):
         return steps.ShellCommand(command=command, **more)
 
@@ -106,7 +116,7 @@ def add(c, site, port, names, version=1):
     one, two = gate("one"), gate("two")
     factories = {
         "rich": [
-            steps.Git(repourl=f"{site}/repository", branch="main", alwaysUseLatest=True),
+            checkout(),
             shell(util.Interpolate("echo %(secret:word)s >word"), hideStepIf=True),
             shell("false", doStepIf=False),
             Do(remember),
@@ -115,6 +125,8 @@ def add(c, site, port, names, version=1):
             shell("cat word file && test $FLAVOUR = sweet"),
             Do(recall),
         ],
+        "strict": [checkout(mode="full"), one, make("two", maxWarnCount=0), gate("publish")],
+        "marked": [one, make("marked")],
         "failed": [one, shell("false"), two],
         "warned": [one, shell("false", decodeRC={1: util.WARNINGS}, warnOnWarnings=True), two],
         "added": [one, Do(lambda step: step.build.addStepsAfterLastStep([shell("true")])), two],
@@ -171,7 +183,7 @@ def prepare(farm, names, **more):
     (farm.path / "secrets").mkdir()
     (farm.path / "secrets/word").touch(0o600)
     (farm.path / "secrets/word").write_text(SECRET)
-    farm.plugin.update(resume=names, **more)
+    farm.plugin.update(resume=names, repeatable=["marked"], **more)
     for host in farm.hosts:
         host.write_config(resuming={"names": names})
 

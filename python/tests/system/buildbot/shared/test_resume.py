@@ -23,6 +23,8 @@ from .resuming import SECRET, notice, prepare, properties, ran, steps_of
 
 UNSAFE = {
     "failed": "the step 'shell' ended with failure",
+    "strict": "If it gives the same result when it runs again, add 'two' to repeatable=[…]",
+    "older": "an earlier release of Holdfast has recorded it",
     "warned": "the step 'shell' ended with warnings",
     "unrecorded": "the step 'two' ended with failure",
     "added": "the step 'do' added or removed steps",
@@ -43,7 +45,7 @@ UNSAFE = {
     "local": "the interrupted command may still run",
     "latent": "the worker is latent",
 }
-KILLED = [*UNSAFE, "rich", "queue"]
+KILLED = [*UNSAFE, "rich", "queue", "marked"]
 NAMES = [*KILLED, "plain", "tidy", "lost", "key", "pause", "wide"]
 RECORDS = (
     "SELECT value_json FROM object_state JOIN objects o ON id = objectid AND o.name = 'progress'"
@@ -68,6 +70,13 @@ def inside_step_two(farm, names):
         for name in names:
             farm.wait(lambda name=name: "two" in ran(farm, name), f"{name} is in its step")
         yield
+
+
+def write_head_of_0_4_0(farm, buildid):
+    [request] = farm.column("SELECT buildrequestid FROM builds WHERE id = :id", id=buildid)
+    head = f'{{"version": 1, "build": {buildid}, "obstacle": null}}'
+    change = "UPDATE object_state SET value_json = :head WHERE name = :name"
+    farm.sql(change, head=head, name=f"head/{request}")
 
 
 def retry_of(farm, name, result=SUCCESS):
@@ -98,6 +107,7 @@ def farm(new_farm):
         # As if the master had died between the end of this step and its record.
         failing = "UPDATE steps SET results = 2 WHERE name = 'two' AND buildid = :id"
         farm.sql(failing, id=farm.builds("unrecorded")[0][0])
+        write_head_of_0_4_0(farm, farm.builds("older")[0][0])
         home = host.path / "worker"
         (home / "emptied/build/one").unlink()
         shutil.copytree((home / "replaced/build").rename(home / "old"), home / "replaced/build")
@@ -114,11 +124,18 @@ def farm(new_farm):
 
 @pytest.mark.parametrize("name", UNSAFE)
 def test_unsafe_case_starts_over_and_says_why(farm, name):
-    result = {"failed": FAILURE, "warned": WARNINGS}.get(name, SUCCESS)
+    result = {"failed": FAILURE, "strict": FAILURE, "warned": WARNINGS}.get(name, SUCCESS)
     said = notice(farm, retry_of(farm, name, result))
     assert said.startswith("starts over instead of resuming #1: ")
     assert said.endswith(UNSAFE[name])
     assert ran(farm, name)[-4:] == ["one", "two"] * 2
+
+
+def test_step_that_the_site_has_marked_is_repeated_alone(farm):
+    buildid = retry_of(farm, "marked")
+    assert notice(farm, buildid) == "resumes #1 after step 1"
+    # This is the danger: its first run had warned.
+    assert properties(farm, buildid)["warnings-count"][0] == 0
 
 
 def test_waiting_request_does_not_take_the_directory(farm):

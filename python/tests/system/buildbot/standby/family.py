@@ -10,7 +10,7 @@ from tests.system.buildbot.shared.resuming import GATE
 
 from . import parts
 
-RESUMED = ["five", "red", "parent", "long"]
+RESUMING = {"resume": ["five", "red", "parent", "long"], "repeatable": ["a", "b", "d", "e"]}
 
 
 def configuration(basedir, *, plugin, has_far=False, is_far=False, **options):
@@ -31,7 +31,7 @@ def configuration(basedir, *, plugin, has_far=False, is_far=False, **options):
     def is_admitted(its_builder, *_):
         return not os.path.exists(f"{site}/hold-{its_builder.name}")
 
-    own = {"standby": False, "everywhere": []} if is_far else {"resume": RESUMED}
+    own = {"standby": False, "everywhere": []} if is_far else RESUMING
     c = parts.configuration(basedir, plugin={**plugin, **own}, **options)
     if is_far:
         far = builder("far", "worker-c", gate(), gate("tidy", alwaysRun=True))

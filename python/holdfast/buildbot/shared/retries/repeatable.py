@@ -1,0 +1,51 @@
+"""Tells which steps may run a second time on what their first run has left.
+
+A command such as ``make`` does not repeat its finished work, nor the output of that work. So a step
+that judges its output could pass the second time, where an undisturbed run fails.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import Any
+
+from buildbot.steps import shell, transfer
+from buildbot.steps.cmake import CMake
+from buildbot.steps.shellsequence import ShellSequence
+from buildbot.steps.source.base import Source
+from buildbot.steps.trigger import Trigger
+
+from holdfast.buildbot import adapter
+
+_SHELLS = (shell.ShellCommand, shell.WarningCountingShellCommand, ShellSequence, CMake)
+"""Without an observer, their result is that of the exit codes."""
+_DO_ALL_AGAIN = (
+    Source,
+    Trigger,
+    transfer.FileUpload,
+    transfer.DirectoryUpload,
+    transfer.MultipleFileUpload,
+    transfer.FileDownload,
+    transfer.StringDownload,
+)
+
+
+def is_repeatable(step: Any) -> bool:
+    """Whether a step that has not started is of a kind that is known to be repeatable."""
+    if isinstance(step, _DO_ALL_AGAIN):
+        return True
+    # Tests all run again, but their command may first compile them. A renderable counts as set.
+    if isinstance(step, shell.Test) and not (
+        step.maxWarnCount is not None or step.warnOnWarnings or step.flunkOnWarnings
+    ):
+        return True
+    is_shell = any(_behaves_as(step, kind) for kind in _SHELLS)
+    return is_shell and not adapter.builds.has_observers(step)
+
+
+def _behaves_as(step: Any, kind: type) -> bool:
+    return isinstance(step, kind) and all(
+        getattr(type(step), name) is method
+        for name, method in inspect.getmembers(kind, inspect.isfunction)
+        if not name.startswith("__")
+    )
