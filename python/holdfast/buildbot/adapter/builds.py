@@ -15,8 +15,8 @@ _BUILD.uses(Use.SHARED, "stopped_reason executedSteps terminate text conn env so
 _STEP.uses(Use.LOCKS, "cmd")
 _PROPERTIES.uses(Use.SHARED, "runtime")
 
-START = _BUILD.hook(Use.LOCKS, "startBuild(workerforbuilder)")
-"""A build takes over the locks that were reserved for its request."""
+START = _BUILD.hook(Use.SHARED | Use.LOCKS, "startBuild(workerforbuilder)")
+"""A build takes over the locks of its request. Buildbot never ends a build if this raises."""
 NEXT_STEP = _BUILD.hook(Use.LOCKS, "getNextStep()")
 """A build that has lost a lock must not run its steps with ``alwaysRun``."""
 START_STEP = _BUILD.hook(Use.SHARED, "startNextStep()")
@@ -57,6 +57,19 @@ def waits_for_instance(build: Any) -> bool:
 def has_observers(step: Any) -> bool:
     """Whether a step that has not started will read its logs."""
     return bool(step._pendingLogObservers)
+
+
+def end_unstored(build: Any, results: int) -> None:
+    """Ends a build that has no row yet, which ``buildFinished`` cannot do."""
+    build.finished, build.results = True, results
+    build.workerforbuilder.buildFinished()
+    build.builder.buildFinished(build, build.workerforbuilder)
+
+
+def forget_connection(build: Any) -> None:
+    """Lets ``buildFinished`` end a build that has failed before it subscribed to its connection."""
+    if getattr(build, "subs", None) is None:
+        build.conn = None
 
 
 @_PROPERTIES.uses(Use.SHARED, "_used_secrets")

@@ -20,6 +20,8 @@ Part("buildbot.worker.local:LocalWorker").uses(Use.STANDBY, "remote_worker")
 
 START_MISSING_TIMER = _WORKER.hook(Use.SHARED, "startMissingTimer()")
 """Only the active master misses a worker."""
+DISCONNECT = Part("buildbot.worker.protocols.pb:Connection").hook(Use.SHARED, "loseConnection()")
+"""With TLS, it waits for the answer of a worker that may be gone."""
 START_INSTANCE = _LATENT.hook(Use.STANDBY, "start_instance(build)")
 """An instance is recorded before it starts, so that an heir can remove it."""
 STOP_MACHINE = _MACHINE.hook(Use.STANDBY, "stop_machine()")

@@ -31,6 +31,7 @@ from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.database.scope import AfterWrite, extended, patiently
 from holdfast.buildbot.shared.database.skipped import Skipped
 from holdfast.buildbot.shared.database.transactions import Transactions
+from holdfast.buildbot.shared.failover import lost_workers
 from holdfast.buildbot.shared.failover.cleanup import clean_up, retry_running_builds
 from holdfast.buildbot.shared.failover.peers import Peers
 from holdfast.buildbot.shared.failover.takeover import TAKEN_OVER, Takeovers
@@ -56,7 +57,7 @@ if TYPE_CHECKING:
     from buildbot.master import BuildMaster
 
     from holdfast.buildbot.core.cluster import ClusterSettings
-    from holdfast.buildbot.shared.database.members import Sighting
+    from holdfast.buildbot.shared.database.members import HeldLease, Sighting
 
 Call = Callable[..., Any]
 
@@ -155,9 +156,9 @@ class Shared:
         """The names of the change sources that this master runs."""
         return set(self._claims.active(self._claims.sources))
 
-    def lease_id(self) -> int | None:
+    def lease(self) -> HeldLease | None:
         """See :class:`.heartbeat.Listener`."""
-        return self._link.lease_id
+        return self._link.lease
 
     def is_hung(self) -> bool:
         """See :class:`.heartbeat.Listener`."""
@@ -255,6 +256,7 @@ class Shared:
         master, patches = self._master, self._patches
         self._fence.set(master.db.pool, adapter.database.DO, self._transactions.do)
         hooks.install(master, patches)
+        lost_workers.install()
         subscriptions.install(master, patches, self._events, self._reports, self._waits)
         self._events.install(patches)
         self._absences.install(patches)

@@ -10,6 +10,7 @@ from holdfast.buildbot.core.ownership import Ownership
 from holdfast.buildbot.core.watchdog import Watchdog
 from holdfast.buildbot.polling.poll_requests import PollRequests
 from holdfast.buildbot.polling.poll_times import PollTimes
+from holdfast.buildbot.shared.database.members import HeldLease, Leases
 from holdfast.buildbot.shared.messages.bus import Bus
 from holdfast.buildbot.shared.messages.calls import SharedCluster
 from holdfast.buildbot.shared.messages.mq import HoldfastMQ
@@ -86,10 +87,10 @@ class Link:
         return self._cluster
 
     @property
-    def lease_id(self) -> int | None:
-        """The id of the master's lease, if it is live."""
-        lease = self._lease.lease
-        return None if lease is None else lease.lease.id
+    def lease(self) -> HeldLease | None:
+        """The master's lease, if it is live."""
+        held = self._lease.lease
+        return None if held is None else HeldLease(held.lease.id, held.renewer.cluster)
 
     @property
     def is_hung(self) -> bool:
@@ -106,13 +107,17 @@ class Link:
         """Holds a lease again."""
         self._lease.resume()
 
-    async def live_leases(self) -> set[int] | None:
-        """Returns the ids of all masters' leases, or None if the cluster does not answer."""
+    async def live_leases(self) -> Leases | None:
+        """Returns the leases of the other masters, or None if the cluster does not answer."""
         try:
-            return await self._cluster.live_leases()
+            leases = await self._cluster.live_leases()
         except HoldfastError:
             # The lease code reports cluster outages.
             return None
+        # This master may have taken the ``master_name`` of a dead one.
+        if self.lease is not None:
+            leases.by_name.pop(self._cluster.master_name, None)
+        return leases
 
     async def describe(self, status: dict[str, Any]) -> None:
         """Stores this master's description for operators, if it has changed."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from typing import Any
 
@@ -9,11 +10,21 @@ import sqlalchemy as sa
 
 from holdfast.buildbot.core.outage import DRIVERS
 
-_WRITE = "UPDATE object_state SET value_json = :text WHERE objectid = :objectid AND name = :name"
-_WRITE_MARIADB = sa.text(_WRITE)
+_WRITE = "UPDATE object_state SET value_json = {} WHERE objectid = :objectid AND name = :name"
+# MariaDB tells only privileged users who holds a row, so the row itself names its writer.
+_WRITE_MARIADB = sa.text(_WRITE.format("CONCAT('[', :text, ',', CONNECTION_ID(), ']')"))
 _WRITE_POSTGRESQL = sa.text(
-    f"{_WRITE} RETURNING set_config('idle_in_transaction_session_timeout', :idle_ms, true)"
+    _WRITE.format(":text")
+    + " RETURNING set_config('idle_in_transaction_session_timeout', :idle_ms, true)"
 )
+_END_WRITERS_POSTGRESQL = sa.text(
+    "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE granted AND transactionid IN"
+    " (SELECT xmax FROM object_state WHERE objectid = :objectid AND name LIKE :pattern)"
+)
+_READ = sa.text(
+    "SELECT value_json FROM object_state WHERE objectid = :objectid AND name LIKE :pattern"
+)
+_NO_SUCH_SESSION = 1094
 _WITHOUT_TRANSACTIONS = sa.text(
     "SELECT table_name FROM information_schema.tables"
     " WHERE table_schema = DATABASE() AND engine <> 'InnoDB' ORDER BY table_name"
@@ -54,7 +65,7 @@ def now(conn: sa.Connection) -> float:
 
 
 def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle_s: float) -> bool:
-    """Replaces a text in ``object_state``; returns whether the row exists.
+    """Writes a count into ``object_state`` (see :func:`count_in`); returns whether the row exists.
 
     From then on, the server rolls the transaction back if it is idle for ``idle_s`` seconds.
     """
@@ -67,3 +78,34 @@ def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle
         conn.exec_driver_sql(f"SET SESSION idle_write_transaction_timeout = {seconds}")
         conn.info["holdfast_idle_s"] = seconds
     return bool(conn.execute(_WRITE_MARIADB, values).rowcount)
+
+
+def count_in(text: str) -> int:
+    """Returns the count that :func:`write_limited` has written."""
+    return int(text.lstrip("[").partition(",")[0])
+
+
+def end_writers(conn: sa.Connection, objectid: int, prefix: str) -> int:
+    """Ends the sessions whose open transactions have written certain counts; returns their number.
+
+    ``conn`` must be in autocommit mode.
+
+    Raises:
+        sqlalchemy.exc.DBAPIError: for example, this user may not end them.
+    """
+    values = {"objectid": objectid, "pattern": f"{prefix}%"}
+    if conn.dialect.name == "postgresql":
+        return sum(conn.scalars(_END_WRITERS_POSTGRESQL, values))
+    if not getattr(conn.dialect, "is_mariadb", False):
+        return 0
+    conn.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
+    uncommitted = set(conn.scalars(_READ, values)) - set(conn.scalars(_READ, values))
+    # Release 0.4.0 names no writer.
+    sessions = [int(json.loads(text)[1]) for text in uncommitted if text.startswith("[")]
+    for session in sessions:
+        try:
+            conn.exec_driver_sql(f"KILL CONNECTION {session}")
+        except sa.exc.DBAPIError as error:
+            if error.orig.args[0] != _NO_SUCH_SESSION:
+                raise
+    return len(sessions)

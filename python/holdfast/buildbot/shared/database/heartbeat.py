@@ -14,7 +14,7 @@ from holdfast.buildbot.core.outage import cause_of
 
 if TYPE_CHECKING:
     from holdfast.buildbot.core.cluster import ClusterSettings
-    from holdfast.buildbot.shared.database.members import Membership, Sighting
+    from holdfast.buildbot.shared.database.members import HeldLease, Membership, Sighting
 
 BEATS_PER_LEASE = 6
 PERIOD_MAX_S = 2.0
@@ -27,8 +27,8 @@ BEATS_MAX = 10
 class Listener(Protocol):
     """Is notified of the results of beats, on the reactor's thread."""
 
-    def lease_id(self) -> int | None:
-        """Returns the id of this master's lease, if it is live. Called from any thread."""
+    def lease(self) -> HeldLease | None:
+        """Returns this master's lease, if it is live. Called from any thread."""
 
     def is_hung(self) -> bool:
         """Whether the watchdog has given the reactor up. Called from any thread."""
@@ -107,7 +107,7 @@ class Heartbeat:
     def _beat(self) -> None:
         result: list[Sighting] | Exception
         try:
-            result = self._membership.beat(self._listener.lease_id())
+            result = self._membership.beat(self._listener.lease())
         except Exception as error:
             result = error
             # The connection may lead to a former primary.

@@ -21,12 +21,13 @@ import os
 import secrets
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Callable, NoReturn
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple, NoReturn
 
 import sqlalchemy as sa
 from buildbot.db import enginestrategy
 
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.outage import cause_of
 from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.database.rows import Rows, parsed
 
@@ -69,11 +70,37 @@ class Member:
     """Whether it says ``standby=True``."""
     is_ready: bool = False
     """Whether it stands by, and would take the role at once."""
+    cluster: str | None = None
+    """The cluster that has issued its lease. Release 0.4.0 lacks this field."""
 
     @property
     def text(self) -> str:
         """The row's text."""
         return json.dumps(asdict(self))
+
+
+class HeldLease(NamedTuple):
+    """A lease, with the cluster that has issued it. A new cluster issues the same ids again."""
+
+    id: int
+    cluster: str | None
+
+
+class Leases(NamedTuple):
+    """The live leases in one cluster."""
+
+    cluster: str | None
+    by_name: dict[str, int]
+
+    def is_foreign(self, member: Member) -> bool:
+        """Whether a member's lease is known to come from another cluster."""
+        return None not in (self.cluster, member.cluster) and self.cluster != member.cluster
+
+    def has(self, member: Member) -> bool:
+        """Whether a member's lease is live. In a row of release 0.4.0, only the name can tell."""
+        return (
+            not self.is_foreign(member) and (member.name, member.lease_id) in self.by_name.items()
+        )
 
 
 @dataclass(frozen=True)
@@ -147,6 +174,8 @@ class Membership:
         """Writes this master's rows, which ends its previous epoch and any heir's work."""
         before = self._members.get(conn, str(self.masterid))
         self._members.put(conn, str(self.masterid), self._me.text)
+        if before is not None:
+            self._end_sessions(parsed(Member, before))
         self._fences.clear(conn, f"{self.masterid}/")
         if before is not None:
             self._bury(conn, parsed(Member, before))
@@ -172,11 +201,11 @@ class Membership:
         at = conn.scalar(sa.select(masters.c.last_active).where(masters.c.id == self.masterid))
         self._members.put(conn, f"{self.masterid}{_ACTIVE}", str(at))
 
-    def beat(self, lease_id: int | None) -> list[Sighting]:
+    def beat(self, lease: HeldLease | None) -> list[Sighting]:
         """Rewrites this master's row, and returns the other members. Blocks."""
         masters = self._master.db.model.masters
         with self._engine.connect() as conn:
-            texts = self._write_beat(conn, lease_id)
+            texts = self._write_beat(conn, lease)
             ids = [int(name) for name in texts if name.isdigit() and int(name) != self.masterid]
             query = sa.select(masters.c.id, masters.c.last_active).where(masters.c.id.in_(ids))
             active = dict(conn.execute(query).all()) if ids else {}
@@ -207,6 +236,7 @@ class Membership:
         text = replace(seen.member, epoch=None, heir=self.epoch).text
         if not self._members.swap(conn, str(masterid), seen.text, text):
             return None
+        self._end_sessions(seen.member)
         self._fences.clear(conn, f"{masterid}/")
         self._bury(conn, seen.member)
         return text
@@ -239,7 +269,7 @@ class Membership:
             count = self._fences.get(conn, fence, lock=True)
         if count is None:
             self.exit()
-        return int(count)
+        return dialects.count_in(count)
 
     def exit(self, why: str = _EPOCH_ENDED) -> NoReturn:
         """Exits at once, from any thread. An orderly stop would write to the database."""
@@ -251,9 +281,26 @@ class Membership:
                 pid_file.unlink()
         os._exit(EXIT_RESTART)
 
-    def _write_beat(self, conn: sa.Connection, lease_id: int | None) -> dict[str, str]:
+    def _end_sessions(self, member: Member) -> None:
+        """A statement outlives its master, and holds a fence row until it ends.
+
+        The caller has locked the member row, so only that member's own sessions can hold one.
+        """
+        try:
+            with self._engine.connect() as conn:
+                count = dialects.end_writers(conn, self._fences.objectid, f"{member.masterid}/")
+        except sa.exc.DBAPIError as error:
+            note(
+                f"warning: waiting for the last statements of {member.name}, because its database "
+                f"sessions cannot be ended: {cause_of(error)}. Give all masters one database user"
+            )
+        else:
+            if count:
+                note(f"ended the database sessions in which {member.name} was writing: {count}")
+
+    def _write_beat(self, conn: sa.Connection, lease: HeldLease | None) -> dict[str, str]:
         """Counts a beat, and returns all member rows. Exits as :meth:`stamp` does."""
-        name = str(self.masterid)
+        name, (lease_id, cluster) = str(self.masterid), lease or (None, None)
         while True:
             beats, known = self._beats, dict(self.commits)
             counts, texts = self._counts(conn), self._members.all(conn)
@@ -264,7 +311,7 @@ class Membership:
                 # This changes no row, but fails on a replica that lacks the row only so far.
                 self._members.swap(conn, name, "", "")
                 self.exit()
-            me = replace(self._me, lease_id=lease_id, beat=stored.beat + 1)
+            me = replace(self._me, lease_id=lease_id, cluster=cluster, beat=stored.beat + 1)
             # The comparison keeps a delayed beat from lowering the count.
             if self._members.swap(conn, name, texts[name], me.text):
                 if stored.beat < beats or _is_behind(counts, known):
@@ -273,7 +320,9 @@ class Membership:
                 return texts
 
     def _counts(self, conn: sa.Connection) -> dict[str, int]:
-        return {fence: int(text) for fence, text in conn.execute(self._my_fences).all()}
+        return {
+            fence: dialects.count_in(text) for fence, text in conn.execute(self._my_fences).all()
+        }
 
 
 def member_ids(conn: sa.Connection, members: Rows) -> set[int]:

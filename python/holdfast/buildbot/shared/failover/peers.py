@@ -14,9 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from holdfast.buildbot.shared.database.members import Sighting
+    from holdfast.buildbot.shared.database.members import Leases, Sighting
 
 STILL_MIN_S = 1.0
 WITHOUT_CLUSTER_S = 600.0
@@ -100,13 +98,17 @@ class Peers:
         """Returns the peers whose leases must be checked in the cluster."""
         return [peer for peer in self.by_id.values() if peer.is_suspect]
 
-    def judge(self, suspects: list[Peer], leases: Collection[int] | None) -> None:
-        """Records the ids of the live leases, or None if the cluster did not answer."""
+    def judge(self, suspects: list[Peer], leases: Leases | None) -> None:
+        """Records the live leases, or None if the cluster did not answer."""
         for peer in suspects:
+            member = peer.seen.member
             if leases is None:
                 is_silent = peer.still_s >= WITHOUT_CLUSTER_S
+            elif leases.is_foreign(member):
+                # The lease has ended with its cluster, which says nothing about the master.
+                is_silent = peer.still_s >= member.lease_s
             else:
-                is_silent = peer.seen.member.lease_id not in leases
+                is_silent = not leases.has(member)
             if is_silent:
                 peer.silent_s = 0.0
                 self._note_death(peer)

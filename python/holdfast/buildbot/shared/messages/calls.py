@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Callable
 
 from holdfast.buildbot.core.cluster import BRIEF_S, Cluster
+from holdfast.buildbot.shared.database.members import Leases
 from holdfast.errors import Unavailable
 from holdfast.masters import Masters
 from holdfast.watch import StateDeleted, StateFilter, StatePut, Watch
@@ -20,10 +21,12 @@ if TYPE_CHECKING:
 class SharedCluster(Cluster):
     """The cluster, as used by a master on a shared database."""
 
-    async def live_leases(self) -> set[int]:
-        """Returns the ids of the leases of all masters."""
-        masters = await self._deferred(Masters(self._context.at_most(BRIEF_S)).list_masters())
-        return {master.lease_id for master in masters if master.lease_id is not None}
+    async def live_leases(self) -> Leases:
+        """Returns the leases of all masters."""
+        context = self._context.at_most(BRIEF_S).here()
+        masters = await self._deferred(Masters(context).list_masters())
+        live = {one.name: one.lease_id for one in masters if one.lease_id is not None}
+        return Leases(context.cluster, live)
 
     async def source_names(self) -> set[str]:
         """Returns the names of the change sources that were ever claimed in the cluster."""

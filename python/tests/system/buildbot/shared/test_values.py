@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 import pytest
 
 from holdfast.buildbot.shared.database.ledger import GAP_S, GAPS_MAX, Cursor, Ledger
-from holdfast.buildbot.shared.database.members import Member, Sighting
+from holdfast.buildbot.shared.database.members import Leases, Member, Sighting
 from holdfast.buildbot.shared.database.rows import VALUE_BYTES_MAX
 from holdfast.buildbot.shared.failover.peers import WITHOUT_CLUSTER_S, Peers
 from holdfast.buildbot.shared.messages import batches
@@ -111,7 +111,8 @@ def sighting(**fields):
     return Sighting(member, member.text, is_stock=False)
 
 
-def watched(peers, seconds, leases, *seen):
+def watched(peers, seconds, ids, *seen):
+    leases = None if ids is None else Leases("cluster", dict(zip(["other"], ids)))
     for _ in range(seconds):
         peers.sighted(list(seen), 1)
         peers.judge(peers.suspects(), leases)
@@ -159,6 +160,26 @@ def test_standby_follows_only_a_dead_master_early(lease_id, lease_ends_s, after_
     assert peers.is_due(peers.by_id[2])
     assert not web.is_due(web.by_id[2])
     assert peers.has_beaten("e") == peers.has_died_beside(2) != after_outage
+
+
+@pytest.mark.parametrize(
+    ("fields", "silent_s"),
+    [
+        ({"cluster": "cluster"}, None),
+        ({"cluster": "lost"}, 10),
+        ({}, None),
+        ({"name": "dead"}, 2),
+    ],
+    ids=["same cluster", "another cluster", "row of 0.4.0", "row of 0.4.0, another holder"],
+)
+def test_lease_counts_only_in_its_own_cluster(fields, silent_s):
+    """D10: a new cluster issues the number of a dead master's lease again."""
+    peers, last = Peers(has_standby=True), sighting(has_standby=True, lease_s=10, **fields)
+    peers.sighted([], 0)
+    watched(peers, silent_s or 30, {7}, last)
+    assert not peers.is_silent(2)
+    watched(peers, 1, {7}, last)
+    assert peers.is_silent(2) == (silent_s is not None)
 
 
 def test_take_over_is_left_to_its_heir_until_that_is_silent():

@@ -70,6 +70,8 @@ def configuration(basedir, *, url, ports, plugin, front=0, blocks_s=0, **options
         schedulers.Triggerable(name="children", builderNames=["rival", "beside"]),
         schedulers.Triggerable(name="latent", builderNames=["boxed"]),
     ]
+    if "tls" in options:
+        c["protocols"]["pb"]["port"] = f"ssl:{ports[0]}:interface=127.0.0.1:{options['tls']}"
     if "mocks" in options:
         _add_people(c, **options["mocks"])
     if "many" in options:
