@@ -18,6 +18,7 @@ _SERVICE = Part("buildbot.util.service:ClusteredBuildbotService")
 _POLLER = Part("buildbot.util.poll:Poller")
 
 _SERVICE.uses(Use.ALWAYS, "serviceid")
+_SERVICE.sets(Use.ALWAYS, "active")
 _POLLER.uses(Use.ALWAYS, "running")
 
 CLAIM = _SERVICE.hook(Use.SHARED, "_claimService()")

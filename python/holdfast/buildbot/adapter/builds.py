@@ -11,7 +11,8 @@ _STEP = Part("buildbot.process.buildstep:BuildStep")
 _PROPERTIES = Part("buildbot.process.properties:Properties")
 
 _BUILD.uses(Use.SHARED | Use.LOCKS, "stopped finished steps currentStep workerforbuilder")
-_BUILD.uses(Use.SHARED, "stopped_reason executedSteps terminate text conn env sources")
+_BUILD.uses(Use.SHARED, "stopped_reason executedSteps terminate env sources")
+_BUILD.sets(Use.SHARED, "text conn results finished")
 _STEP.uses(Use.LOCKS, "cmd")
 _PROPERTIES.uses(Use.SHARED, "runtime")
 
@@ -34,7 +35,7 @@ def locks_of(owner: Any) -> list[tuple[Any, Any]]:
     return list(getattr(owner, "_locks_to_acquire", ()))
 
 
-@_BUILD.uses(Use.LOCKS, "_locks_to_acquire")
+@_BUILD.sets(Use.LOCKS, "_locks_to_acquire")
 def add_locks(build: Any, locks: list[Any]) -> None:
     """Makes a build acquire more locks."""
     build._locks_to_acquire = [*build._locks_to_acquire, *locks]

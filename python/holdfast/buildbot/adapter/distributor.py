@@ -13,11 +13,14 @@ _BUILDER = Part("buildbot.process.builder:Builder")
 _REQUEST = Part("buildbot.process.buildrequest:BuildRequest")
 
 _BOTMASTER.uses(Use.SHARED | Use.LOCKS, "brd builders getBuilderById")
-_BOTMASTER.uses(Use.STANDBY, "shuttingDown")
-_DISTRIBUTOR.uses(Use.STANDBY | Use.LOCKS, "distribute_only_waited_childs")
+_BOTMASTER.sets(Use.STANDBY, "shuttingDown")
+_DISTRIBUTOR.sets(Use.STANDBY | Use.LOCKS, "distribute_only_waited_childs")
 _DISTRIBUTOR.uses(Use.STANDBY, "active activity_lock")
 _DISTRIBUTOR.uses(Use.LOCKS, "can_distribute")
-_REQUEST.uses(Use.SHARED | Use.LOCKS, "waitedFor")
+
+_IS_RENAMED = isinstance(getattr(_REQUEST.find(), "waitedFor", None), property)
+_AWAITED = "waited_for" if _IS_RENAMED else "waitedFor"
+"""After Buildbot 4.3, the old name is deprecated and read-only."""
 
 WAKE = _DISTRIBUTOR.hook(Use.SHARED | Use.LOCKS, "maybeStartBuildsOn(new_builders)")
 """A standby makes no passes."""
@@ -37,6 +40,18 @@ STOP = _DISTRIBUTOR.hook(Use.SHARED, "disownServiceParent()")
 """A stopping master interrupts its builds right after this."""
 CLEAN_SHUTDOWN = _BOTMASTER.hook(Use.STANDBY, "cleanShutdown(quickMode, stopReactor)")
 """``buildbot stop --clean`` hands the role over first."""
+
+
+@_REQUEST.uses(Use.SHARED | Use.LOCKS, _AWAITED)
+def is_awaited(request: Any) -> bool:
+    """Whether a build waits for a request."""
+    return bool(getattr(request, _AWAITED))
+
+
+@_REQUEST.sets(Use.SHARED, _AWAITED)
+def set_awaited(request: Any, awaited: bool) -> None:
+    """Changes that in memory. A stopping master cancels awaited builds, and retries the others."""
+    setattr(request, _AWAITED, awaited)
 
 
 def stock_pass(distributor: Any, builder: Any) -> Any:

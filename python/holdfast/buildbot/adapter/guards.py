@@ -52,6 +52,9 @@ def _missing(one: Name) -> str | None:
     owner = one.part.find()
     if owner is None:
         return f"{one.part.module}.{one.part.kind}".rstrip(".")
+    found = inspect.getattr_static(owner, one.name, None)
+    if one.is_assigned and isinstance(found, property) and found.fset is None:
+        return f"{_label(one)} (it is read-only)"
     if one.parameters is not None:
         is_there = callable(getattr(owner, one.name, None))
     else:

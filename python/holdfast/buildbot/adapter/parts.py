@@ -11,7 +11,7 @@ A private name is declared on the function that uses it::
     @_BUILD.uses(Use.STANDBY, "_acquiringLock")
     def waits_for_lock(build): ...
 
-Public names that Buildbot does not document are declared with a plain call of ``uses``.
+Public names that Buildbot does not document are declared with a plain call of ``uses`` or ``sets``.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ F = TypeVar("F")
 class Use(enum.Flag):
     """The configurations that need a declaration."""
 
+    NEVER = 0
+    """The installed Buildbot has a successor of it."""
     SEPARATE = enum.auto()
     SHARED = enum.auto()
     STANDBY = enum.auto()
@@ -44,6 +46,7 @@ class Name(NamedTuple):
     name: str
     parameters: tuple[str, ...] | None = None
     """Those of a function, without ``self``. ``*`` and ``**`` stand for variable arguments."""
+    is_assigned: bool = False
 
 
 class Hook(Name):
@@ -65,13 +68,18 @@ class Part:
         """Declares a function as ``name(a, b)``, or an attribute of the instances as ``name``."""
         name, is_function, listed = signature.rstrip(")").partition("(")
         parameters = tuple(listed.replace(",", " ").split()) if is_function else None
-        hook = Hook(self, use, name, parameters)
+        hook = Hook(self, use, name, parameters, is_assigned=True)
         DECLARED.append(hook)
         return hook
 
     def uses(self, use: Use, names: str) -> Callable[[F], F]:
         """Declares attributes, separated by spaces. As a decorator, it changes nothing."""
         DECLARED.extend(Name(self, use, name) for name in names.split())
+        return lambda function: function
+
+    def sets(self, use: Use, names: str) -> Callable[[F], F]:
+        """As :meth:`uses`, for attributes that the plug-in assigns."""
+        DECLARED.extend(Name(self, use, name, is_assigned=True) for name in names.split())
         return lambda function: function
 
     def find(self) -> Any:

@@ -14,10 +14,10 @@ _GERRIT_LOG = Part("buildbot.changes.gerritchangesource:GerritHttpEventLogPoller
 _GIT = Part("buildbot.changes.gitpoller:GitPoller")
 _HG = Part("buildbot.changes.hgpoller:HgPoller")
 
-_GIT.uses(Use.POLLER, "lastRev workdir")
+_GIT.sets(Use.POLLER, "lastRev workdir")
 _HG.uses(Use.POLLER, "lastRev")
-Part("buildbot.changes.p4poller:P4Source").uses(Use.POLLER, "last_change")
-Part("buildbot.changes.svnpoller:SVNPoller").uses(Use.POLLER, "last_change")
+Part("buildbot.changes.p4poller:P4Source").sets(Use.POLLER, "last_change")
+Part("buildbot.changes.svnpoller:SVNPoller").sets(Use.POLLER, "last_change")
 
 FORCE = Part("buildbot.changes.base:ReconfigurablePollingChangeSource").hook(Use.ALWAYS, "force()")
 """A request to poll goes to the master that owns the change source."""
@@ -46,9 +46,10 @@ def gerrit_receivers(source: Any) -> list[tuple[Any, Hook]]:
     return [(stream, GERRIT_STREAM_LINE), *([(log, GERRIT_LOG_LINES)] if log else [])]
 
 
-@_GERRIT.uses(Use.POLLER, "_oid _last_event_ts _last_event_ts_saved _last_second_event_hashes")
+@_GERRIT.uses(Use.POLLER, "_oid")
+@_GERRIT.sets(Use.POLLER, "_last_event_ts _last_event_ts_saved _last_second_event_hashes")
 @_GERRIT.uses(Use.POLLER, "_last_second_events _queued_stream_events _stream_activity_watchdog")
-@Part("buildbot.util.watchdog:Watchdog").uses(Use.ALWAYS, "_delayed_call")
+@Part("buildbot.util.watchdog:Watchdog").sets(Use.ALWAYS, "_delayed_call")
 async def gerrit_load(source: Any) -> None:
     """Reads the progress again. Buildbot reads it only when the change source is configured."""
     state = source.master.db.state
@@ -69,7 +70,7 @@ async def gerrit_store_hashes(source: Any) -> None:
     await source.master.db.state.setState(source._oid, "last_event_hashes", hashes)
 
 
-@_GERRIT.uses(Use.POLLER, "_last_event_ts_saved")
+@_GERRIT.sets(Use.POLLER, "_last_event_ts_saved")
 def gerrit_mark_unsaved(source: Any) -> None:
     """Makes the next event store the progress."""
     source._last_event_ts_saved = None

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.application.service import Service
+from twisted.python.failure import Failure
+
 from holdfast.buildbot.adapter.parts import Part, Use
 
 _DISPATCHER = Part("buildbot.worker.protocols.manager.base:BaseDispatcher")
 
 Part("buildbot.master:BuildMaster").uses(Use.STANDBY, "pbmanager msgmanager")
-Part("buildbot.www.service:WWWService").uses(Use.STANDBY, "port_service")
+Part("buildbot.www.service:WWWService").sets(Use.STANDBY, "port_service")
 
-LISTEN = _DISPATCHER.hook(Use.STANDBY, "start_listening_port()")
+_LISTENS_ITSELF = hasattr(_DISPATCHER.find(), "start_listening_port")
+"""True in Buildbot 4.3. Later, a child service listens; see :func:`prepare`."""
+_DISPATCHER.uses(Use.NEVER if _LISTENS_ITSELF else Use.STANDBY, "_service bound_port")
+
+LISTEN = _DISPATCHER.hook(Use.STANDBY if _LISTENS_ITSELF else Use.NEVER, "start_listening_port()")
 """Only the active master listens for workers."""
 GREET = Part("twisted.spread.pb:PBServerFactory").hook(Use.STANDBY, "buildProtocol(addr)")
 """The greeting tells the proxy whether this master is the only one with workers."""
@@ -28,3 +35,47 @@ def http_channel(connection: Any) -> Any:
     """Returns the HTTP channel behind one of the reactor's readers, or None."""
     protocol = getattr(connection, "protocol", None)
     return getattr(getattr(protocol, "wrappedProtocol", protocol), "_channel", None)
+
+
+def prepare(dispatcher: Any) -> None:
+    """Gives a new dispatcher the ``port`` and the :data:`LISTEN` that it has in Buildbot 4.3."""
+    if _LISTENS_ITSELF:
+        return
+    service = dispatcher._service
+    service.disownServiceParent()
+    dispatcher.port = None
+    dispatcher.start_listening_port = lambda: _Port(dispatcher, service.endpoint)
+    _Listener().setServiceParent(dispatcher)  # type: ignore[no-untyped-call]
+
+
+class _Listener(Service):
+    """Opens and closes its dispatcher's port."""
+
+    parent: Any
+
+    def startService(self) -> None:  # noqa: N802
+        super().startService()  # type: ignore[no-untyped-call]
+        self.parent.port = self.parent.start_listening_port()
+
+    def stopService(self) -> Any:  # noqa: N802
+        super().stopService()  # type: ignore[no-untyped-call]
+        port, self.parent.port = self.parent.port, None
+        return port.stopListening()
+
+
+class _Port:
+    """Listens on an endpoint. Raises an error at once if the endpoint knows it at once."""
+
+    def __init__(self, dispatcher: Any, endpoint: Any) -> None:
+        def opened(port: Any) -> Any:
+            dispatcher.bound_port = getattr(port.getHost(), "port", None)
+            return port
+
+        self._opening = endpoint.listen(dispatcher.serverFactory).addCallback(opened)
+        if isinstance(getattr(self._opening, "result", None), Failure):
+            failure = self._opening.result
+            self._opening.addErrback(lambda _: None)
+            failure.raiseException()
+
+    def stopListening(self) -> Any:  # noqa: N802
+        return self._opening.addCallback(lambda port: port.stopListening())

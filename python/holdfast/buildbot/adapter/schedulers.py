@@ -12,7 +12,8 @@ _DEPENDENT = Part("buildbot.schedulers.dependent:Dependent")
 _TIMED = Part("buildbot.schedulers.timed:Timed")
 _TRIGGERABLE = Part("buildbot.schedulers.triggerable:Triggerable")
 
-_TIMED.uses(Use.SHARED, "actuateAtTimer")
+_BASE.sets(Use.SHARED, "enabled")
+_TIMED.sets(Use.SHARED, "actuateAtTimer")
 
 CONSUME_CHANGES = _BASE.hook(
     Use.SHARED, "startConsumingChanges(fileIsImportant, change_filter, onlyImportant)"
@@ -59,7 +60,7 @@ async def switch(scheduler: Any, *, is_enabled: bool) -> None:
     await scheduler._enabledCallback(key, {"enabled": is_enabled})
 
 
-@_BASE.uses(Use.SHARED, "_enable_consumer")
+@_BASE.sets(Use.SHARED, "_enable_consumer")
 def ignore_switches(scheduler: Any) -> None:
     """Ends the subscription of :data:`CONSUME_SWITCHES`, if there is one."""
     if scheduler._enable_consumer:
@@ -67,8 +68,8 @@ def ignore_switches(scheduler: Any) -> None:
         scheduler._enable_consumer = None
 
 
-@_TIMED.uses(Use.SHARED, "_lastCodebases")
-@_DEPENDENT.uses(Use.SHARED, "_cached_upstream_bsids")
+@_TIMED.sets(Use.SHARED, "_lastCodebases")
+@_DEPENDENT.sets(Use.SHARED, "_cached_upstream_bsids")
 def forget_state(scheduler: Any) -> None:
     """Makes a scheduler read its state again."""
     for name in ("_lastCodebases", "_cached_upstream_bsids"):
@@ -82,7 +83,7 @@ def stable_timers(scheduler: Any) -> Any:
     return scheduler._stable_timers
 
 
-@Part("buildbot.schedulers.timed:NightlyTriggerable").uses(Use.SHARED, "_lastTrigger")
+@Part("buildbot.schedulers.timed:NightlyTriggerable").sets(Use.SHARED, "_lastTrigger")
 def set_trigger(scheduler: Any, trigger: tuple[Any, ...] | None) -> None:
     """Sets what a ``NightlyTriggerable`` builds next."""
     scheduler._lastTrigger = trigger

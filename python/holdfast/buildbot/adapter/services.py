@@ -33,7 +33,7 @@ def arguments_of(service: Any) -> tuple[tuple[Any, ...], dict[str, Any]]:
     return service._config_args, service._config_kwargs
 
 
-@_SERVICE.uses(Use.ALWAYS, "_config_args _config_kwargs")
+@_SERVICE.sets(Use.ALWAYS, "_config_args _config_kwargs")
 def set_arguments(service: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     """Replaces those arguments. Buildbot keeps the first ones after a reconfiguration."""
     service._config_args, service._config_kwargs = args, kwargs

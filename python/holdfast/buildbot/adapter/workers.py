@@ -14,7 +14,7 @@ _MACHINE = Part("buildbot.machine.latent:AbstractLatentMachine")
 _WORKER.uses(Use.SHARED, "missing_timer workerforbuilders")
 _WORKER.uses(Use.LOCKS, "access locks")
 _LATENT.uses(Use.STANDBY, "state")
-_DOCKER.uses(Use.STANDBY, "masterhash")
+_DOCKER.sets(Use.STANDBY, "masterhash")
 _MACHINE.uses(Use.STANDBY, "state")
 Part("buildbot.worker.local:LocalWorker").uses(Use.STANDBY, "remote_worker")
 
@@ -28,7 +28,7 @@ STOP_MACHINE = _MACHINE.hook(Use.STANDBY, "stop_machine()")
 """A machine stays on while the other master uses it."""
 
 
-@_WORKER.uses(Use.STANDBY, "_paused _pause_reason")
+@_WORKER.sets(Use.STANDBY, "_paused _pause_reason")
 def set_pause(worker: Any, reason: str | None, *, is_paused: bool) -> None:
     """Sets a worker's pause in memory, without storing or announcing it."""
     worker._paused, worker._pause_reason = is_paused, reason

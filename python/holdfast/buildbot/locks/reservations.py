@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Callable, Optional
 import sqlalchemy as sa
 from twisted.internet import defer
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.locks.calls import Need
 from holdfast.buildbot.locks.ticket import Ticket
 
@@ -82,12 +83,15 @@ class Reservations:
 
     async def is_ready(self, builder: str, request: Any, needs: tuple[Need, ...]) -> bool:
         """Whether the locks for a request are held. If not, the builder is woken when they are."""
-        if self._master.botmaster.brd.distribute_only_waited_childs and not request.waitedFor:
+        if (
+            self._master.botmaster.brd.distribute_only_waited_childs
+            and not adapter.distributor.is_awaited(request)
+        ):
             return False  # The master is shutting down, and will not start this request.
         keys: list[Key] = [(needs, None)]
         if keys[0] not in self._all:
             await self._wait_briefly(self._open(keys[0], builder, None))
-        if request.waitedFor:
+        if adapter.distributor.is_awaited(request):
             keys.append((needs, request.bsid))
         for key in keys:
             if key in self._all and self._all[key].ticket.is_held:

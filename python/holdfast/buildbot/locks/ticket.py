@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from twisted.internet import defer, task
 
+from holdfast.buildbot import adapter
 from holdfast.buildbot.core.cluster import BRIEF_S, RETRY_S, is_final
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
@@ -179,7 +180,7 @@ class Ticket:
 
     async def _held_by_parents(self) -> set[str]:
         """Returns the names of the locks held by builds that are waiting for this build."""
-        if self._request is None or not self._request.waitedFor:
+        if self._request is None or not adapter.distributor.is_awaited(self._request):
             return set()
         parents = await _waiting_builds(self._master.db, self._request.bsid)
         cluster = self._cluster()

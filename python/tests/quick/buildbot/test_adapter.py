@@ -7,6 +7,7 @@ import re
 from pathlib import Path
 
 import pytest
+from buildbot.process.botmaster import BotMaster
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter import guards
@@ -93,6 +94,10 @@ def test_these_checks_find_a_breach(source):
 
 def test_adapter_declares_its_private_names():
     assert foreign_names(nodes(*INSIDE)) <= {one.name for one in DECLARED}
+    assigned = {one.attr for one in nodes(*INSIDE) if is_stored(one) and not is_self(one.value)}
+    assert set(filter(PRIVATE.fullmatch, assigned)) <= {
+        one.name for one in DECLARED if one.is_assigned
+    }
     assert {path.stem for path in INSIDE} - {*adapter.__all__} == {
         "__init__",
         "guards",
@@ -115,4 +120,10 @@ def test_each_hook_has_a_reason_and_a_user():
 
 
 def test_installed_buildbot_has_all_declared_parts():
-    assert guards.complaint(~Use(0)) is None
+    assert guards.complaint(~Use.NEVER) is None
+
+
+def test_assigned_attribute_that_has_become_read_only_is_refused(monkeypatch):
+    monkeypatch.setattr(BotMaster, "shuttingDown", property(lambda _: False), raising=False)
+    assert "BotMaster.shuttingDown (it is read-only)" in guards.complaint(Use.STANDBY)
+    assert guards.complaint(Use.SHARED) is None

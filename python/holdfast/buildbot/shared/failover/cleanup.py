@@ -63,9 +63,11 @@ async def retry_running_builds(master: BuildMaster) -> None:
     builds = [build for builder in master.botmaster.builders.values() for build in builder.building]
     mine = {build.buildid for build in builds}
     for build in builds:
-        for request in [request for request in build.requests if request.waitedFor]:
+        for request in [
+            request for request in build.requests if adapter.distributor.is_awaited(request)
+        ]:
             buildset = await master.db.buildsets.getBuildset(request.bsid)
-            request.waitedFor = buildset.parent_buildid in mine
+            adapter.distributor.set_awaited(request, buildset.parent_buildid in mine)
         Patches().wrap(build, adapter.builds.STOP, functools.partial(_stop_build, build))
 
 

@@ -76,7 +76,7 @@ class Orphans:
 
         async def can_start(stock: Call, worker: Any, request: Any) -> Any:
             nonlocal orphans
-            if request.waitedFor and orphans is None:
+            if adapter.distributor.is_awaited(request) and orphans is None:
                 orphans = await master.db.pool.do(self._read)
             if request.id in (orphans or ()):
                 self.loop.wake()

@@ -132,7 +132,7 @@ class Builds:
             return False
         # The parent of a triggered build may be what keeps the other master's machine running.
         is_for_children = rules.only_children or worker.workerid in rules.foreign_siblings
-        if is_for_children and not request.waitedFor:
+        if is_for_children and not adapter.distributor.is_awaited(request):
             return False
         if latent.needs_login(worker):
             return rules.starts_instances

@@ -67,6 +67,7 @@ class Ports:
     def _add(self, add: Call, dispatcher: Any) -> Any:
         # A wrong address or a missing key must fail now, not when this master is needed.
         endpoints.serverFromString(self._reactor, dispatcher.portstr)  # type: ignore[no-untyped-call]
+        adapter.ports.prepare(dispatcher)
         listen = functools.partial(self._listen, dispatcher.portstr)
         self._patches.wrap(dispatcher, adapter.ports.LISTEN, listen)
         if isinstance(dispatcher.serverFactory, PBServerFactory):
