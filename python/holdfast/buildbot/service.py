@@ -138,6 +138,9 @@ class Holdfast(BuildbotService, Plugin):
             if entry.partition(":")[0] not in pitfalls.PITFALLS:
                 kinds = ", ".join(pitfalls.PITFALLS)
                 config.error(f"Holdfast: silence has {entry!r}; the kinds of warnings are {kinds}")
+        if self.supervision is not None:
+            # Twins share their files, and the other pitfalls need several active masters.
+            return
         if self.is_shared:
             pitfalls.warn(site, filename, self._silenced, has_standby=self.settings().standby)
         elif self.resumed_builders:

@@ -23,6 +23,7 @@ from holdfast.buildbot.adapter import (
     ports,
     schedulers,
     services,
+    supervised,
     workers,
 )
 
@@ -39,5 +40,6 @@ __all__ = [
     "ports",
     "schedulers",
     "services",
+    "supervised",
     "workers",
 ]

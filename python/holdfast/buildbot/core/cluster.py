@@ -10,7 +10,7 @@ import functools
 import json
 import os
 import socket
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.core.supervision import Supervision
     from holdfast.state import Value, Written
 
 T = TypeVar("T")
@@ -79,6 +80,9 @@ class ClusterSettings:
     database: str = "separate"
     build_grace: float = 120.0
     standby: bool = False
+    supervision: Supervision | None = None
+    is_embedded: bool = False
+    """Whether the cluster is the supervisor's own node."""
 
 
 class Plugin:
@@ -88,6 +92,8 @@ class Plugin:
     """The services that also run on a standby."""
     repeatable: frozenset[str] = frozenset()
     """The steps that the site has marked as repeatable."""
+    supervision: Supervision | None = None
+    """Set if ``holdfast-buildbot`` has started the master."""
 
     def settings(self) -> ClusterSettings:
         """The arguments, with their defaults."""
@@ -96,7 +102,8 @@ class Plugin:
         # A change of these needs no new lease.
         for name in ("everywhere", "repeatable", "resume", "silence"):
             given.pop(name, None)
-        return ClusterSettings(*args, **given)
+        settings = replace(ClusterSettings(*args, **given), supervision=self.supervision)
+        return settings if self.supervision is None else self.supervision.complete(settings)
 
 
 def plugins_in(config: Any) -> list[Plugin]:
@@ -139,7 +146,8 @@ class Cluster:
         self._settings = settings
         self._me = f"{socket.gethostname()}:{master.basedir}, pid {os.getpid()}"
         # Problems with the file are reported here, when the master starts.
-        self._instance = _instance_in(master.basedir)
+        own = settings.supervision.instance_file if settings.supervision else INSTANCE_FILE
+        self._instance = _instance_in(os.path.join(master.basedir, own))
         self._context = self.client.context
         self._sources = ChangeSources(self._context)
         self._sources_briefly = ChangeSources(self._context.at_most(BRIEF_S))
@@ -297,12 +305,12 @@ class Cluster:
 
 
 @functools.cache
-def _instance_in(directory: str) -> Instance:
+def _instance_in(path: str) -> Instance:
     """Returns the master's secret. The process keeps it, and its lock, across reconfigurations."""
-    instance = Instance.from_file(os.path.join(directory, INSTANCE_FILE))
+    instance = Instance.from_file(path)
     if instance.origin not in (Origin.KEPT, Origin.CREATED):
         # The master then has to wait until its previous lease has expired.
-        note(f"the secret in {INSTANCE_FILE} is new: {instance.origin.value}")
+        note(f"the secret in {os.path.basename(path)} is new: {instance.origin.value}")
     return instance
 
 

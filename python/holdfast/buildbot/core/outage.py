@@ -15,7 +15,7 @@ from twisted.internet.defer import FirstError
 
 PAUSE_S = 1.0
 """Pause before retrying a failed database, in seconds."""
-DRIVERS = ("psycopg2", "psycopg", "pg8000", "pymysql", "mysqldb")
+DRIVERS = ("psycopg2", "psycopg", "pg8000", "pymysql", "mysqldb", "pysqlite")
 """The drivers whose codes this module can read, by SQLAlchemy's names."""
 
 
@@ -56,6 +56,15 @@ _CODES: dict[str | int, Outage | None] = {
     # The statement is malformed, has a value of the wrong type, or follows an ignored error.
     **dict.fromkeys(("42601", "42804", "42846", "42883", "42P18", "25P02", 1064, 1241, 1242)),
 }
+_SQLITE_BUSY = ("database is locked", "database table is locked", "database schema is locked")
+_SQLITE_STATEMENT = (
+    "near ",
+    "too many ",
+    "Expression tree",
+    "no such function",
+    "integer overflow",
+)
+"""The beginnings of SQLite's messages. Python has its codes only from version 3.11 on."""
 
 
 def outage_of(error: BaseException | None) -> Outage | None:
@@ -75,6 +84,11 @@ def outage_of(error: BaseException | None) -> Outage | None:
         return None
     if code is not None:
         return _CODES.get(code, Outage.OTHER)
+    if isinstance(error, sa.exc.OperationalError) and type(error.orig).__module__ == "sqlite3":
+        # Another writer has the whole database, so all calls would wait alike.
+        if str(error.orig).startswith(_SQLITE_BUSY):
+            return Outage.UNREACHABLE
+        return None if str(error.orig).startswith(_SQLITE_STATEMENT) else Outage.OTHER
     # Without a code, the error is the driver's own: it has no answer, or cannot send a value.
     if isinstance(error, (sa.exc.OperationalError, sa.exc.InterfaceError)):
         return Outage.UNREACHABLE

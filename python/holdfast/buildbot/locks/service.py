@@ -67,6 +67,12 @@ class LockService(ReconfigurableServiceMixin, SharedService):
             service.setServiceParent(master.botmaster)
         return service
 
+    @classmethod
+    def follow_settings(cls, master: BuildMaster) -> None:
+        """Applies settings that have changed without a reconfiguration."""
+        if service := master.botmaster.namedServices.get(_NAME):
+            service.reconfigServiceWithBuildbotConfig(master.config)
+
     def has_cluster(self) -> bool:
         """Whether the plug-in is or was configured. Running builds may still need locks."""
         return bool(self._clusters)

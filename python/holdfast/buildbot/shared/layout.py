@@ -6,6 +6,7 @@ after its last run. A stopping master hands over first, and leaves when all serv
 
 from __future__ import annotations
 
+import functools
 import secrets
 from typing import TYPE_CHECKING, Any, Callable
 
@@ -35,6 +36,7 @@ from holdfast.buildbot.shared.failover import lost_workers
 from holdfast.buildbot.shared.failover.cleanup import clean_up, retry_running_builds
 from holdfast.buildbot.shared.failover.peers import Peers
 from holdfast.buildbot.shared.failover.takeover import TAKEN_OVER, Takeovers
+from holdfast.buildbot.shared.failover.twins import Twins
 from holdfast.buildbot.shared.link import Link
 from holdfast.buildbot.shared.messages.backlog import Backlog
 from holdfast.buildbot.shared.messages.senders import Senders
@@ -74,6 +76,8 @@ class Shared:
     def __init__(self, master: BuildMaster, settings: ClusterSettings) -> None:
         self._master = master
         self._settings = settings
+        self._supervision = settings.supervision
+        self._is_database_answering = True
         self._patches = Patches()
         self._fence = Patches()
         self._configured = Configured()
@@ -94,7 +98,8 @@ class Shared:
         master = self._master
         if self._settings.standby and master.running:
             raise config.ConfigErrors([_NEEDS_RESTART])
-        why = await master.db.pool.do(dialects.unfit, master.db.model.metadata.tables)
+        unfit = functools.partial(dialects.unfit, is_supervised=self._supervision is not None)
+        why = await master.db.pool.do(unfit, master.db.model.metadata.tables)
         if why is not None:
             raise config.ConfigErrors([f"Holdfast: {why}"])
         warning = dialects.driver_warning(master.db.pool.engine.driver)
@@ -160,6 +165,11 @@ class Shared:
         """See :class:`.heartbeat.Listener`."""
         return self._link.lease
 
+    @property
+    def has_lease(self) -> bool | None:
+        """Whether the cluster serves this master. None while the master does not ask it."""
+        return self.lease() is not None if self._is_database_answering else None
+
     def is_hung(self) -> bool:
         """See :class:`.heartbeat.Listener`."""
         return self._link.is_hung
@@ -173,6 +183,7 @@ class Shared:
 
     def database_changed(self, is_answering: bool) -> None:
         """See :class:`.heartbeat.Listener`."""
+        self._is_database_answering = is_answering
         if is_answering:
             note("the database answers again")
             self._link.resume()
@@ -200,11 +211,12 @@ class Shared:
         remains = Remains(
             master.db, await Rows.named(master, "footprints"), await Rows.named(master, "role")
         )
-        self._membership = Membership(master, master.masterid, members, fences, remains.bury)
+        epoch = self._supervision.epoch if self._supervision else None
+        self._membership = Membership(master, master.masterid, members, fences, remains.bury, epoch)
         self._membership.configure(self._settings)
         self._transactions = Transactions(master.db.pool, self._membership)
         self._heartbeat = Heartbeat(master.reactor, self._membership, self)
-        self._peers = Peers(has_standby=self._settings.standby)
+        self._peers = Peers(has_standby=self._settings.standby, supervision=self._supervision)
         self._senders = Senders()
         self._claims = Claims(master, claims)
         self._takeovers = Takeovers(
@@ -246,8 +258,19 @@ class Shared:
             rows = RoleRows(
                 master.db, remains.role, members, master.masterid, self._membership.epoch
             )
-            self._role = Role(master, self._membership, self._peers, self._claims, rows, remains)
+            self._role = Role(
+                master,
+                self._membership,
+                self._peers,
+                self._claims,
+                rows,
+                remains,
+                self._supervision,
+            )
             self._loops.append(self._role.loop)
+        if self._supervision is not None:
+            twins = Twins(master, self._supervision, books, self._registry, self._peers)
+            self._loops.append(twins.loop)
 
     def _new_link(self) -> Link:
         return Link(self._master, self._settings, self._site, self._membership.epoch, self._senders)
@@ -440,6 +463,9 @@ class Shared:
         await self._reports.drain(REPORTS_S)
 
     async def _stop_master(self, stop: Call) -> None:
+        if self._supervision is not None and self._handing_over is None:
+            # The schedulers must see the last hook, because stock Buildbot may run next.
+            await self._supervision.finish_requests()
         if self._handing_over is None:
             self._transactions.hurry(STOP_S)
             self._handing_over = spawn(self._claims.hand_over(), "handing over")

@@ -55,6 +55,7 @@ class Link:
         senders: Senders,
     ) -> None:
         self._cluster = SharedCluster(settings, master)
+        self._is_embedded = settings.is_embedded
         self._lease = _Lease(self._cluster)
         self._watchdog = Watchdog(master.reactor, settings.watchdog, self._lease.abandon_lease)
         self.poll_times = PollTimes(self._cluster, settings.poll_limit)
@@ -109,6 +110,9 @@ class Link:
 
     async def live_leases(self) -> Leases | None:
         """Returns the leases of the other masters, or None if the cluster does not answer."""
+        if self._is_embedded:
+            # Only twins have leases there, so the beats alone decide about all others.
+            return Leases("embedded", {})
         try:
             leases = await self._cluster.live_leases()
         except HoldfastError:

@@ -24,11 +24,15 @@ def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
             if isinstance(service, HoldfastOne):
                 yield f"util.HoldfastOne({service.name!r}) needs {_PLUGIN}"
         return
-    for name in sorted(plugins_in(config)[0].everywhere):
+    plugin = plugins_in(config)[0]
+    for name in sorted(plugin.everywhere):
         if name not in config.services:
             yield f"everywhere names {name!r}, but the services are {sorted(config.services)}"
         elif isinstance(config.services[name], HoldfastOne):
             yield f"everywhere names {name!r}, but util.HoldfastOne runs it on one master"
+    if plugin.supervision is not None:
+        # Buildbot's checks for a single master stay on, and a frozen twin is killed.
+        return
     if not config.multiMaster:
         yield "database='shared' needs c['multiMaster'] = True"
     if mq == "simple":
@@ -41,5 +45,6 @@ def conflicts(config: Any, *, is_shared: bool) -> Iterator[str]:
     if isinstance(url, str) and url.startswith("sqlite"):
         yield (
             "database='shared' needs PostgreSQL or MariaDB, not SQLite. SQLite has no row locks "
-            "and no time-out for transactions, so a frozen master would block all others"
+            "and no time-out for transactions, so a frozen master would block all others. On one "
+            "machine, holdfast-buildbot start gives a master with SQLite a standby"
         )

@@ -31,6 +31,8 @@ MAY_IMPORT = {
     **{part: ["core", "polling", *SHARED[:nth]] for nth, part in enumerate(SHARED)},
     "service": ["core", "separate", "shared", TOP],
     "locks": ["core", "service"],
+    "supervisor": [],
+    "supervised": ["core", *SHARED, "service", "locks", "supervisor"],
 }
 
 

@@ -1,9 +1,10 @@
-"""Differences between PostgreSQL and MariaDB: drivers, time-outs and table engines."""
+"""Differences between the databases: drivers, time-outs and table engines."""
 
 from __future__ import annotations
 
 import json
 import math
+import time
 from typing import Any
 
 import sqlalchemy as sa
@@ -13,6 +14,7 @@ from holdfast.buildbot.core.outage import DRIVERS
 _WRITE = "UPDATE object_state SET value_json = {} WHERE objectid = :objectid AND name = :name"
 # MariaDB tells only privileged users who holds a row, so the row itself names its writer.
 _WRITE_MARIADB = sa.text(_WRITE.format("CONCAT('[', :text, ',', CONNECTION_ID(), ']')"))
+_WRITE_SQLITE = sa.text(_WRITE.format(":text"))
 _WRITE_POSTGRESQL = sa.text(
     _WRITE.format(":text")
     + " RETURNING set_config('idle_in_transaction_session_timeout', :idle_ms, true)"
@@ -31,11 +33,17 @@ _WITHOUT_TRANSACTIONS = sa.text(
 )
 
 
-def unfit(conn: sa.Connection, tables: Any) -> str | None:
+def unfit(conn: sa.Connection, tables: Any, *, is_supervised: bool = False) -> str | None:
     """Returns why a database cannot check fences, or None. ``tables`` are Buildbot's, by name."""
     if conn.dialect.name == "postgresql":
         return None
+    # Only a supervisor can take the write lock from a frozen master.
+    if conn.dialect.name == "sqlite" and is_supervised:
+        path = conn.exec_driver_sql("PRAGMA database_list").first()[2]
+        return None if path else "two masters cannot share an SQLite database in memory"
     if not getattr(conn.dialect, "is_mariadb", False):
+        if is_supervised:
+            return f"a standby needs SQLite, PostgreSQL or MariaDB, not {conn.dialect.name}"
         return f"database='shared' needs PostgreSQL or MariaDB, not {conn.dialect.name}"
     found = [name for name in conn.scalars(_WITHOUT_TRANSACTIONS) if name in tables]
     if not found:
@@ -59,6 +67,8 @@ def driver_warning(driver: str) -> str | None:
 
 def now(conn: sa.Connection) -> float:
     """Returns the server's time in seconds since 1970. The clocks of masters may differ."""
+    if conn.dialect.name == "sqlite":
+        return time.time()
     is_postgresql = conn.dialect.name == "postgresql"
     seconds = "EXTRACT(EPOCH FROM clock_timestamp())" if is_postgresql else "UNIX_TIMESTAMP(NOW(3))"
     return float(conn.scalar(sa.text(f"SELECT {seconds}")))
@@ -73,6 +83,8 @@ def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle
     if conn.dialect.name == "postgresql":
         values["idle_ms"] = str(round(idle_s * 1000))
         return conn.execute(_WRITE_POSTGRESQL, values).first() is not None
+    if conn.dialect.name == "sqlite":
+        return bool(conn.execute(_WRITE_SQLITE, values).rowcount)
     seconds = math.ceil(idle_s)
     if conn.info.get("holdfast_idle_s") != seconds:
         conn.exec_driver_sql(f"SET SESSION idle_write_transaction_timeout = {seconds}")

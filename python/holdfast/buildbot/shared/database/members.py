@@ -72,6 +72,8 @@ class Member:
     """Whether it stands by, and would take the role at once."""
     cluster: str | None = None
     """The cluster that has issued its lease. Release 0.4.0 lacks this field."""
+    home: str | None = None
+    """Its host and directory, if a supervisor runs it."""
 
     @property
     def text(self) -> str:
@@ -127,11 +129,12 @@ class Membership:
         members: Rows,
         fences: Rows,
         bury: Callable[[sa.Connection, Member], None],
+        epoch: str | None = None,
     ) -> None:
         self._bury = bury
         self._master = master
         self.masterid = masterid
-        self.epoch = secrets.token_hex(8)
+        self.epoch = epoch or secrets.token_hex(8)
         self._members = members
         self._fences = fences
         threads = master.db.pool.engine.optimal_thread_pool_size
@@ -164,6 +167,7 @@ class Membership:
             lease_s=settings.lease,
             build_grace_s=settings.build_grace,
             has_standby=settings.standby,
+            home=settings.supervision.home if settings.supervision else None,
         )
 
     def set_ready(self, is_ready: bool) -> None:

@@ -6,6 +6,8 @@ for a while.
 
 With ``standby=True``, silence costs a master its builds, so it gets its whole lease. But if the
 lease ends before it could expire, the master's connection has closed, and it is dead.
+
+A twin is silent exactly when its supervisor says that its process has ended.
 """
 
 from __future__ import annotations
@@ -14,7 +16,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from holdfast.buildbot.shared.database.members import Leases, Sighting
+    from holdfast.buildbot.core.supervision import Supervision
+    from holdfast.buildbot.shared.database.members import Leases, Member, Sighting
 
 STILL_MIN_S = 1.0
 WITHOUT_CLUSTER_S = 600.0
@@ -60,7 +63,10 @@ class Peer:
 class Peers:
     """The other members, as this master has seen them. ``has_standby`` is its own setting."""
 
-    def __init__(self, *, has_standby: bool = False) -> None:
+    def __init__(
+        self, *, has_standby: bool = False, supervision: Supervision | None = None
+    ) -> None:
+        self._supervision = supervision
         self.by_id: dict[int, Peer] = {}
         self._has_standby = has_standby
         self._was_blind = True
@@ -94,9 +100,22 @@ class Peers:
         peer = self.by_id.get(masterid)
         return peer is not None and not peer.is_excused and peer.still_s < DEAD_S
 
+    def is_foreign(self, member: Member) -> bool:
+        """Whether another member has just beaten, and is no twin."""
+        return self.is_lively(member.masterid) and not self._is_twin(self.by_id[member.masterid])
+
     def suspects(self) -> list[Peer]:
         """Returns the peers whose leases must be checked in the cluster."""
-        return [peer for peer in self.by_id.values() if peer.is_suspect]
+        return [peer for peer in self.by_id.values() if peer.is_suspect and not self._is_twin(peer)]
+
+    def judge_twins(self) -> None:
+        """Records which twins have ended."""
+        for peer in filter(self._is_twin, self.by_id.values()):
+            epoch = peer.seen.member.epoch
+            assert self._supervision is not None, "only a supervised master has twins"
+            if peer.silent_s is None and epoch and self._supervision.has_ended(epoch):
+                peer.silent_s = 0.0
+                self._note_death(peer)
 
     def judge(self, suspects: list[Peer], leases: Leases | None) -> None:
         """Records the live leases, or None if the cluster did not answer."""
@@ -134,6 +153,9 @@ class Peers:
             other.seen.member.epoch == member.heir and other.silent_s is None
             for other in self.by_id.values()
         )
+
+    def _is_twin(self, peer: Peer) -> bool:
+        return self._supervision is not None and peer.seen.member.home == self._supervision.home
 
     def _note_death(self, peer: Peer) -> None:
         member = peer.seen.member

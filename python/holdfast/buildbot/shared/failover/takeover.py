@@ -83,6 +83,7 @@ class Takeovers:
             self._membership.exit()
 
     async def _round(self) -> None:
+        self._peers.judge_twins()
         suspects = self._peers.suspects()
         if suspects:
             self._peers.judge(suspects, await self._link().live_leases())

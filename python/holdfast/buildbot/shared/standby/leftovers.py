@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Callable
 
+from buildbot.worker.local import LocalWorker
 from buildbot.worker.protocols import pb
 from twisted.internet import task
 
@@ -38,9 +39,18 @@ class Leftovers:
         rows: has the leftovers.
         has_beaten: whether this master has seen an epoch alive in this database. In a copy of a
             database, the instances belong to a master that is alive on the original.
+        is_supervised: whether the other masters are twins.
     """
 
-    def __init__(self, master: BuildMaster, rows: Rows, has_beaten: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        master: BuildMaster,
+        rows: Rows,
+        has_beaten: Callable[[str], bool],
+        *,
+        is_supervised: bool,
+    ) -> None:
+        self._is_supervised = is_supervised
         self._master = master
         self._rows = rows
         self._has_beaten = has_beaten
@@ -74,6 +84,8 @@ class Leftovers:
             return "the instance is removed"
         if not is_active:
             return None
+        if self._is_supervised and isinstance(worker, LocalWorker):
+            return "the supervisor has ended its commands"
         if worker and not latent.is_latent(worker) and isinstance(worker.conn, pb.Connection):
             return "the worker has logged in here"
         is_removing = self._removals.get(key, False) is None
@@ -85,6 +97,9 @@ class Leftovers:
     def _begin_removal(self, one: Leftover, is_active: bool) -> None:
         key, worker = (one.epoch, one.worker), self._master.workers.workers.get(one.worker)
         if one.instance is None or key in self._removals or not latent.is_latent(worker):
+            return
+        # Twins give their instances the same names, so a standby could remove a new one.
+        if self._is_supervised and not is_active:
             return
         if latent.is_own(worker, one.instance) or (is_active and self._has_beaten(one.epoch)):
             self._removals[key] = None

@@ -35,11 +35,13 @@ class _Closed:
 
 
 class Ports:
-    """The ports of one master."""
+    """The ports of one master. Those that a supervisor has lent stay open, and it gates them."""
 
-    def __init__(self, master: BuildMaster, patches: Patches, is_sole: Callable[[], bool]) -> None:
+    def __init__(
+        self, master: BuildMaster, patches: Patches, is_sole: Callable[[], bool], *, is_lent: bool
+    ) -> None:
         self._reactor = master.reactor
-        self._managers = (master.pbmanager, master.msgmanager)
+        self._managers = () if is_lent else (master.pbmanager, master.msgmanager)
         self._patches = patches
         self._is_sole = is_sole
         self._is_open = False

@@ -21,6 +21,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most, wait_until
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.supervision import Standing, Supervision
 from holdfast.buildbot.shared.database.role import RoleRows, View
 from holdfast.buildbot.shared.services.holder import RELEASED
 from holdfast.buildbot.shared.standby import configuration, latent, status, web
@@ -72,7 +73,9 @@ class Role:
         claims: Claims,
         rows: RoleRows,
         remains: Remains,
+        supervision: Supervision | None,
     ) -> None:
+        self._supervision = supervision
         self._master = master
         self._membership = membership
         self._peers = peers
@@ -88,13 +91,16 @@ class Role:
         self._clean_stops = 0
         # Never undone, because only a restart changes the setting.
         patches = Patches()
-        self._ports = Ports(master, patches, lambda: time.monotonic() < self._sole_at + FRESH_S)
+        is_supervised = supervision is not None
+        self._ports = Ports(master, patches, self._is_sole, is_lent=is_supervised)
         self._services = Services(master, patches)
         self._workers = Workers(master, patches)
         self._builds = Builds(master, patches, remains, self._workers.leaving)
         self._drain = Drain(master, rows, self._workers, self._builds, Locks(master, patches))
         self._footprints = Footprints(master, patches, remains.footprints)
-        self._leftovers = Leftovers(master, rows.rows, peers.has_beaten)
+        self._leftovers = Leftovers(
+            master, rows.rows, peers.has_beaten, is_supervised=is_supervised
+        )
         self._digest: str | None = None
         patches.wrap(master, adapter.master.APPLY, self._configure)
         patches.wrap(master.botmaster, adapter.distributor.CLEAN_SHUTDOWN, self._shut_down)
@@ -163,6 +169,9 @@ class Role:
         self._view = await self._master.db.pool.do(self._rows.read)
         self._drain.follow(self._view)
         self._apply()
+
+    def _is_sole(self) -> bool:
+        return time.monotonic() < self._sole_at + FRESH_S
 
     @property
     def _has_claim(self) -> bool:
@@ -278,8 +287,24 @@ class Role:
     def _apply(self) -> None:
         """Tells the other masters whether this one is ready, and sets which builds may start."""
         is_free = not (self._is_leaving or self._master.reconfig_active)
-        self._membership.set_ready(self._state is State.STANDBY and is_free)
+        is_ready = self._state is State.STANDBY and is_free
+        self._membership.set_ready(is_ready)
         self._builds.update(self._rules())
+        if self._supervision is not None and self._configured_at < math.inf:
+            self._supervision.follow(self._standing(is_ready))
+
+    def _standing(self, is_ready: bool) -> Standing:
+        active = self._view.active
+        is_foreign = active is not None and self._peers.is_foreign(active)
+        return Standing(
+            self._state.value,
+            is_ready,
+            self._is_stopping,
+            self._is_leaving,
+            has_rival=is_foreign,
+            configuration=self._digest,
+            warnings=self.status()["held"],
+        )
 
     def _rules(self) -> Rules:
         if self._is_stopping or self._state is State.STANDBY:

@@ -37,6 +37,11 @@ async def close(master: BuildMaster) -> None:
             _accept_the_rest(port)
     service, www.port_service = www.port_service, None
     service.disownServiceParent()
+    await answered(reactor)
+
+
+async def answered(reactor: Any) -> None:
+    """Waits until no ``POST`` is being handled. The port must have stopped accepting."""
     await task.deferLater(reactor, ARRIVAL_S)
     await wait_until(reactor, lambda: not any(map(_is_posting, reactor.getReaders())), ANSWER_S)
 

@@ -1,0 +1,54 @@
+"""What the plug-in needs of ``holdfast-buildbot``, in a master that this command has started.
+
+Masters of one directory are *twins*. The supervisor knows which of them live, so neither beats nor
+leases decide that, and it kills a twin that is frozen.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+if TYPE_CHECKING:
+    from holdfast.buildbot.core.cluster import ClusterSettings
+
+
+class Standing(NamedTuple):
+    """A configured master's part in the site."""
+
+    role: str
+    is_ready: bool
+    is_stopping: bool
+    """Whether it is about to exit, and takes no more requests."""
+    is_leaving: bool
+    """Whether it will exit, perhaps after its builds."""
+    has_rival: bool
+    """Whether a living master of another directory has the role."""
+    configuration: str | None
+    """The digest of its configuration."""
+    warnings: list[str]
+
+
+class Supervision(Protocol):
+    """The supervisor, as one master sees it."""
+
+    epoch: str
+    """This master's."""
+    home: str
+    """Buildbot's own name for the master: its host and directory."""
+    instance_file: str
+    """Takes the place of the file that a master keeps in its directory."""
+
+    def complete(self, settings: ClusterSettings) -> ClusterSettings:
+        """Adds this master's name, and the embedded node unless the site has a cluster."""
+
+    def has_ended(self, epoch: str) -> bool:
+        """Whether the process of a twin's epoch has ended."""
+
+    def is_twin(self, name: str) -> bool:
+        """Whether a name in Buildbot's database belongs to a master that a supervisor ran."""
+
+    def follow(self, standing: Standing) -> None:
+        """Accepts connections or stops that, and tells the supervisor."""
+
+    async def finish_requests(self) -> None:
+        """Stops accepting connections for good, and waits for the hooks in hand."""

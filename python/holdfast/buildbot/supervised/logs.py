@@ -1,0 +1,88 @@
+"""Lets several masters write and rotate the same logs, and keeps a standby out of ``twistd.log``.
+
+``buildbot reconfig`` reads that log, and takes the first line that looks like a result.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+from typing import TYPE_CHECKING, Any, Callable
+
+from twisted import logger
+from twisted.python import log as legacy
+from twisted.python.logfile import BaseLogFile, LogFile
+from zope.interface import provider
+
+from holdfast.buildbot import adapter
+from holdfast.buildbot.supervisor import directory
+
+if TYPE_CHECKING:
+    from holdfast.buildbot.adapter.patches import Patches
+
+Event = dict[str, Any]
+
+STANDBY_LOGS_KEPT = 2
+
+
+def share(patches: Patches) -> None:
+    """Makes all of Twisted's log files safe for several writers."""
+    patches.wrap(BaseLogFile, adapter.supervised.OPEN_LOG, _open)
+    patches.wrap(BaseLogFile, adapter.supervised.WRITE_LOG, _write)
+
+
+def route(application: Any, is_main: Callable[[], bool], see: Callable[[Event], None]) -> None:
+    """Sends each event to the site's own observer if ``is_main``, or else to the standby's log."""
+    own: Any = application.getComponent(logger.ILogObserver) or application.getComponent(
+        legacy.ILogObserver
+    )
+    if own is None:
+        own = _observer_of(str(directory.LOG))
+    elif not logger.ILogObserver.providedBy(own):
+        own = logger.LegacyLogObserverWrapper(own)
+    aside = _observer_of(str(directory.STANDBY_LOG), maxRotatedFiles=STANDBY_LOGS_KEPT)
+
+    @provider(logger.ILogObserver)
+    def observe(event: Event) -> None:
+        see(event)
+        (own if is_main() else aside)(event)
+
+    application.setComponent(logger.ILogObserver, observe)
+
+
+def _observer_of(path: str, **options: Any) -> Any:
+    return logger.textFileLogObserver(LogFile.fromFullPath(path, **options))  # type: ignore[no-untyped-call]
+
+
+def _open(open_file: Callable[[Any], None], log: Any) -> None:
+    mode = 0o666 if log.defaultMode is None else log.defaultMode
+    os.close(os.open(log.path, os.O_WRONLY | os.O_CREAT, mode))
+    open_file(log)
+
+
+def _write(_write_alone: Any, log: Any, data: str | bytes) -> None:
+    """A line that meets a rotation lands in the renamed file, so no writer waits for another."""
+    _catch_up(log)
+    if log.shouldRotate():
+        with contextlib.suppress(BlockingIOError, FileNotFoundError), open(log.path, "rb") as turn:
+            fcntl.flock(turn, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            _catch_up(log)
+            if log.shouldRotate():
+                log.rotate()
+    file = adapter.supervised.file_of(log)
+    fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
+    file.write(data.encode() if isinstance(data, str) else data)
+
+
+def _catch_up(log: Any) -> None:
+    """Follows the writes and rotations of the other masters."""
+    opened = os.fstat(adapter.supervised.file_of(log).fileno())
+    try:
+        is_current = os.path.samestat(opened, os.stat(log.path))
+    except FileNotFoundError:
+        is_current = False
+    if is_current:
+        log.size = opened.st_size
+    else:
+        log.reopen()

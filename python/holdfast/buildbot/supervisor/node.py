@@ -1,0 +1,137 @@
+"""Runs the embedded node: one secured node on free ports of the loopback address.
+
+It holds only leases, messages and what ``HoldfastLock`` has granted, and the site builds without
+it. So it starts empty with each supervisor, which keeps a copy of the directory away from the
+original's node. It also starts empty if it has not worked with its data.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import sys
+import sysconfig
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from holdfast.buildbot.supervisor import directory, processes
+from holdfast.buildbot.supervisor.directory import NODE, NODE_LOG, note
+
+if TYPE_CHECKING:
+    import subprocess
+
+UNHEARD_S = 15.0
+"""The node is killed if it has granted no master a lease for this long, in seconds."""
+FREE_BYTES_MIN = 256 << 20
+"""Below this, a node refuses writes. It is then stopped, and its space goes to the site."""
+START_BYTES_MIN = 2 * FREE_BYTES_MIN
+_OPTIONS = [
+    *("--secure", "--quota-bytes", str(64 << 20)),
+    *("--snapshot-every-entries", "2000", "--log-keep-entries", "100"),
+]
+
+
+class Node:
+    """The node, whether it runs or not."""
+
+    def __init__(self, lock: int) -> None:
+        self._lock = lock
+        self._process: subprocess.Popen[bytes] | None = None
+        self._backoff = processes.Backoff()
+        self._is_wanted = False
+        self._served_s = 0.0
+        self._unheard_s = 0.0
+        self.trouble: str | None = None
+        """Why it does not work, until it works again."""
+        self._forget()
+
+    @property
+    def pid(self) -> int | None:
+        """Its process, if it runs."""
+        return None if self._process is None else self._process.pid
+
+    def step(self, is_wanted: bool, is_serving: bool | None, seconds: float) -> None:
+        """Starts or kills the node. ``is_serving`` is None if no master asks it for a lease."""
+        self._is_wanted = is_wanted
+        if self._process is None:
+            if is_wanted and self._backoff.is_due:
+                self._start()
+        elif not is_wanted:
+            self._kill(None)
+        elif shutil.disk_usage(".").free < FREE_BYTES_MIN:
+            self._served_s = 0.0
+            self._kill("the disk is nearly full")
+        elif is_serving:
+            self._served_s, self._unheard_s = self._served_s + seconds, 0.0
+            self.trouble = None
+        elif is_serving is not None:
+            self._unheard_s += seconds
+            if self._unheard_s > UNHEARD_S:
+                self._kill(f"it has not answered for {UNHEARD_S:g} s")
+
+    def ended(self, code: int) -> None:
+        """Records the end of its process."""
+        assert self._process is not None, "only a started node ends"
+        self._process.returncode, self._process = code, None
+        if self._is_wanted and self.trouble is None:
+            self._complain(f"it {processes.describe_end(code)}; see {NODE_LOG}")
+        # A lease outlives a node for a while, so a short time proves nothing.
+        is_sound = self._served_s >= processes.SOUND_S
+        self._backoff.ended(was_sound=is_sound)
+        if not (is_sound and self._is_wanted):
+            self._forget()
+
+    def status(self) -> dict[str, Any] | None:
+        """Describes the node, unless the site has a cluster of its own."""
+        if not self._is_wanted:
+            return None
+        credential = str(directory.CREDENTIAL.absolute())
+        return {"pid": self.pid, "endpoint": self.endpoint, "credential": credential}
+
+    def _forget(self) -> None:
+        """Deletes the data. The new address tells the masters that this is another cluster."""
+        shutil.rmtree(NODE, ignore_errors=True)
+        with socket.socket() as client, socket.socket() as peer:
+            for one in (client, peer):
+                one.bind(("127.0.0.1", 0))
+            self.endpoint, self._peer = (f"127.0.0.1:{x.getsockname()[1]}" for x in (client, peer))
+
+    def _start(self) -> None:
+        self._served_s = self._unheard_s = 0.0
+        # The site's settings for other nodes, and systemd's for the supervisor, do not apply.
+        foreign = ("HOLDFAST_", "NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_")
+        env = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
+        try:
+            if shutil.disk_usage(".").free < (FREE_BYTES_MIN if NODE.exists() else START_BYTES_MIN):
+                raise OSError(f"it needs {START_BYTES_MIN >> 20} MiB of free disk space")
+            command = [_program(), "serve", "--data-dir", str(NODE.absolute()), *_OPTIONS]
+            command += ["--client-addr", self.endpoint, "--peer-addr", self._peer]
+            command += [] if NODE.exists() else ["--form"]
+            with NODE_LOG.open("ab" if NODE.exists() else "wb") as log:
+                self._process = processes.spawn(
+                    command, env=env, stdout=log, stderr=log, pass_fds=[self._lock]
+                )
+        except OSError as error:
+            self._complain(str(error))
+            self._backoff.ended(was_sound=False)
+
+    def _kill(self, why: str | None) -> None:
+        assert self._process is not None, "only a started node is killed"
+        if why is not None:
+            self._complain(why)
+        os.kill(self._process.pid, signal.SIGKILL)
+
+    def _complain(self, why: str) -> None:
+        if why != self.trouble:
+            note(f"the site goes on without its node: {why}")
+        self.trouble = why
+
+
+def _program() -> str:
+    places = [str(Path(sys.argv[0]).parent), sysconfig.get_path("scripts")]
+    found = shutil.which("holdfast", path=os.pathsep.join([*places, *os.get_exec_path()]))
+    if found is None:
+        raise OSError("the program holdfast is not installed; the Linux wheel has it")
+    return found

@@ -1,0 +1,133 @@
+"""What the supervisor, its masters and its commands tell each other: lines of JSON on a socket.
+
+Orders and reports carry a whole state, so only the newest one counts. A new master may meet an
+older supervisor: fields may be added with a default, and unknown ones are ignored.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import socket
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+LINE_BYTES_MAX = 4 << 20
+"""Far above a report, whose lists are limited."""
+REPORT_S = 0.5
+"""The longest time between two reports of a master, in seconds."""
+
+STARTING, STANDBY, ACTIVE, DRAINING = "starting", "standby", "active", "draining"
+CONFIGURATION = "the loaded configuration"
+"""Stands among a master's files for all that ``master.cfg`` has read in other ways."""
+
+
+class Failure(Exception):
+    """Why a command cannot do its work, as it is shown to the user."""
+
+    def __init__(self, code: str, what: str, cause: str = "", advice: str = "") -> None:
+        super().__init__(code, what, cause, advice)
+        self.code, self.what, self.cause, self.advice = code, what, cause, advice
+
+
+@dataclass(frozen=True)
+class Orders:
+    """What a master must know of its supervisor."""
+
+    run: str = ""
+    """Identifies this run of the supervisor."""
+    nth: int = 0
+    """The number of this master among those of the run."""
+    slot: int = 0
+    """The suffix of its name in the database."""
+    is_trial: bool = False
+    """Whether it only checks the configuration and the schema, and then exits."""
+    is_first: bool = False
+    """Whether its start is the start of the site."""
+    started: int = 0
+    """How many masters the run has started."""
+    living: list[int] = field(default_factory=list)
+    """The numbers of those that have not ended."""
+    endpoint: str = ""
+    """The address of the embedded node. It changes when the node starts empty."""
+    reconfig: int = 0
+    """Rises when the master must reconfigure."""
+
+
+@dataclass(frozen=True)
+class Report:
+    """The state of a master."""
+
+    role: str = STARTING
+    is_ready: bool = False
+    """Whether it stands by, and would take the role at once."""
+    is_stopping: bool = False
+    is_hung: bool = False
+    has_rival: bool = False
+    """Whether a master of another directory has the role."""
+    builds: list[str] = field(default_factory=list)
+    """The first of its running builds."""
+    build_count: int = 0
+    ports: list[str] = field(default_factory=list)
+    """The borrowed sockets that it uses."""
+    needs_node: bool = False
+    has_lease: bool | None = None
+    """None if it does not ask for one."""
+    reconfig: int = 0
+    """The order's count at the beginning of its last finished reconfiguration."""
+    updates: int = 0
+    """How many reconfigurations have succeeded."""
+    errors: list[str] = field(default_factory=list)
+    """Why its start or its last reconfiguration has failed."""
+    error_code: str = "bad-configuration"
+    warnings: list[str] = field(default_factory=list)
+    files: dict[str, str] = field(default_factory=dict)
+    """A digest of each file of the site that it has loaded."""
+    version: str = ""
+    last_line: str = ""
+    """The last line of its log, while it starts."""
+
+
+def parsed(kind: type[T], fields: dict[str, Any]) -> T:
+    """Reads orders or a report, without the fields of another release."""
+    known = vars(kind)["__dataclass_fields__"]
+    return kind(**{name: value for name, value in fields.items() if name in known})
+
+
+class Channel:
+    """One end of a connection. It blocks if its socket does."""
+
+    def __init__(self, end: socket.socket) -> None:
+        self.socket = end
+        self._unread = b""
+
+    def send(self, message: Orders | Report | dict[str, Any]) -> None:
+        """Sends a message.
+
+        Raises:
+            OSError: the other end is closed, or has stopped reading.
+        """
+        fields = message if isinstance(message, dict) else dataclasses.asdict(message)
+        self.socket.sendall(json.dumps(fields).encode() + b"\n")
+
+    def receive(self) -> list[dict[str, Any]]:
+        """Reads once, and returns the messages that are complete.
+
+        Raises:
+            EOFError: the other end is closed, or has sent something else than messages.
+        """
+        try:
+            more = self.socket.recv(1 << 16)
+        except BlockingIOError:
+            return []
+        except ConnectionError as error:
+            raise EOFError from error
+        *lines, self._unread = (self._unread + more).split(b"\n")
+        if not more or len(self._unread) > LINE_BYTES_MAX:
+            raise EOFError
+        try:
+            return [dict(json.loads(line)) for line in lines]
+        except (TypeError, ValueError) as error:
+            raise EOFError from error

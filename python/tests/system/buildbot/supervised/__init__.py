@@ -1,0 +1,1 @@
+"""``holdfast-buildbot``, with real masters and workers."""

@@ -1,0 +1,260 @@
+"""A stock master's directory, the commands that run it, a worker, and a sender of hooks."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import http.client
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import textwrap
+import threading
+import time
+import urllib.parse
+import urllib.request
+from pathlib import Path
+
+import sqlalchemy as sa
+
+from tests.support.buildbot.masters import BUILDBOT, PYTHON
+from tests.support.cluster import wait_until
+from tests.support.ports import reserved
+from tests.support.scale import HANG
+
+from ..shared.farm import WORKER
+
+COMMAND = [sys.executable, str(PYTHON / "data/scripts/holdfast-buildbot")]
+SUCCESS, RETRY = 0, 5
+
+CONFIG = """
+import os
+from buildbot.plugins import schedulers, steps, util, worker
+
+site = BuildmasterConfig = {{'buildbotNetUsageData': None, 'db': {{'db_url': {url!r}}}}}
+site['title'] = 'first'
+site['buildbotURL'] = 'http://127.0.0.1:{web}/'
+site['www'] = {{'port': 'tcp:{web}:interface=127.0.0.1', 'change_hook_dialects': {{'base': True}}}}
+site['protocols'] = {{'pb': {{'port': 'tcp:{pb}:interface=127.0.0.1'}}}}
+site['workers'] = [worker.Worker('w', 'secret'), worker.Worker('w2', 'secret')]
+site['builders'], site['schedulers'] = [], []
+
+def builder(name, workername, *listed, **options):
+    factory = util.BuildFactory(listed)
+    site['builders'].append(
+        util.BuilderConfig(name=name, workernames=[workername], factory=factory, **options))
+    site['schedulers'].append(
+        schedulers.SingleBranchScheduler(name=name, branch=name, builderNames=[name]))
+
+def until(name):
+    file = {path!r} + '/' + name
+    script = f'echo $$ >{{file}}.pid; until test -e {{file}}; do sleep 0.1; done'
+    return steps.ShellCommand(command=script)
+
+builder('quick', 'w', steps.SetProperty(property='title', value=util.Interpolate('x')))
+builder('long', 'w2', until('go'))
+"""
+"""Its dictionary is not named ``c``. A change on a branch starts the builder of that name."""
+
+
+class Rig(contextlib.ExitStack):
+    """One site. With ``server``, its database is there, and otherwise in SQLite."""
+
+    def __init__(self, site, path, server=None, config=""):
+        super().__init__()
+        self.site, self.path, self.directory = site, path, path / "master"
+        self.ports = self.enter_context(reserved(range(4)))
+        self.web, self.pb = self.ports[:2]
+        self.env = site.env()
+        self.url = "sqlite:///state.sqlite"
+        site.master(path.name, "").path.rename(self.directory)
+        if server is not None:
+            self.url = server.buildbot_url(server.create())
+        self.configure(config)
+        if server is not None:
+            self.buildbot("upgrade-master")
+        self.callback(self.kill_all, path)
+
+    def __exit__(self, kind, *more):
+        for name in ("twistd.log", ".holdfast/standby.log", ".holdfast/stderr.log") if kind else ():
+            print(f"--- {name}\n{self.log(name)[-8000:]}")
+        return super().__exit__(kind, *more)
+
+    def configure(self, config=""):
+        base = CONFIG.format(url=self.url, web=self.web, pb=self.pb, path=str(self.path))
+        (self.directory / "master.cfg").write_text(base + textwrap.dedent(config))
+
+    def run(self, *arguments, code=0):
+        """Runs ``holdfast-buildbot``, and returns all that it has printed."""
+        return self._run([*COMMAND, *arguments, str(self.directory)], code)
+
+    def buildbot(self, *arguments, code=0):
+        """Runs ``buildbot``."""
+        return self._run([*BUILDBOT, *arguments, str(self.directory)], code)
+
+    def start_stock(self):
+        self.buildbot("start", "--start_timeout", str(HANG))
+
+    def start_workers(self, *names):
+        for name in names:
+            (self.path / name).mkdir(exist_ok=True)
+            command = [sys.executable, "-c", WORKER, name, str(self.pb), str(self.path / name)]
+            process = self.enter_context(subprocess.Popen(command, start_new_session=True))
+            self.callback(os.killpg, process.pid, signal.SIGKILL)
+
+    def status(self):
+        """Asks the supervisor as the command does, which would take a tenth of a second."""
+        folder = os.open(self.directory / ".holdfast", os.O_RDONLY)
+        with socket.socket(socket.AF_UNIX) as end, end.makefile() as answer:
+            end.connect(f"/proc/self/fd/{folder}/control")
+            os.close(folder)
+            end.sendall(b'{"command": "status"}\n')
+            return json.loads(answer.readline())["result"]
+
+    def pids(self, role):
+        return [one["pid"] for one in self.status()["masters"] if one["role"] == role]
+
+    def active(self, but=None):
+        """Waits for an active master other than ``but``, and returns its pid."""
+        return wait_until(lambda: set(self.pids("active")) - {but}, self.status).pop()
+
+    def wait_healthy(self):
+        """Waits for an active master, a standby, and nothing else."""
+
+        def is_healthy():
+            status = self.status()
+            is_quiet = len(status["masters"]) == 2 and status["restart"] is None
+            return status["verdict"] == "healthy" and is_quiet
+
+        wait_until(is_healthy, self.status)
+
+    def wait_warning(self, text):
+        wait_until(lambda: text in str(self.status()["warnings"]), self.status)
+
+    def hook(self, branch="quick", revision="r"):
+        body = urllib.parse.urlencode(
+            {"branch": branch, "revision": revision, "author": "a", "comments": "c"}
+        )
+        self.get("change_hook/base", body.encode())
+
+    def get(self, path, body=None):
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.web}/{path}", body, HANG) as answer:
+            return answer.read().decode()
+
+    def title(self):
+        return json.loads(self.get("config"))["title"]
+
+    def query(self, statement):
+        url = self.url.replace("sqlite:///", f"sqlite:///{self.directory}/")
+        with sa.create_engine(url, poolclass=sa.NullPool).connect() as conn:
+            return [tuple(row) for row in conn.execute(sa.text(statement))]
+
+    def results(self, builder):
+        """The results of a builder's builds, in order. None for one that runs."""
+        join = f"builds b JOIN builders r ON r.id = b.builderid AND r.name = '{builder}'"
+        return [one for (one,) in self.query(f"SELECT results FROM {join} ORDER BY b.id")]
+
+    def wait_results(self, builder, wanted):
+        wait_until(lambda: self.results(builder) == wanted, lambda: str(self.results(builder)))
+
+    def begin_long_build(self, branch="long", name="go"):
+        """Returns the pid of its command, which runs until the file of that name exists."""
+        told = self.path / f"{name}.pid"
+        for file in (told, self.path / name):
+            file.unlink(missing_ok=True)
+        self.hook(branch)
+        return int(wait_until(lambda: told.exists() and told.read_text(), "the command runs"))
+
+    def assert_scheduled_once(self, revisions, *, is_built=True):
+        """Waits until each of these changes has a buildset. No change has two."""
+
+        def counts():
+            join = "changes c JOIN buildset_sourcestamps s ON s.sourcestampid = c.sourcestampid"
+            found = self.query(f"SELECT revision FROM {join} WHERE revision <> 'r'")
+            return collections.Counter(one for (one,) in found)
+
+        wait_until(lambda: set(counts()) >= set(revisions), lambda: f"{revisions} in {counts()}")
+        waiting = "SELECT id FROM buildrequests WHERE complete = 0"
+        wait_until(lambda: not (is_built and self.query(waiting)), "all requests are built")
+        assert set(counts().values()) == {1}
+
+    def log(self, name="twistd.log"):
+        file = self.directory / name
+        return file.read_text() if file.exists() else ""
+
+    def processes(self, below=None):
+        """The pids of all that runs in a directory, by default the master's."""
+        found = []
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if (process / "cwd").resolve(strict=True).is_relative_to(below or self.directory):
+                    found.append(int(process.name))
+        return found
+
+    def kill_all(self, below=None):
+        """As a power cut: no process sees the end of another."""
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for pid in self.processes(below):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+        self.wait_gone()
+
+    def wait_gone(self):
+        wait_until(lambda: not self.processes(), lambda: f"processes are left: {self.processes()}")
+
+    def _run(self, command, code):
+        done = subprocess.run(
+            command, env=self.env, capture_output=True, text=True, timeout=2 * HANG, cwd="/"
+        )
+        assert code in (done.returncode, None), done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+
+class Hooks(threading.Thread):
+    """Sends a hook a second during a ``with`` statement, without waiting for the answers."""
+
+    def __init__(self, rig, period=1.0):
+        super().__init__()
+        self._rig, self._period = rig, period
+        self._over = threading.Event()
+        self.accepted, self.failed, self.seconds = [], [], []
+        self.sent = 0
+
+    def __enter__(self):
+        self.start()
+        return self
+
+    def __exit__(self, *_):
+        self._over.set()
+        self.join()
+
+    def run(self):
+        senders = []
+        while not (senders and self._over.wait(self._period)):
+            senders.append(threading.Thread(target=self._send, args=[os.urandom(8).hex()]))
+            senders[-1].start()
+            self.sent += 1
+        for sender in senders:
+            sender.join()
+
+    def wait_for_next(self):
+        count = len(self.accepted)
+        wait_until(lambda: len(self.accepted) > count, lambda: f"no hook passes: {self.failed}")
+
+    def _send(self, revision):
+        began = time.monotonic()
+        try:
+            self._rig.hook(revision=revision)
+        except (OSError, http.client.HTTPException) as error:
+            self.failed.append(getattr(error, "reason", error))
+        else:
+            self.accepted.append(revision)
+            self.seconds.append(time.monotonic() - began)
+
+
+def is_running(pid):
+    """A zombie has no working directory."""
+    return Path(f"/proc/{pid}/cwd").exists()
