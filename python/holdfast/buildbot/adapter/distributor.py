@@ -8,7 +8,6 @@ from holdfast.buildbot.adapter.parts import Part, Use
 
 _BOTMASTER = Part("buildbot.process.botmaster:BotMaster")
 _DISTRIBUTOR = Part("buildbot.process.buildrequestdistributor:BuildRequestDistributor")
-_CHOOSER = Part("buildbot.process.buildrequestdistributor:BasicBuildChooser")
 _BUILDER = Part("buildbot.process.builder:Builder")
 _REQUEST = Part("buildbot.process.buildrequest:BuildRequest")
 
@@ -30,10 +29,6 @@ WAKE_ALL = _BOTMASTER.hook(Use.STANDBY, "maybeStartBuildsForAllBuilders()")
 """Buildbot makes two queries for each builder, even without requests."""
 PASS = _DISTRIBUTOR.hook(Use.SHARED | Use.LOCKS, "_maybeStartBuildsOnBuilder(bldr)")
 """Buildbot does not repeat a pass that fails. Locks are reserved during a pass."""
-CREATE_CHOOSER = _DISTRIBUTOR.hook(Use.SHARED, "createBuildChooser(bldr, master)")
-"""Each pass has a new chooser."""
-CAN_START = _CHOOSER.hook(Use.SHARED, "canStartBuild(worker, breq)")
-"""Holds back requests and workers."""
 BUILDER_CAN_START = _BUILDER.hook(Use.LOCKS, "canStartBuild(workerforbuilder, buildrequest)")
 """A lock does not learn for which request the distributor asks."""
 STOP = _DISTRIBUTOR.hook(Use.SHARED, "disownServiceParent()")

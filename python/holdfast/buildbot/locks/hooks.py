@@ -20,6 +20,7 @@ from buildbot.steps.download_secret_to_worker import RemoveWorkerFileSecret
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter import guards
+from holdfast.buildbot.adapter.gate import Gate
 from holdfast.buildbot.adapter.parts import Use
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.locks.owners import without_plugin
@@ -88,6 +89,7 @@ def _configured_names(new_config: Any) -> Iterator[str]:
 
 
 async def _pass(start_builds: Call, distributor: Any, builder: Any) -> None:
+    Gate.of(distributor.master)  # It must see the chooser of this pass.
     with LockService.of(distributor.master).reservations.during_pass(builder.name):
         await start_builds(distributor, builder)
 
@@ -108,8 +110,10 @@ async def _locks_of_request(
     must_reserve = needs and request is not None and service.has_cluster()
     if not (must_reserve and all(lock.isAvailable(None, access) for lock, access in locks)):
         return locks
-    is_ready = await service.reservations.is_ready(builder.name, request, needs)
-    return locks if is_ready else [(_Taken(), None)]
+    if await service.reservations.is_ready(builder.name, request, needs):
+        return locks
+    Gate.of(master).note_refusal()
+    return [(_Taken(), None)]
 
 
 async def _start_build(start: Call, build: Any, worker: Any) -> None:

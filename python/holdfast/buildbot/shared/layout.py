@@ -15,6 +15,7 @@ from buildbot import config
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.gate import Gate
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.core.loops import Loop, spawn
@@ -284,7 +285,7 @@ class Shared:
         self._events.install(patches)
         self._absences.install(patches)
         self._resumption.install(patches)
-        self._orphans.install(patches)
+        self._orphans.install()
         self._backlog.install(patches)
         patches.set(master.data.updates, adapter.master.CLEAN_UP, self._master_stopped)
         patches.set(master.data.updates, adapter.master.EXPIRE, self._takeovers.expire)
@@ -323,6 +324,7 @@ class Shared:
     async def _withdraw(self) -> None:
         await self._claims.hand_back()
         self._patches.undo()
+        Gate.of(self._master).clear()
         await subscriptions.resubscribe_reporters(self._master)
         await self._leave()
 

@@ -7,22 +7,18 @@ any master with ``standby=True`` finishes what a dead one has begun.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Callable
+from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
 from buildbot.process.results import CANCELLED, RETRY
-from twisted.internet import defer
 
-from holdfast.buildbot import adapter
-from holdfast.buildbot.adapter.patches import Patches
+from holdfast.buildbot.adapter.gate import Gate, Hold, Request
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.shared.database.scope import patiently
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
-
-Call = Callable[..., Any]
 
 ORPHANED = ("holdfast", "requests", "orphaned")
 """The message that stops the builds of orphans. Buildbot's own message cannot be repeated, because
@@ -51,11 +47,10 @@ class Orphans:
         self._has_standby = has_standby
         self.loop = Loop(master.reactor, "cancelling triggered builds", self._sweep, PERIOD_S)
 
-    def install(self, patches: Patches) -> None:
+    def install(self) -> None:
         """Keeps orphans from starting before they are cancelled."""
-        patches.wrap(
-            self._master.botmaster.brd, adapter.distributor.CREATE_CHOOSER, self._create_chooser
-        )
+        if self._has_standby:
+            Gate.of(self._master).add(self._hold)
 
     def stop_builds(self, _key: Any, message: Any) -> None:
         """Consumes :data:`ORPHANED`."""
@@ -70,22 +65,13 @@ class Orphans:
             if not build.stopped and all(request.id in orphans for request in build.requests):
                 note_failure(build.stopBuild(REASON), "stopping a triggered build")
 
-    def _create_chooser(self, create: Call, bldr: Any, master: BuildMaster) -> Any:
-        chooser = create(bldr, master)
-        orphans: set[int] | None = None
-
-        async def can_start(stock: Call, worker: Any, request: Any) -> Any:
-            nonlocal orphans
-            if adapter.distributor.is_awaited(request) and orphans is None:
-                orphans = await master.db.pool.do(self._read)
-            if request.id in (orphans or ()):
-                self.loop.wake()
-                return False
-            return await defer.maybeDeferred(stock, worker, request)
-
-        if self._has_standby:
-            Patches().wrap(chooser, adapter.distributor.CAN_START, can_start)
-        return chooser
+    async def _hold(self, _builder: Any, requests: list[Request]) -> Hold | None:
+        if not any(one.is_awaited for one in requests):
+            return None
+        orphans = await self._master.db.pool.do(self._read)
+        if any(one.id in orphans for one in requests):
+            self.loop.wake()
+        return Hold(request=lambda request: request.id in orphans)
 
     async def _sweep(self) -> None:
         if self._has_standby:

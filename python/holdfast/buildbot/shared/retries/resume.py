@@ -46,7 +46,7 @@ class Resumption:
 
     def install(self, patches: Patches) -> None:
         """Wraps the choice of workers, and the start of each step."""
-        self._returns.install(patches)
+        self._returns.install()
         patches.wrap(Build, adapter.builds.START_STEP, self._start_next_step)
 
     def configure(self, config: Any) -> None:

@@ -12,10 +12,8 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 import sqlalchemy as sa
 from buildbot.process.results import RETRY
-from twisted.internet import defer
 
-from holdfast.buildbot import adapter
-from holdfast.buildbot.adapter.patches import Patches
+from holdfast.buildbot.adapter.gate import Gate, Hold, Request
 from holdfast.buildbot.core.loops import Loop
 
 if TYPE_CHECKING:
@@ -63,29 +61,20 @@ class Returns:
         """The builders that had to wait, and the reservations at that time."""
         self.loop = Loop(master.reactor, "ending the reservations of workers", self._wake, 1.0)
 
-    def install(self, patches: Patches) -> None:
+    def install(self) -> None:
         """Joins in the choice of workers. The site's ``nextWorker`` and ``canStartBuild`` apply."""
-        patches.wrap(
-            self._master.botmaster.brd, adapter.distributor.CREATE_CHOOSER, self._create_chooser
-        )
+        Gate.of(self._master).add(self._hold)
 
-    def _create_chooser(self, create: Callable[..., Any], bldr: Any, master: BuildMaster) -> Any:
-        chooser = create(bldr, master)
-        reserved: dict[int, _Reservation] | None = None
+    async def _hold(self, builder: Any, _requests: list[Request]) -> Hold | None:
+        reserved = await self._reservations(builder) if self.builders else {}
 
-        async def can_start(stock: Callable[..., Any], offered: Any, request: Any) -> Any:
-            nonlocal reserved
-            if reserved is None:
-                reserved = await self._reservations(bldr)
-            # The worker may have left meanwhile.
-            if offered.worker and _allows(reserved, request.id, offered.worker, bldr.config):
-                return await defer.maybeDeferred(stock, offered, request)
-            self._refused[bldr.name] = reserved
-            return False
+        def is_held(request: Request, worker: Any) -> bool:
+            if _allows(reserved, request.id, worker, builder.config):
+                return False
+            self._refused[builder.name] = reserved
+            return True
 
-        if self.builders and hasattr(chooser, "canStartBuild"):
-            Patches().wrap(chooser, adapter.distributor.CAN_START, can_start)
-        return chooser
+        return Hold(pair=is_held) if reserved else None
 
     async def _wake(self) -> None:
         if self._refused:

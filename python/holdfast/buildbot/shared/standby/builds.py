@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
-from holdfast.buildbot.adapter.patches import Patches
+from holdfast.buildbot.adapter.gate import Gate, Hold, Request
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.shared.database.scope import patiently
 from holdfast.buildbot.shared.standby import latent
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.patches import Patches
     from holdfast.buildbot.shared.database.leftovers import Leftover, Remains
     from holdfast.buildbot.shared.database.scope import Call
 
@@ -59,9 +60,9 @@ class Builds:
         self._looking = defer.DeferredLock()
         botmaster = master.botmaster
         patches.wrap(botmaster.brd, adapter.distributor.WAKE, self._if_open)
-        patches.wrap(botmaster.brd, adapter.distributor.CREATE_CHOOSER, self._chooser)
         patches.set(botmaster, adapter.distributor.WAKE_FOR_WORKER, self._wake_for_worker)
         patches.set(botmaster, adapter.distributor.WAKE_ALL, self.wake)
+        Gate.of(master).add(self._hold)
 
     @property
     def is_choosing(self) -> bool:
@@ -110,33 +111,31 @@ class Builds:
         has_passes = self._rules.is_open or self._rules.is_shared
         return start(new_builders) if has_passes else defer.succeed(None)
 
-    def _chooser(self, create: Call, builder: Any, master: BuildMaster) -> Any:
-        chooser = create(builder, master)
-        Patches().wrap(chooser, adapter.distributor.CAN_START, self._can_start)
-        return chooser
+    async def _hold(self, _builder: Any, _requests: list[Request]) -> Hold:
+        return Hold(self._holds_request, self._holds_pair, self._is_left_over)
 
-    async def _can_start(self, can_start: Call, slot: Any, request: Any) -> bool:
-        worker = slot.worker
-        if not (self._allows(worker, request) and await can_start(slot, request)):
-            return False
-        if not self._rules.is_shared:
-            return True
-        # The other master may have died since the rules were read.
-        return not _waits(await self._master.db.pool.do(self._remains.leftovers), worker, request)
-
-    def _allows(self, worker: Any, request: Any) -> bool:
+    def _holds_request(self, request: Request) -> bool:
         rules = self._rules
-        if not rules.is_open or worker is None or worker.name in self._leaving:
-            return False
-        if worker.workerid in rules.foreign_workers or _waits(rules.leftovers, worker, request):
-            return False
+        if not rules.is_open or (rules.only_children and not request.is_awaited):
+            return True
+        return any(request.id in one.requests for one in rules.leftovers)
+
+    def _holds_pair(self, request: Request, worker: Any) -> bool:
+        rules = self._rules
+        if worker.name in self._leaving or worker.workerid in rules.foreign_workers:
+            return True
+        if _waits(rules.leftovers, worker, request):
+            return True
         # The parent of a triggered build may be what keeps the other master's machine running.
-        is_for_children = rules.only_children or worker.workerid in rules.foreign_siblings
-        if is_for_children and not adapter.distributor.is_awaited(request):
+        if worker.workerid in rules.foreign_siblings and not request.is_awaited:
+            return True
+        return not rules.starts_instances if latent.needs_login(worker) else worker.conn is None
+
+    async def _is_left_over(self, request: Request, worker: Any) -> bool:
+        """The other master may have died since the rules were read."""
+        if not self._rules.is_shared:
             return False
-        if latent.needs_login(worker):
-            return rules.starts_instances
-        return worker.conn is not None
+        return _waits(await self._master.db.pool.do(self._remains.leftovers), worker, request)
 
 
 def running_builds(master: BuildMaster) -> list[Any]:
@@ -144,7 +143,7 @@ def running_builds(master: BuildMaster) -> list[Any]:
     return [build for builder in master.botmaster.builders.values() for build in builder.building]
 
 
-def _waits(leftovers: Iterable[Leftover], worker: Any, request: Any) -> bool:
+def _waits(leftovers: Iterable[Leftover], worker: Any, request: Request) -> bool:
     return any(
         request.id in one.requests or (one.worker == worker.name and latent.is_latent(worker))
         for one in leftovers

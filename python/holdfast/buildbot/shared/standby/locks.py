@@ -10,6 +10,7 @@ from buildbot.locks import RealMasterLock
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.adapter.gate import Gate
 from holdfast.buildbot.shared.database.leftovers import EXCLUSIVE, Units
 
 if TYPE_CHECKING:
@@ -92,6 +93,8 @@ class Locks:
         self.wants_turn |= fits
         if requester is None:
             self._refusing.add(lock)
+            if type(lock).isAvailable(lock, requester, access):
+                Gate.of(self._master).note_refusal()
         return False
 
     def _fits(self, lock: Any, requester: Any, access: Any) -> bool:

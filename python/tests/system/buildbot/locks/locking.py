@@ -33,6 +33,10 @@ def _rendered(key):
     return locks
 
 
+def _wished(_builder, slots, request):
+    return next((one for one in slots if one.worker.name == request.properties["wish"]), None)
+
+
 class Inside(BuildStep):
     """Lasts until :func:`finish`."""
 
@@ -92,6 +96,7 @@ def configuration(basedir, plugin, count_max=2):
         "multiMaster": True,
         "builders": [
             builder("b", Inside(locks=_rendered("step_locks"))),
+            builder("picky", Inside(), nextWorker=_wished),
             builder("never", Inside(), canStartBuild=lambda *_: False),
             builder(
                 "parent",

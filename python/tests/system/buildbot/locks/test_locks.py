@@ -116,3 +116,15 @@ def test_master_that_is_cut_off_ends_the_command_while_it_still_has_the_lock(ben
         assert bench.queues("cut") == ["next build of shell"]
         bench.control("cancel", "buildrequests", request)
         bench.queues("cut", 0)
+
+
+def test_request_that_waits_for_a_grant_passes_no_worker_on(bench):
+    """D15: Buildbot hands a refused worker to the next request, without asking ``nextWorker``."""
+    with bench.hold("wished"):
+        bench.request("waiting", "picky", wish="w1", locks=[exclusive("wished")])
+        bench.queues("wished")
+        passing = bench.request("passing", "picky", wish="w2")
+        bench.finish("passing")
+    bench.finish("waiting")
+    name = "(SELECT name FROM workers WHERE id = workerid)"
+    assert bench.builds(passing, name) == [("w2",)]

@@ -65,7 +65,7 @@ def configuration(basedir, *, url, ports, plugin, front=0, blocks_s=0, **options
         "builders": [one for one in _builders(site) if one.name != options.get("without")],
         "services": [Probe(), Told(), Own(blocks_s), util.FailingBuildsetCanceller("cancel", [])],
     }
-    c["schedulers"] = [_scheduler(one.name) for one in _builders(site)]
+    c["schedulers"] = [scheduler(one.name) for one in _builders(site)]
     c["schedulers"] += [
         schedulers.Triggerable(name="children", builderNames=["rival", "beside"]),
         schedulers.Triggerable(name="latent", builderNames=["boxed"]),
@@ -84,19 +84,19 @@ def configuration(basedir, *, url, ports, plugin, front=0, blocks_s=0, **options
     return c
 
 
-def _scheduler(name, builders=None):
+def scheduler(name, builders=None):
     wanted = util.ChangeFilter(project=name)
     return schedulers.AnyBranchScheduler(
         name, change_filter=wanted, builderNames=builders or [name]
     )
 
 
-def _builder(name, workers, *its_steps, **settings):
+def builder(name, workers, *its_steps, **settings):
     factory = util.BuildFactory(its_steps)
     return util.BuilderConfig(name, workernames=workers.split(), factory=factory, **settings)
 
 
-def _alone(site, place, **settings):
+def alone(site, place, **settings):
     """A command that runs while the site holds its revision."""
     command = ["sh", "-c", ALONE, site, place, util.Property("revision")]
     return steps.ShellCommand(command=command, **settings)
@@ -107,15 +107,15 @@ def _builders(site):
     done = steps.SetProperty(property="master", value=from_the_service)
     trigger = steps.Trigger(schedulerNames=["children", "latent"], waitForFinish=True)
     return [
-        _builder("quick", "two", done),
-        _builder("locked", "one", _alone(site, "db"), done, locks=lock),
-        _builder("rival", "two", _alone(site, "db", locks=lock)),
-        _builder("beside", "one", _alone(site, "beside")),
-        _builder("parent", "one", _alone(site, "parent"), trigger, _alone(site, "db", locks=lock)),
-        _builder("late", "one", _alone(site, "late"), _alone(site, "db", locks=lock)),
-        _builder("local", "local", _alone(site, "local")),
-        _builder("local-locked", "local", _alone(site, "db"), locks=lock),
-        _builder("boxed", "box", _alone(site, "volume")),
+        builder("quick", "two", done),
+        builder("locked", "one", alone(site, "db"), done, locks=lock),
+        builder("rival", "two", alone(site, "db", locks=lock)),
+        builder("beside", "one", alone(site, "beside")),
+        builder("parent", "one", alone(site, "parent"), trigger, alone(site, "db", locks=lock)),
+        builder("late", "one", alone(site, "late"), alone(site, "db", locks=lock)),
+        builder("local", "local", alone(site, "local")),
+        builder("local-locked", "local", alone(site, "db"), locks=lock),
+        builder("boxed", "box", alone(site, "volume")),
     ]
 
 
@@ -133,5 +133,5 @@ def _add_many(c, site, builders, workers):
     c["workers"] += [worker.Worker(f"w{nth}", "secret") for nth in range(workers)]
     for nth in range(builders):
         its = " ".join(f"w{(5 * nth + more) % workers}" for more in range(5))
-        c["builders"].append(_builder(f"b{nth}", its, _alone(site, f"b{nth}")))
-    c["schedulers"].append(_scheduler("many", [f"b{nth}" for nth in range(5)]))
+        c["builders"].append(builder(f"b{nth}", its, alone(site, f"b{nth}")))
+    c["schedulers"].append(scheduler("many", [f"b{nth}" for nth in range(5)]))

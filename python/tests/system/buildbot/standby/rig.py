@@ -46,7 +46,7 @@ class Rig(Farm):
             host.wait_running()
 
     def start_workers(self, *names):
-        self.front.spawn(
+        return self.front.spawn(
             [sys.executable, "-c", WORKERS, str(self.front.ports[0]), self.path, *names]
         )
 

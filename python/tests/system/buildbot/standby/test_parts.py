@@ -19,7 +19,7 @@ from holdfast.buildbot.shared.standby.workers import Workers
 
 
 def gated(**counts):
-    botmaster = SimpleNamespace(addService=lambda _: None)
+    botmaster = Mock()
     locks, made = Locks(SimpleNamespace(botmaster=botmaster), Patches()), []
     for name, count in counts.items():
         made.append(RealMasterLock(name))

@@ -1,0 +1,212 @@
+"""The one place where the plug-in keeps a request from starting, or from using a worker.
+
+Buildbot's chooser hands a worker that ``canStartBuild`` has refused to the next request, without
+asking ``nextWorker``. So the plug-in must not refuse there. The gate hides held requests from
+``nextBuild``, and held workers from ``nextWorker``, as if they were claimed or busy.
+
+A lock can only refuse inside ``canStartBuild``, and a hold may begin while the site's functions
+run. The gate then puts the worker back among those from which ``nextWorker`` chooses.
+
+Invariant: while nothing is held, the site's functions get the same calls as on stock Buildbot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional
+
+from twisted.internet import defer
+
+from holdfast.buildbot.adapter.distributor import is_awaited
+from holdfast.buildbot.adapter.parts import Part, Use
+from holdfast.buildbot.adapter.patches import Patches
+
+if TYPE_CHECKING:
+    from buildbot.master import BuildMaster
+
+Call = Callable[..., Any]
+
+_USE = Use.SHARED | Use.LOCKS
+_DISTRIBUTOR = Part("buildbot.process.buildrequestdistributor:BuildRequestDistributor")
+_CHOOSER = Part("buildbot.process.buildrequestdistributor:BasicBuildChooser")
+
+_CREATE_CHOOSER = _DISTRIBUTOR.hook(_USE, "createBuildChooser(bldr, master)")
+"""Each pass has a new chooser."""
+_CHOOSE = _CHOOSER.hook(_USE, "chooseNextBuild()")
+"""A request whose worker is kept for another one must not end the pass."""
+_NEXT_REQUEST = _CHOOSER.hook(_USE, "_getNextUnclaimedBuildRequest()")
+"""Hides held requests from ``nextBuild``."""
+_NEXT_WORKER = _CHOOSER.hook(_USE, "_popNextWorker(buildrequest)")
+"""Hides held workers from ``nextWorker``."""
+_CAN_START = _CHOOSER.hook(_USE, "canStartBuild(worker, breq)")
+"""A hold may begin while the site's functions run."""
+_PUT_BACK = _CHOOSER.hook(_USE, "_unpopWorkers(workers)")
+"""A worker that the plug-in has refused must not go to the next request."""
+
+
+class Request(NamedTuple):
+    """A build request that nobody has claimed."""
+
+    id: int
+    is_awaited: bool
+    """Whether a build has triggered it, and waits for it."""
+
+
+@dataclass(frozen=True)
+class Hold:
+    """What one part holds back in a pass. That part must ask for a new pass when a hold ends."""
+
+    request: Callable[[Request], bool] = lambda _request: False
+    """Whether a request may use no worker."""
+    pair: Callable[[Request, Any], bool] = lambda _request, _worker: False
+    """Whether a request may not use a worker."""
+    at_last: Callable[[Request, Any], Awaitable[bool]] | None = None
+    """Like ``pair``, but asked only when the site has agreed to the start."""
+
+
+Look = Callable[[Any, list[Request]], Awaitable[Optional[Hold]]]
+"""Gets a builder and its waiting requests at the start of a pass."""
+
+
+class Gate:
+    """Stands before the choosers of one master."""
+
+    def __init__(self, master: BuildMaster) -> None:
+        self.looks: list[Look] = []
+        self.refusals = 0
+        """How often the plug-in has made a lock refuse a request."""
+        Patches().wrap(master.botmaster.brd, _CREATE_CHOOSER, self._create_chooser)
+
+    @classmethod
+    def of(cls, master: BuildMaster) -> Gate:
+        """Returns the master's gate. The first call installs it."""
+        if "holdfast_gate" not in vars(master):
+            master.holdfast_gate = cls(master)
+        gate: Gate = master.holdfast_gate
+        return gate
+
+    def add(self, look: Look) -> None:
+        """Lets a part hold requests and workers back."""
+        self.looks.append(look)
+
+    def clear(self) -> None:
+        """Ends all holds, when the plug-in is removed from a running master."""
+        self.looks = []
+
+    def note_refusal(self) -> None:
+        """Says that a lock refuses the current request because of the plug-in."""
+        self.refusals += 1
+
+    def _create_chooser(self, create: Call, bldr: Any, master: BuildMaster) -> Any:
+        chooser = create(bldr, master)
+        _Pass(self, bldr, chooser).install()
+        return chooser
+
+
+@_CHOOSER.uses(_USE, "_fetchUnclaimedBrdicts _removeBuildRequest unclaimedBrdicts")
+@_CHOOSER.sets(_USE, "preferredWorkers workerpool")
+class _Pass:
+    """The holds for one chooser. A *slot* is Buildbot's ``WorkerForBuilder``."""
+
+    def __init__(self, gate: Gate, builder: Any, chooser: Any) -> None:
+        self._gate = gate
+        self._builder = builder
+        self._chooser = chooser
+        self._holds: list[Hold] | None = None
+        self._refused: list[Any] = []
+        """The slots that the plug-in has refused for the current request."""
+        self._in_the_way: Any = None
+        """A request that got no worker, perhaps only because some are kept for other requests."""
+
+    def install(self) -> None:
+        chooser, wrap = self._chooser, Patches().wrap
+        if hasattr(chooser, "canStartBuild"):
+            wrap(chooser, _CAN_START, self._can_start)
+        # A site's own chooser has none of these.
+        if isinstance(chooser, _CHOOSER.find()):
+            wrap(chooser, _CHOOSE, self._choose)
+            wrap(chooser, _NEXT_REQUEST, self._next_request)
+            wrap(chooser, _NEXT_WORKER, self._next_worker)
+            wrap(chooser, _PUT_BACK, self._put_back)
+
+    async def _choose(self, choose: Call) -> Any:
+        """Buildbot ends the pass at the first request that ``nextWorker`` gives no worker."""
+        while True:
+            slot, requests = await choose()
+            if slot or self._in_the_way is None:
+                return slot, requests
+            self._chooser._removeBuildRequest(self._in_the_way)
+            self._in_the_way = None
+
+    async def _next_request(self, next_request: Call) -> Any:
+        chooser, self._in_the_way = self._chooser, None
+        waiting = await chooser._fetchUnclaimedBrdicts()
+        if waiting and await self._look([_listed(one) for one in waiting]):
+            free = [*chooser.preferredWorkers, *chooser.workerpool]
+            free = free or self._builder.getAvailableWorkers()
+            waiting[:] = [one for one in waiting if self._has_a_chance(_listed(one), free)]
+        return await next_request()
+
+    async def _next_worker(self, next_worker: Call, buildrequest: Any) -> Any:
+        chooser, request = self._chooser, Request(buildrequest.id, is_awaited(buildrequest))
+        preferred, pool = chooser.preferredWorkers, chooser.workerpool
+        hidden = [one for one in (*preferred, *pool) if self._is_held(request, one)]
+        if not hidden:
+            return await next_worker(buildrequest)
+        chooser.preferredWorkers = [one for one in preferred if one not in hidden]
+        chooser.workerpool = [one for one in pool if one not in hidden]
+        slot = await next_worker(buildrequest)
+        chooser.preferredWorkers = [one for one in preferred if one is not slot]
+        chooser.workerpool = [one for one in pool if one is not slot]
+        others = map(_listed, chooser.unclaimedBrdicts)
+        if slot is None and any(self._has_a_chance(one, hidden) for one in others):
+            self._in_the_way = buildrequest
+        return slot
+
+    async def _can_start(self, can_start: Call, worker: Any, breq: Any) -> bool:
+        request, refusals = Request(breq.id, is_awaited(breq)), self._gate.refusals
+        await self._look([request])
+        if not self._is_held(request, worker):
+            if await defer.maybeDeferred(can_start, worker, breq):
+                if not await self._is_held_at_last(request, worker):
+                    return True
+            elif refusals == self._gate.refusals:
+                return False
+        self._refused.append(worker)
+        return False
+
+    def _put_back(self, prefer: Call, workers: list[Any]) -> None:
+        refused, self._refused = self._refused, []
+        prefer([one for one in workers if one not in refused])
+        if refused:
+            free = {*self._chooser.workerpool, *refused}
+            self._chooser.workerpool = [one for one in self._builder.workers if one in free]
+
+    async def _look(self, requests: list[Request]) -> list[Hold]:
+        if self._holds is None:
+            found = [await look(self._builder, requests) for look in self._gate.looks]
+            self._holds = [one for one in found if one is not None]
+        return self._holds
+
+    def _has_a_chance(self, request: Request, slots: list[Any]) -> bool:
+        if not slots:
+            return not any(one.request(request) for one in self._holds or ())
+        return not all(self._is_held(request, slot) for slot in slots)
+
+    def _is_held(self, request: Request, slot: Any) -> bool:
+        worker = slot.worker  # None if it has left meanwhile.
+        return any(
+            worker is None or one.request(request) or one.pair(request, worker)
+            for one in self._holds or ()
+        )
+
+    async def _is_held_at_last(self, request: Request, slot: Any) -> bool:
+        for one in self._holds or ():
+            if one.at_last and slot.worker and await one.at_last(request, slot.worker):
+                return True
+        return self._is_held(request, slot)
+
+
+def _listed(row: dict[str, Any]) -> Request:
+    return Request(row["buildrequestid"], row["waited_for"])
