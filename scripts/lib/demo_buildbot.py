@@ -1,19 +1,16 @@
-"""Kills a Buildbot master during a build, and shows its standby resume the build.
+"""Restarts and kills a Buildbot master during builds, under ``holdfast-buildbot``.
 
 ``scripts/demo-buildbot`` runs it in Buildbot's environment, with the path of ``holdfast`` as its
-argument, and with ``initdb`` and ``haproxy`` in ``PATH``.
+argument.
 """
 
 from __future__ import annotations
 
 import contextlib
 import http.client
-import importlib.metadata
 import json
 import os
-import re
 import secrets
-import shutil
 import signal
 import socket
 import subprocess
@@ -29,26 +26,18 @@ Command = Sequence[Union[str, Path]]
 
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = Path(sys.executable).parent
+SUPERVISOR = (sys.executable, ROOT / "python/data/scripts/holdfast-buildbot")
 STEP_S = 90
 """The limit of each step, in seconds. It only ends a hang."""
 SUCCESS, SKIPPED, RETRY = 0, 3, 5
-PORTS = ("database", "pb", "www", "verdict", "a-pb", "a-www", "b-pb", "b-www")
+PORTS = ("pb", "www")
 
 MASTER_CFG = """\
-import os
 from buildbot.plugins import schedulers, steps, util, worker
 
 c = BuildmasterConfig = {{}}
-c['db'] = {{'db_url': {url!r}}}
-c['multiMaster'] = True
-c['mq'] = {{'type': 'holdfast'}}
-c['services'] = [util.Holdfast({endpoints!r}, database='shared', standby=True,
-                               resume=['tests'], master_name=os.path.basename(basedir))]
-
-# The masters share a machine here, so each has its own ports.
-c['protocols'] = {{'pb': {{'port': 'tcp:%(PB_PORT)s:interface=127.0.0.1' % os.environ}}}}
-c['www'] = {{'port': 'tcp:%(WWW_PORT)s:interface=127.0.0.1' % os.environ,
-            'change_hook_dialects': {{'base': True}}}}
+c['protocols'] = {{'pb': {{'port': 'tcp:{pb}:interface=127.0.0.1'}}}}
+c['www'] = {{'port': 'tcp:{www}:interface=127.0.0.1', 'change_hook_dialects': {{'base': True}}}}
 c['buildbotURL'] = 'http://127.0.0.1:{www}/'
 c['buildbotNetUsageData'] = None
 
@@ -61,9 +50,7 @@ factory = util.BuildFactory([
 ])
 c['workers'] = [worker.Worker('worker', {password!r})]
 c['builders'] = [util.BuilderConfig(name='tests', workernames=['worker'], factory=factory)]
-c['schedulers'] = [schedulers.AnyBranchScheduler(name='commits', builderNames=['tests']),
-                   schedulers.Nightly(name='nightly', builderNames=['tests'], hour=3,
-                                      onlyIfChanged=True)]
+c['schedulers'] = [schedulers.AnyBranchScheduler(name='commits', builderNames=['tests'])]
 """
 
 
@@ -92,35 +79,25 @@ class Processes:
         self.path = Path(
             cleanup.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-demo-"))
         )
-        # The user's own cluster and settings stay out of it.
-        self.env = {k: v for k, v in os.environ.items() if not k.startswith(("HOLDFAST_", "PG"))}
-        self.env.update(XDG_STATE_HOME=f"{self.path}/state", XDG_DATA_HOME=f"{self.path}/data")
+        self.env = dict(os.environ)
 
-    def run(self, command: Command, **options: Any) -> str:
+    def run(self, command: Command, codes: Sequence[int] = (0,)) -> str:
         """Runs a program to its end; returns its output."""
-        options = {**self._options(), "capture_output": True, "text": True, **options}
+        options = {**self._options(), "capture_output": True, "text": True}
         done = subprocess.run(command, timeout=STEP_S, check=False, **options)
-        if done.returncode != 0:
+        if done.returncode not in codes:
             name = f"{Path(command[0]).name} {command[1]}"
             raise Failed(f"{name} exited with {done.returncode}\n{done.stdout}{done.stderr}")
         return str(done.stdout)
 
-    def start(
-        self, name: str, command: Command, stop: int = signal.SIGKILL, **options: Any
-    ) -> None:
-        """Starts a server, which the signal ``stop`` ends."""
+    def start(self, name: str, command: Command) -> None:
+        """Starts a server. SIGTERM ends it, together with the command of a running build."""
         self._check_signal()
         with (self.path / f"{name}.log").open("w") as log:
-            options = {**self._options(), "stdout": log, "stderr": log, **options}
+            options = {**self._options(), "stdout": log, "stderr": log}
             process = self._running[name] = subprocess.Popen(command, **options)
         self._cleanup.callback(process.wait)
-        self._cleanup.callback(process.send_signal, stop)
-
-    def kill(self, name: str) -> None:
-        """Ends a server with SIGKILL."""
-        process = self._running.pop(name)
-        process.kill()
-        process.wait()
+        self._cleanup.callback(process.terminate)
 
     def log(self, name: str) -> str:
         """Returns a server's output, and the log in its directory if it has one."""
@@ -161,11 +138,9 @@ class Processes:
 
 
 class Site:
-    """The servers of the demo."""
+    """The master's directory and the worker."""
 
     def __init__(self, binary: str, cleanup: contextlib.ExitStack) -> None:
-        self._binary = binary
-        self._cleanup = cleanup
         self.processes = Processes(cleanup)
         self.path = self.processes.path
         self.hold = self.path / "hold"
@@ -174,79 +149,62 @@ class Site:
         with contextlib.ExitStack() as held:
             sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in PORTS]
             self.ports = {name: one.getsockname()[1] for name, one in zip(PORTS, sockets)}
+        # This checkout's package and program stand in for the wheel.
+        (self.path / "holdfast").symlink_to(binary)
+        env = self.processes.env
+        env.update(PYTHONPATH=f"{ROOT}/python", PATH=f"{self.path}:{env.get('PATH', os.defpath)}")
 
-    def holdfast(self, *arguments: str) -> str:
-        """Runs a command of ``holdfast``; returns its output."""
-        return self.processes.run([self._binary, *arguments])
-
-    def start_cluster(self) -> str:
-        """Starts three nodes; returns their endpoints."""
-        self._cleanup.callback(self._stop_cluster)
-        nodes = json.loads(self.holdfast("up", "--base-port", "0", "--direct", "-o", "json"))
-        return ",".join(node["endpoint"] for node in nodes["nodes"])
-
-    def start_database(self) -> str:
-        """Starts PostgreSQL; returns its URL."""
-        home, port = self.path / "postgresql", self.ports["database"]
-        home.mkdir(mode=0o700)
-        (home / "password").write_text(self._password)
-        options: dict[str, Any] = {"cwd": home}
-        # PostgreSQL refuses to run as root.
-        if os.getuid() == 0:
-            self.path.chmod(0o711)
-            for path in (home, home / "password"):
-                shutil.chown(path, "nobody")
-            options.update(user="nobody", group=65534, extra_groups=[])
-        programs = Path(shutil.which("initdb") or "initdb").resolve().parent
-        init = ["-Ddata", "-Ubuildbot", "-Ascram-sha-256", "--pwfile=password", "-EUTF8"]
-        self.processes.run([programs / "initdb", *init, "--no-locale", "--no-sync"], **options)
-        serve = ["-Ddata", "-h127.0.0.1", f"-p{port}", "--unix_socket_directories=", "-F"]
-        self.processes.start("postgres", [programs / "postgres", *serve], signal.SIGQUIT, **options)
-        self.processes.wait_log("postgres", "ready to accept connections")
-        return f"postgresql+psycopg2://buildbot:{self._password}@127.0.0.1:{port}/postgres"
-
-    def create_masters(self, endpoints: str, url: str) -> None:
-        """Creates the directories of both masters, and Buildbot's tables."""
-        self._provide_plugin()
-        first = self.path / "master-a"
-        first.mkdir(mode=0o700)
-        self.processes.run([TOOLS / "buildbot", "create-master", "-r", "--db", url, first])
-        values = {"url": url, "endpoints": endpoints, "www": self.ports["www"]}
-        values.update(hold=str(self.hold), password=self._password)
-        (first / "master.cfg").write_text(MASTER_CFG.format(**values))
-        shutil.copytree(first, self.path / "master-b")
-
-    def start_master(self, letter: str) -> None:
-        """Starts master ``a`` or ``b``, and waits until it runs."""
-        name = f"master-{letter}"
-        ports = {f"{kind.upper()}_PORT": self.ports[f"{letter}-{kind}"] for kind in ("pb", "www")}
-        env = {**self.processes.env, **{key: str(port) for key, port in ports.items()}}
-        self.processes.start(name, [TOOLS / "buildbot", "start", "--nodaemon", name], env=env)
-        self.processes.wait_log(name, "BuildMaster is running")
-
-    def start_haproxy(self) -> None:
-        """Runs the configuration of the guide, with this site's addresses."""
-        text = (ROOT / "docs/deploy/haproxy.cfg").read_text()
-        text = re.sub(r"(?m)^ +(user|group) haproxy\n", "", text).replace("/dev/log", "stdout")
-        text = text.replace("9988", str(self.ports["verdict"]))
-        for kind, port in (("pb", 9989), ("www", 8010)):
-            text = text.replace(f"bind :{port}", f"bind 127.0.0.1:{self.ports[kind]}")
-            for letter in "ab":
-                address = f"127.0.0.1:{self.ports[f'{letter}-{kind}']}"
-                text = text.replace(f"master-{letter}.example.org:{port}", address)
-        (self.path / "haproxy.cfg").write_text(text)
-        self.processes.start("haproxy", ["haproxy", "-db", "-f", "haproxy.cfg"])
+    def start_master(self) -> None:
+        """Creates a stock master, and starts it with a standby."""
+        home = self.path / "master"
+        self.processes.run([TOOLS / "buildbot", "create-master", home])
+        values = {**self.ports, "hold": str(self.hold), "password": self._password}
+        (home / "master.cfg").write_text(MASTER_CFG.format(**values))
+        (home / "holdfast.cfg").write_text("resume = ['tests']\n")
+        self.processes.start("master", [*SUPERVISOR, "start", "--nodaemon", home])
 
     def start_worker(self) -> None:
-        """Starts the worker, which knows only HAProxy's address."""
+        """Starts a stock worker."""
         home = self.path / "worker"
         home.mkdir(mode=0o700)
         login = [f"127.0.0.1:{self.ports['pb']}", "worker", self._password]
         self.processes.run([TOOLS / "buildbot-worker", "create-worker", home, *login])
-        # SIGTERM, so that it ends the command of a running build.
-        start: Command = [TOOLS / "buildbot-worker", "start", "--nodaemon", home]
-        self.processes.start("worker", start, signal.SIGTERM)
+        self.processes.start("worker", [TOOLS / "buildbot-worker", "start", "--nodaemon", home])
         self.processes.wait_log("worker", "worker is ready")
+
+    def show(self, command: str) -> None:
+        """Runs a command of the supervisor, and prints what an operator would see."""
+        said = self.processes.run([*SUPERVISOR, command, "master"], codes=(0, 6))
+        say(f"$ holdfast-buildbot {command} master\n{said}")
+
+    def wait_for_standby(self) -> int:
+        """Waits for one active master and one standby; returns the pid of the active one."""
+
+        def find() -> int | None:
+            asking: Command = [*SUPERVISOR, "status", "-o", "json", "master"]
+            masters = json.loads(self.processes.run(asking, codes=(0, 3, 4, 6)))["masters"]
+            pids = {one["role"]: one["pid"] for one in masters}
+            is_whole = len(masters) == 2 and pids.keys() == {"active", "standby"}
+            return int(pids["active"]) if is_whole else None
+
+        return self.processes.wait("a standby", find)
+
+    def begin_build(self, revision: str) -> None:
+        """Starts a build, and waits until it is in its third step."""
+        began = self.hold.with_suffix(".began")
+        began.unlink(missing_ok=True)
+        self.hold.touch()
+        self.hook(revision)
+        self.processes.wait("the step 'test'", began.exists)
+
+    def wait_results(self, *wanted: int | None) -> None:
+        """Waits until the builds have these results; None is that of a running build."""
+
+        def results() -> tuple[int | None, ...]:
+            builds = sorted(self.get("builds"), key=lambda build: build["buildid"])
+            return tuple(build["results"] for build in builds)
+
+        self.processes.wait(f"builds with the results {wanted}", lambda: results() == wanted)
 
     def get(self, path: str) -> list[dict[str, Any]]:
         """Returns a collection of Buildbot's REST API."""
@@ -265,26 +223,8 @@ class Site:
             connection.request(method, path, body, form if body else {})
             answer = connection.getresponse()
             if answer.status not in (200, 202):
-                raise Failed(f"{method} {path} through HAProxy: {answer.status} {answer.reason}")
+                raise Failed(f"{method} {path}: {answer.status} {answer.reason}")
             return answer.read()
-
-    def _provide_plugin(self) -> None:
-        """Lets Buildbot find this checkout's plug-in, without building a wheel."""
-        self.processes.env["PYTHONPATH"] = f"{ROOT}/python:{self.path}/plugin"
-        # scripts/test-python installs the entry points, and Buildbot refuses duplicates.
-        with contextlib.suppress(importlib.metadata.PackageNotFoundError):
-            importlib.metadata.distribution("holdfast-cluster")
-            return
-        metadata = self.path / "plugin/holdfast_cluster-0.dist-info"
-        metadata.mkdir(parents=True)
-        (metadata / "METADATA").write_text("Name: holdfast-cluster\nVersion: 0\n")
-        entry = "[buildbot.util]\nHoldfast = holdfast.buildbot:Holdfast\n"
-        (metadata / "entry_points.txt").write_text(entry)
-
-    def _stop_cluster(self) -> None:
-        # Without the state file, no node was started.
-        if any((self.path / "state").rglob("cluster.json")):
-            self.holdfast("down")
 
 
 def main(binary: str) -> int:
@@ -295,6 +235,7 @@ def main(binary: str) -> int:
             site = Site(binary, cleanup)
             set_up(site)
             say(f"Ready in {time.monotonic() - began:.1f} s.\n")
+            restart(site)
             fail_over(site)
     except Interrupted as interrupted:
         print("demo-buildbot: interrupted; everything is stopped and removed", file=sys.stderr)
@@ -303,75 +244,56 @@ def main(binary: str) -> int:
         print(f"demo-buildbot: {error}", file=sys.stderr)
         return 1
     say(f"Done in {time.monotonic() - began:.1f} s. Everything is stopped and removed.")
-    say("To set this up for your site, read docs/guides/buildbot.md.")
+    say("To set this up for your site, read docs/guides/buildbot-one-machine.md.")
     return 0
 
 
 def set_up(site: Site) -> None:
-    """Starts everything. ``master-a`` comes first, so it is the active master."""
-    endpoints = site.start_cluster()
-    say(f"  Holdfast    {endpoints}")
-    url = site.start_database()
-    say(f"  PostgreSQL  127.0.0.1:{site.ports['database']}")
-    site.create_masters(endpoints, url)
-    site.start_master("a")
-    say("  master-a    database='shared', standby=True, resume=['tests']")
-    site.start_haproxy()
-    say(f"  HAProxy     http://127.0.0.1:{site.ports['www']}/")
+    """Starts everything."""
+    say("A stock master on SQLite, with resume = ['tests'] in holdfast.cfg, and one worker.")
+    site.start_master()
+    site.wait_for_standby()
     site.start_worker()
-    say(f"  worker      connected through HAProxy at 127.0.0.1:{site.ports['pb']}")
-    site.start_master("b")
-    site.processes.wait_log("haproxy", "Server requests/b is UP")
-    say("  master-b    the same master.cfg")
+
+
+def restart(site: Site) -> None:
+    """Restarts the site during a build."""
+    site.begin_build("c0ffee")
+    say("A web hook has reported a commit, and build 1 is in its third step.\n")
+    site.show("status")
+    site.show("restart")
+    site.hold.unlink()
+    site.wait_results(SUCCESS)
+    say("Build 1 has succeeded on the old master, without an interruption.\n")
 
 
 def fail_over(site: Site) -> None:
-    """Kills ``master-a`` during a build, and tells each step of the take-over when it is seen."""
-    wait = site.processes.wait
-    names = {one["masterid"]: Path(one["name"]).name for one in site.get("masters")}
-
-    def has_builds(*wanted: tuple[str, int | None]) -> bool:
-        builds = sorted(site.get("builds"), key=lambda build: build["buildid"])
-        return tuple((names[one["masterid"]], one["results"]) for one in builds) == wanted
-
-    def has_schedulers(name: str) -> bool:
-        owners = [one["master"] for one in site.get("schedulers")]
-        return {owner and names[owner["masterid"]] for owner in owners} == {name}
+    """Kills the active master during a build, and tells each step of the take-over."""
 
     def tell(text: str) -> None:
         say(f"{time.monotonic() - killed:5.1f} s  {text}")
 
-    site.hold.touch()
-    site.hook("c0ffee")
-    wait("build 1", lambda: has_builds(("master-a", None)) and has_schedulers("master-a"))
-    wait("the step 'test'", site.hold.with_suffix(".began").exists)
-    say("A web hook reported a commit. master-a is active, and build 1 is in its third step.")
-    show_status(site)
-
-    site.processes.kill("master-a")
+    active = site.wait_for_standby()
+    site.begin_build("decade")
+    os.kill(active, signal.SIGKILL)
     killed = time.monotonic()
-    tell("master-a is killed with SIGKILL.")
-    wait("the schedulers to move", lambda: has_schedulers("master-b"))
-    tell("master-b is active, and runs the schedulers.")
-    site.processes.wait_log("master-b", "attaching from")
-    tell("The worker has connected to master-b.")
-    wait("build 2", lambda: has_builds(("master-a", RETRY), ("master-b", None)))
-    tell("Build 1 is marked RETRY, and master-b continues it as build 2.")
+    tell("Build 2 is in its third step, and the active master is killed with SIGKILL.")
+    site.processes.wait_log("master", f"(pid {active}) was killed")
+    site.get("builders")
+    tell("The standby is active, and answers on the same port.")
+    site.wait_results(SUCCESS, RETRY, None)
+    tell("The worker is back, and build 2 continues as build 3.")
     site.hold.unlink()
-    wait("build 2 to succeed", lambda: has_builds(("master-a", RETRY), ("master-b", SUCCESS)))
-    tell("Build 2 has succeeded:\n")
-    steps = site.get("builds/2/steps")
+    site.wait_results(SUCCESS, RETRY, SUCCESS)
+    tell("Build 3 has succeeded:\n")
+    steps = site.get("builds/3/steps")
     for step in steps:
         say(f"         {step['name']:20}{step['state_string']}")
     if [step["name"] for step in steps if step["results"] == SKIPPED] != ["checkout", "compile"]:
-        raise Failed("build 2 has not skipped the finished steps")
-    wait("the take-over in the status", lambda: '"builds"' in site.holdfast("status", "-o", "json"))
-    show_status(site)
-
-
-def show_status(site: Site) -> None:
-    """Prints what an operator would see."""
-    say(f"\n$ holdfast status\n{site.holdfast('status')}")
+        raise Failed("build 3 has not skipped the finished steps")
+    site.wait_for_standby()
+    say("")
+    site.show("status")
 
 
 def say(text: str) -> None:

@@ -21,6 +21,8 @@ class Standing(NamedTuple):
     """Whether it is about to exit, and takes no more requests."""
     is_leaving: bool
     """Whether it will exit, perhaps after its builds."""
+    has_claim: bool
+    """Whether the role is this master's. Its services start before it counts as active."""
     has_rival: bool
     """Whether a living master of another directory has the role."""
     configuration: str | None

@@ -144,7 +144,7 @@ class Supervised:
         if standing is None:
             return self._connection.orders.is_first
         if standing.role == wire.STANDBY:
-            return False
+            return standing.has_claim
         # ``buildbot reconfig`` would take the last line of a drained master for a failure.
         return standing.role == wire.ACTIVE or self._master.running
 

@@ -301,6 +301,7 @@ class Role:
             is_ready,
             self._is_stopping,
             self._is_leaving,
+            has_claim=self._has_claim,
             has_rival=is_foreign,
             configuration=self._digest,
             warnings=self.status()["held"],

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import re
+import subprocess
 
 from tests.support.checkout import ROOT
 
+PAGE = "docs/guides/buildbot-site.md"
 
-def blocks(heading):
-    """Returns the place and the commands of each block under a heading."""
-    sections = re.split(r"^##+ ", (ROOT / "docs/guides/buildbot-site.md").read_text(), flags=re.M)
+
+def blocks(heading, commit=None):
+    """Returns the place and the commands of each block under a heading, today or in a commit."""
+    show = ["git", "-C", ROOT, "show", f"{commit}:{PAGE}"]
+    text = subprocess.check_output(show, text=True) if commit else (ROOT / PAGE).read_text()
+    sections = re.split(r"^##+ ", text, flags=re.M)
     [section] = [one for one in sections if one.startswith(f"{heading}\n")]
     found = re.findall(r"```sh\n# [io]n ([^,\n]+)[^\n]*\n(.*?)```", section, re.S)
     assert len(found) == section.count("```sh") > 0, heading

@@ -1,4 +1,4 @@
-"""The smallest site of the page: one node and two masters on one machine."""
+"""The smallest site of 0.4.0's page keeps working: one node, two masters and HAProxy."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .rig import RETRY, SUCCESS, request, running
 
 @pytest.mark.full
 def test_crash_of_the_active_master_costs_seconds(tmp_path):
-    [(_, before), (_, after)] = page.blocks("One machine")
+    [(_, before), (_, after)] = page.blocks("One machine", "170ce3fa")
     history = "".join(commands for _, commands in page.blocks("6. The history"))
     with running(tmp_path, count=1) as rig:
         [machine] = rig.machines
@@ -42,7 +42,7 @@ def test_crash_of_the_active_master_costs_seconds(tmp_path):
 
 @pytest.mark.full
 def test_new_site_from_the_sample_has_a_standby(tmp_path):
-    [(_, before), (_, after)] = page.blocks("One machine")
+    [(_, before), (_, after)] = page.blocks("One machine", "170ce3fa")
     [(_, create), (_, worker)] = page.blocks("A new site")
     history = "".join(commands for _, commands in page.blocks("6. The history"))
     with running(tmp_path, count=1) as rig:
