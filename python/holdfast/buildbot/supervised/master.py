@@ -237,6 +237,11 @@ class Supervised:
             connection.tell(error_code="old-schema")
             connection.add_error("the database's schema is not that of the installed Buildbot")
             raise
+        url = db.pool.engine.url
+        place = f"{url.get_backend_name()}://{url.host or ''}:{url.port or ''}/{url.database}"
+        if connection.orders.database not in ("", place):
+            raise ConfigErrors([_OTHER_DATABASE])
+        connection.tell(database=place)
         if connection.orders.is_trial:
             if why := await db.pool.do(
                 dialects.unfit, db.model.metadata.tables, is_supervised=True
@@ -259,6 +264,7 @@ class Supervised:
 
 _FAILED = ("error while parsing config file:", "while starting BuildMaster", "during reconfig:")
 """What Buildbot logs with the error of a start or reconfiguration."""
+_OTHER_DATABASE = "the running masters use another database; this change needs a stop and a start"
 
 
 async def _awaited(work: Any) -> None:

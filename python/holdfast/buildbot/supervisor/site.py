@@ -222,6 +222,7 @@ class Site:
             is_trial=is_trial,
             is_first=self.generation == 0,
             endpoint=self.node.endpoint,
+            database=next(filter(None, (one.report.database for one in self.twins)), ""),
         )
         try:
             twin = Twin(orders, generation, self._shared)

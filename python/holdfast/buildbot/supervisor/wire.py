@@ -52,6 +52,8 @@ class Orders:
     """The numbers of those that have not ended."""
     endpoint: str = ""
     """The address of the embedded node. It changes when the node starts empty."""
+    database: str = ""
+    """That of the other masters, if any run. On another one, this master would be active too."""
     reconfig: int = 0
     """Rises when the master must reconfigure."""
 
@@ -85,6 +87,8 @@ class Report:
     warnings: list[str] = field(default_factory=list)
     files: dict[str, str] = field(default_factory=dict)
     """A digest of each file of the site that it has loaded."""
+    database: str = ""
+    """Its URL, without the user and the password."""
     version: str = ""
     last_line: str = ""
     """The last line of its log, while it starts."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
@@ -26,8 +27,9 @@ def test_site_on_a_disk_that_fills_up(new_rig):
 
         def leave_free(size):
             (disk / "filler").unlink(missing_ok=True)
-            with (disk / "filler").open("wb") as filler:
-                os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - size)
+            with (disk / "filler").open("wb", buffering=0) as filler, contextlib.suppress(OSError):
+                while (more := shutil.disk_usage(disk).free - size) > 0:
+                    filler.write(bytes(min(more, 1 << 20)))
 
         leave_free(0)
         assert "No space left on device" in rig.run("start", code=1)

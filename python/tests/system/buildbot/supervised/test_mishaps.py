@@ -62,8 +62,16 @@ def test_schema_that_needs_an_upgrade(rig):
         db.executescript(f"UPDATE alembic_version SET version_num = '{version}'")
 
 
-def test_commands_of_a_killed_master_end_before_their_retry(rig):
+def test_restart_on_another_database_is_refused(rig):
+    """The new master would be active beside the old one."""
+    shutil.copy(rig.directory / "state.sqlite", rig.directory / "other.sqlite")
     rig.run("start")
+    rig.configure("site['db'] = {'db_url': 'sqlite:///other.sqlite'}")
+    assert "needs a stop and a start" in rig.run("restart", code=1)
+    rig.configure(LOCAL)
+
+
+def test_commands_of_a_killed_master_end_before_their_retry(rig):
     command = rig.begin_long_build("local", "local-go")
     os.kill(rig.active(), signal.SIGKILL)
     wait_until(lambda: rig.results("local") == [RETRY, None], "the retry waits for no grace")
