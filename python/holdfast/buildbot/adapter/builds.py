@@ -24,6 +24,8 @@ START_STEP = _BUILD.hook(Use.SHARED, "startNextStep()")
 """Progress is recorded and restored between two steps."""
 STOP = _BUILD.hook(Use.SHARED | Use.LOCKS, "stopBuild(reason, results)")
 """Shows which builds a stopping master means to retry."""
+RUN_COMMAND = _STEP.hook(Use.STANDBY, "runCommand(command)")
+"""An heir must know how long the command may take to stop."""
 FINISH = _BUILD.hook(Use.SHARED | Use.LOCKS, "buildFinished(text, results)")
 """An interrupted step ends as cancelled, which outranks the result that the stop was given."""
 

@@ -14,7 +14,6 @@ _REQUEST = Part("buildbot.process.buildrequest:BuildRequest")
 _BOTMASTER.uses(Use.SHARED | Use.LOCKS, "brd builders getBuilderById")
 _BOTMASTER.sets(Use.STANDBY, "shuttingDown")
 _DISTRIBUTOR.sets(Use.STANDBY | Use.LOCKS, "distribute_only_waited_childs")
-_DISTRIBUTOR.uses(Use.STANDBY, "active activity_lock")
 _DISTRIBUTOR.uses(Use.LOCKS, "can_distribute")
 
 _IS_RENAMED = isinstance(getattr(_REQUEST.find(), "waitedFor", None), property)

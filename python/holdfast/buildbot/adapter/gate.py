@@ -7,12 +7,17 @@ asking ``nextWorker``. So the plug-in must not refuse there. The gate hides held
 A lock can only refuse inside ``canStartBuild``, and a hold may begin while the site's functions
 run. The gate then puts the worker back among those from which ``nextWorker`` chooses.
 
+The site's functions may never answer. The gate knows which of them it waits for, and can go on
+without them.
+
 Invariant: while nothing is held, the site's functions get the same calls as on stock Buildbot.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+import contextlib
+import time
+from collections.abc import Awaitable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional
 
@@ -31,10 +36,14 @@ _USE = Use.SHARED | Use.LOCKS
 _DISTRIBUTOR = Part("buildbot.process.buildrequestdistributor:BuildRequestDistributor")
 _CHOOSER = Part("buildbot.process.buildrequestdistributor:BasicBuildChooser")
 
+_DISTRIBUTOR.uses(_USE, "active")
+
 _CREATE_CHOOSER = _DISTRIBUTOR.hook(_USE, "createBuildChooser(bldr, master)")
 """Each pass has a new chooser."""
+_SORT = _DISTRIBUTOR.hook(_USE, "_sortBuilders(buildernames)")
+"""The site's ``prioritizeBuilders`` may never answer."""
 _CHOOSE = _CHOOSER.hook(_USE, "chooseNextBuild()")
-"""A request whose worker is kept for another one must not end the pass."""
+"""A choice can be abandoned. A request whose worker is kept for others must not end the pass."""
 _NEXT_REQUEST = _CHOOSER.hook(_USE, "_getNextUnclaimedBuildRequest()")
 """Hides held requests from ``nextBuild``."""
 _NEXT_WORKER = _CHOOSER.hook(_USE, "_popNextWorker(buildrequest)")
@@ -76,7 +85,16 @@ class Gate:
         self.looks: list[Look] = []
         self.refusals = 0
         """How often the plug-in has made a lock refuse a request."""
-        Patches().wrap(master.botmaster.brd, _CREATE_CHOOSER, self._create_chooser)
+        self.is_closed = False
+        """Whether all requests are held, so that the order of the builders does not matter."""
+        self._distributor = master.botmaster.brd
+        self._has_chosen = False
+        self._questions: dict[object, tuple[str, float]] = {}
+        """The site's functions that have not answered, and when they were called."""
+        self._waits: dict[defer.Deferred[Any], Any] = {}
+        """What the distributor waits for, and what it gets if that is abandoned."""
+        Patches().wrap(self._distributor, _CREATE_CHOOSER, self._create_chooser)
+        Patches().wrap(self._distributor, _SORT, self._sort)
 
     @classmethod
     def of(cls, master: BuildMaster) -> Gate:
@@ -98,10 +116,63 @@ class Gate:
         """Says that a lock refuses the current request because of the plug-in."""
         self.refusals += 1
 
+    @property
+    def is_starting(self) -> bool:
+        """Whether the distributor has a request and a worker, and has yet to start their build."""
+        return self._has_chosen and bool(self._distributor.active)
+
+    def unanswered(self, seconds: float) -> list[str]:
+        """Names the site's functions that have kept the distributor waiting for so long."""
+        now = time.monotonic()
+        return [name for name, since in self._questions.values() if now - since >= seconds]
+
+    def abandon(self) -> None:
+        """Ends the current pass without its answers. A late answer starts nothing."""
+        waits, self._waits, self._questions = self._waits, {}, {}
+        for wait, instead in waits.items():
+            wait.callback(instead)
+
+    @contextlib.contextmanager
+    def asking(self, name: str) -> Iterator[None]:
+        """Wraps the call of one of the site's functions."""
+        key = object()
+        self._questions[key] = (name, time.monotonic())
+        try:
+            yield
+        finally:
+            self._questions.pop(key, None)
+
     def _create_chooser(self, create: Call, bldr: Any, master: BuildMaster) -> Any:
         chooser = create(bldr, master)
         _Pass(self, bldr, chooser).install()
+        Patches().wrap(chooser, _CHOOSE, self._choose)
         return chooser
+
+    async def _choose(self, choose: Call) -> Any:
+        self._has_chosen = False
+        slot, requests = await self._unless_abandoned(choose, (None, None))
+        self._has_chosen = bool(slot)
+        return slot, requests
+
+    async def _sort(self, sort: Call, buildernames: list[str]) -> Any:
+        if self.is_closed:
+            return buildernames
+        with self.asking("prioritizeBuilders"):
+            return await self._unless_abandoned(lambda: sort(buildernames), buildernames)
+
+    def _unless_abandoned(self, work: Call, instead: Any) -> defer.Deferred[Any]:
+        wait: defer.Deferred[Any] = defer.Deferred()
+        self._waits[wait] = instead
+
+        def pass_on(outcome: Any) -> Any:
+            if wait not in self._waits:
+                return outcome  # Twisted logs it if it is an error.
+            del self._waits[wait]
+            wait.callback(outcome)
+            return None
+
+        defer.maybeDeferred(work).addBoth(pass_on)
+        return wait
 
 
 @_CHOOSER.uses(_USE, "_fetchUnclaimedBrdicts _removeBuildRequest unclaimedBrdicts")
@@ -146,17 +217,19 @@ class _Pass:
             free = [*chooser.preferredWorkers, *chooser.workerpool]
             free = free or self._builder.getAvailableWorkers()
             waiting[:] = [one for one in waiting if self._has_a_chance(_listed(one), free)]
-        return await next_request()
+        with self._asking("nextBuild"):
+            return await next_request()
 
     async def _next_worker(self, next_worker: Call, buildrequest: Any) -> Any:
         chooser, request = self._chooser, Request(buildrequest.id, is_awaited(buildrequest))
         preferred, pool = chooser.preferredWorkers, chooser.workerpool
         hidden = [one for one in (*preferred, *pool) if self._is_held(request, one)]
-        if not hidden:
-            return await next_worker(buildrequest)
-        chooser.preferredWorkers = [one for one in preferred if one not in hidden]
-        chooser.workerpool = [one for one in pool if one not in hidden]
-        slot = await next_worker(buildrequest)
+        with self._asking("nextWorker"):
+            if not hidden:
+                return await next_worker(buildrequest)
+            chooser.preferredWorkers = [one for one in preferred if one not in hidden]
+            chooser.workerpool = [one for one in pool if one not in hidden]
+            slot = await next_worker(buildrequest)
         chooser.preferredWorkers = [one for one in preferred if one is not slot]
         chooser.workerpool = [one for one in pool if one is not slot]
         others = map(_listed, chooser.unclaimedBrdicts)
@@ -168,7 +241,9 @@ class _Pass:
         request, refusals = Request(breq.id, is_awaited(breq)), self._gate.refusals
         await self._look([request])
         if not self._is_held(request, worker):
-            if await defer.maybeDeferred(can_start, worker, breq):
+            with self._asking("canStartBuild"):
+                is_agreed = await defer.maybeDeferred(can_start, worker, breq)
+            if is_agreed:
                 if not await self._is_held_at_last(request, worker):
                     return True
             elif refusals == self._gate.refusals:
@@ -182,6 +257,9 @@ class _Pass:
         if refused:
             free = {*self._chooser.workerpool, *refused}
             self._chooser.workerpool = [one for one in self._builder.workers if one in free]
+
+    def _asking(self, function: str) -> contextlib.AbstractContextManager[None]:
+        return self._gate.asking(f"{function} of the builder {self._builder.name!r}")
 
     async def _look(self, requests: list[Request]) -> list[Hold]:
         if self._holds is None:

@@ -22,6 +22,8 @@ LISTEN = _DISPATCHER.hook(Use.STANDBY if _LISTENS_ITSELF else Use.NEVER, "start_
 """Only the active master listens for workers."""
 GREET = Part("twisted.spread.pb:PBServerFactory").hook(Use.STANDBY, "buildProtocol(addr)")
 """The greeting tells the proxy whether this master is the only one with workers."""
+LOG_IN = Part("twisted.cred.portal:Portal").hook(Use.STANDBY, "login(credentials, mind, *)")
+"""A stopping master answers a login with an error, which ends the worker's process."""
 
 
 @Part("twisted.internet.tcp:Port").uses(Use.STANDBY, "_shouldShutdown")

@@ -9,6 +9,7 @@ from buildbot.reporters.base import ReporterBase
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.shared import cancels
 from holdfast.buildbot.shared.database import scope
 from holdfast.buildbot.shared.reports.delivery import reporter_of
 from holdfast.buildbot.shared.services.scheduling import Scheduling
@@ -45,6 +46,7 @@ def install(
         fed = unit.consume(callback, tuple(filter)) if isinstance(unit, Scheduling) else None
         if fed is not None:
             return defer.succeed(fed)
+        callback = cancels.only_own(master, callback, tuple(filter))
         return stock(waits.confirming(callback), filter, *args, **kwargs)
 
     patches.wrap(master.mq, adapter.messages.PRODUCE, produce)

@@ -111,3 +111,30 @@ def test_lock_that_another_master_has_passes_no_worker_on():
     Locks(site.master, Patches()).update([{"db": 1}], has_turn=True)
     site.master.botmaster.addService(lock)
     assert site.run() == {2: "c"}
+
+
+@pytest.mark.parametrize("function", ["nextBuild", "nextWorker", "canStartBuild"])
+def test_function_that_does_not_answer_is_named_and_can_be_abandoned(function):
+    site, answer = Site({1: "a"}), defer.Deferred()
+    owner = site if function == "canStartBuild" else site.config
+    answers = getattr(owner, function)
+    setattr(owner, function, lambda *given: answer.addCallback(lambda _: answers(*given)))
+    gate, site.brd.active = Gate.of(site.master), True
+    choice = site.brd.createBuildChooser(site, site.master).chooseNextBuild()
+    assert gate.unanswered(0) == [f"{function} of the builder 'builder'"]
+    assert gate.unanswered(3600) == []
+    gate.abandon()
+    answer.callback(None)
+    assert (choice.result, gate.is_starting, gate.unanswered(0)) == ((None, None), False, [])
+
+
+def test_order_of_builders_that_does_not_come_can_be_abandoned():
+    site = Site({})
+    site.brd.parent, site.master.botmaster.builders = Mock(), {}
+    site.brd.master.config.prioritizeBuilders = lambda *_: defer.Deferred()
+    gate = Gate.of(site.master)
+    order = site.brd._sortBuilders(["builder"])
+    assert gate.unanswered(0) == ["prioritizeBuilders"]
+    gate.is_closed = True
+    gate.abandon()
+    assert order.result == site.brd._sortBuilders(["builder"]).result == ["builder"]

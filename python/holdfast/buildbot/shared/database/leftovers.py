@@ -36,6 +36,8 @@ class Footprint:
     locks: Units = field(default_factory=dict)
     instance: dict[str, Any] | None = None
     """How to find the latent instance."""
+    stop_s: float = 0.0
+    """How long the build's command may run on after its worker has lost the master, in seconds."""
 
 
 @dataclass(frozen=True)
@@ -45,7 +47,7 @@ class Leftover(Footprint):
     master: str = ""
     epoch: str = ""
     until: float = 0.0
-    """The end of the grace, by the database's clock."""
+    """The end of the grace and of ``stop_s``, by the database's clock."""
 
 
 @dataclass(frozen=True)
@@ -68,9 +70,10 @@ class Remains:
         found = {name: parsed(Footprint, text) for name, text in texts}
         builds, ids = self.db.model.builds.c, [one.buildid for one in found.values()]
         query = sa.select(builds.id).where(builds.id.in_(ids), builds.results.is_not(None))
-        ended, until = set(conn.scalars(query)), dialects.now(conn) + member.build_grace_s
+        ended, grace_end = set(conn.scalars(query)), dialects.now(conn) + member.build_grace_s
         for name, one in found.items():
             if one.buildid not in ended:
+                until = grace_end + one.stop_s
                 left = {**asdict(one), "master": member.name, "epoch": member.epoch, "until": until}
                 self.role.put(conn, f"{PREFIX}{member.epoch}/{name}", json.dumps(left))
         self.footprints.clear(conn, prefix)

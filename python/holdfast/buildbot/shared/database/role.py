@@ -20,6 +20,8 @@ from holdfast.buildbot.shared.database.rows import Rows, parsed
 _ACTIVE = "active"
 DRAIN = "drain"
 HEIR = "heir"
+LockNames = dict[str, list[str]]
+"""The names of locks of any kind, by the id of a build."""
 
 
 @dataclass(frozen=True)
@@ -33,6 +35,10 @@ class Share:
     workers: list[int] = field(default_factory=list)
     siblings: list[int] = field(default_factory=list)
     """The workers of its running latent machines."""
+    holds: LockNames = field(default_factory=dict)
+    """What the heir's builds hold."""
+    wants: LockNames = field(default_factory=dict)
+    """What the heir's builds wait for."""
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,8 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.gate import Gate, Hold, Request
-from holdfast.buildbot.core.loops import spawn
+from holdfast.buildbot.core.loops import spawn, wait_until
+from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database.scope import patiently
 from holdfast.buildbot.shared.standby import latent
 
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.leftovers import Leftover, Remains
     from holdfast.buildbot.shared.database.scope import Call
 
+UNANSWERED_S = 30.0
+"""How long one of the site's functions may keep the distributor waiting without a warning."""
+
 
 @dataclass(frozen=True)
 class Rules:
@@ -31,6 +35,8 @@ class Rules:
     is_open: bool = False
     only_children: bool = False
     """Only requests that a running build waits for."""
+    needed: Collection[int] | None = None
+    """Only these requests."""
     starts_instances: bool = True
     leftovers: Collection[Leftover] = ()
     is_shared: bool = False
@@ -56,25 +62,52 @@ class Builds:
         self._remains = remains
         self._leaving = leaving
         self._rules = Rules()
+        self._gate = Gate.of(master)
+        self._gate.is_closed = True
+        self.warnings: list[str] = []
+        """Names the site's functions that do not answer."""
         self._due: set[str] = set()
         self._looking = defer.DeferredLock()
         botmaster = master.botmaster
         patches.wrap(botmaster.brd, adapter.distributor.WAKE, self._if_open)
         patches.set(botmaster, adapter.distributor.WAKE_FOR_WORKER, self._wake_for_worker)
         patches.set(botmaster, adapter.distributor.WAKE_ALL, self.wake)
-        Gate.of(master).add(self._hold)
+        self._gate.add(self._hold)
 
     @property
     def is_choosing(self) -> bool:
         """Whether requests are being looked at."""
-        return bool(self._looking.locked or self._master.botmaster.brd.active)
+        return not self.warnings and bool(self._looking.locked or self._master.botmaster.brd.active)
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether a request has passed the gate, and is not yet a running build."""
+        return self._gate.is_starting
+
+    async def between_starts(self) -> None:
+        """Waits until no request is starting. The site's functions cannot prolong that."""
+        await wait_until(self._master.reactor, lambda: not self.is_starting)
 
     def update(self, rules: Rules) -> None:
         """Applies new rules."""
-        if rules != self._rules:
-            self._rules = rules
+        before, self._rules = self._rules, rules
+        if rules != before:
             self._master.botmaster.brd.distribute_only_waited_childs = rules.only_children
+            self._gate.is_closed = not rules.is_open
+            # A function that never answers must not hold up a stop, or the children of a drain.
+            if not rules.is_open or (rules.only_children and not before.only_children):
+                self._gate.abandon()
             self.wake()
+        self._warn()
+
+    def _warn(self) -> None:
+        warnings = [
+            f"no build starts: {one} has not answered for {UNANSWERED_S:g} s"
+            for one in self._gate.unanswered(UNANSWERED_S)
+        ]
+        for one in set(warnings) - set(self.warnings):
+            note(one)
+        self.warnings = warnings
 
     def wake(self) -> None:
         """Looks at all requests."""
@@ -112,11 +145,13 @@ class Builds:
         return start(new_builders) if has_passes else defer.succeed(None)
 
     async def _hold(self, _builder: Any, _requests: list[Request]) -> Hold:
-        return Hold(self._holds_request, self._holds_pair, self._is_left_over)
+        return Hold(self._holds_request, self._holds_pair, self._holds_at_last)
 
     def _holds_request(self, request: Request) -> bool:
         rules = self._rules
         if not rules.is_open or (rules.only_children and not request.is_awaited):
+            return True
+        if rules.needed is not None and request.id not in rules.needed:
             return True
         return any(request.id in one.requests for one in rules.leftovers)
 
@@ -131,11 +166,12 @@ class Builds:
             return True
         return not rules.starts_instances if latent.needs_login(worker) else worker.conn is None
 
-    async def _is_left_over(self, request: Request, worker: Any) -> bool:
-        """The other master may have died since the rules were read."""
+    async def _holds_at_last(self, request: Request, worker: Any) -> bool:
+        """The other master may have died, or got the turn, since this pass began."""
         if not self._rules.is_shared:
             return False
-        return _waits(await self._master.db.pool.do(self._remains.leftovers), worker, request)
+        leftovers = await self._master.db.pool.do(self._remains.leftovers)
+        return _waits(leftovers, worker, request) or not worker.locksAvailable()
 
 
 def running_builds(master: BuildMaster) -> list[Any]:
@@ -144,7 +180,9 @@ def running_builds(master: BuildMaster) -> list[Any]:
 
 
 def _waits(leftovers: Iterable[Leftover], worker: Any, request: Request) -> bool:
+    # A command that is still stopping has its directory and each ``WorkerLock``.
     return any(
-        request.id in one.requests or (one.worker == worker.name and latent.is_latent(worker))
+        request.id in one.requests
+        or (one.worker == worker.name and (one.stop_s or latent.is_latent(worker)))
         for one in leftovers
     )

@@ -21,6 +21,7 @@ from buildbot.schedulers.triggerable import Triggerable
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import wait_until
 from holdfast.buildbot.shared.database.role import DRAIN, HEIR, Share
+from holdfast.buildbot.shared.standby import needs
 from holdfast.buildbot.shared.standby.builds import running_builds
 
 if TYPE_CHECKING:
@@ -54,8 +55,8 @@ class Drain:
         self._is_woken = False
         """Whether waiters have been woken, and have yet to use the turn."""
         self._since = 0
-        self.is_waiting = False
-        """Whether a build of the draining master waits for another build."""
+        self.needed: frozenset[int] = frozenset()
+        """The requests that the draining master's builds wait for."""
 
     async def begin(self) -> None:
         """Frees the role. This master must have stopped starting instances."""
@@ -83,16 +84,12 @@ class Drain:
     async def as_draining(self, view: View) -> None:
         """Lets idle workers go, lends the turn, and publishes what is left."""
         master = self._master
-        ids = [build.buildid for build in running_builds(master)]
-        has_children = await master.db.pool.do(self._has_children, ids)
-        self.is_waiting = has_children or any(
-            map(adapter.builds.waits_for_lock, running_builds(master))
-        )
+        self.needed = await needs.needed_requests(master, view.heir)
         if view.active is not None:
-            needed = await self._needed_for_children(view.active.masterid)
-            async with master.botmaster.brd.activity_lock:
-                if master.running:
-                    self._workers.release_idle(needed)
+            kept = await self._needed_for_children(view.active.masterid)
+            await self._builds.between_starts()
+            if master.running:
+                self._workers.release_idle(kept)
         if view.heir and view.heir.turn and self._locks.has_turn and not self._is_woken:
             await self._stop_entering()
             self._lent = view.heir.turn
@@ -106,7 +103,12 @@ class Drain:
         elif self._locks.wants_turn and self._asked is None:
             self._asked = secrets.token_hex(8)
         share = Share(
-            self._rows.epoch, self._locks.held(), self._asked, [], self._workers.siblings()
+            self._rows.epoch,
+            self._locks.held(),
+            self._asked,
+            [],
+            self._workers.siblings(),
+            *needs.lock_names(self._master),
         )
         await self._publish(HEIR, share, view.heir)
 
@@ -134,11 +136,12 @@ class Drain:
         """Buildbot retries a build whose worker's lock is refused after its start."""
         master = self._master
         await wait_until(master.reactor, lambda: not self._builds.is_choosing, TURN_S)
-        async with master.botmaster.brd.activity_lock:
-            await wait_until(
-                master.reactor, lambda: not any(map(_is_entering, running_builds(master))), ENTRY_S
-            )
-            self._locks.has_turn = False
+
+        def is_settled() -> bool:
+            return not (self._builds.is_starting or any(map(_is_entering, running_builds(master))))
+
+        await wait_until(master.reactor, is_settled, ENTRY_S)
+        self._locks.has_turn = False
 
     async def _needed_for_children(self, heirid: int) -> set[str]:
         """Returns the workers of the builders that can be triggered, and that the heir lacks."""
@@ -162,14 +165,6 @@ class Drain:
         lacking = names - await master.db.pool.do(lambda conn: set(conn.scalars(query)))
         configs = (one.config for name, one in builders.items() if name in lacking and one.config)
         return {worker for one in configs for worker in one.workernames}
-
-    def _has_children(self, conn: sa.Connection, buildids: list[int]) -> bool:
-        model = self._master.db.model
-        requests, buildsets = model.buildrequests.c, model.buildsets.c
-        query = sa.select(requests.id).join(model.buildsets, buildsets.id == requests.buildsetid)
-        awaited = (requests.complete == 0, requests.waited_for == 1)
-        mine = query.where(*awaited, buildsets.parent_buildid.in_(buildids))
-        return conn.scalar(mine.limit(1)) is not None
 
 
 def _is_entering(build: Any) -> bool:

@@ -7,6 +7,7 @@ import json
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
+from buildbot.process.buildstep import BuildStep
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.rows import Rows
     from holdfast.buildbot.shared.database.scope import Call
 
+RECONNECT_S = 1.0
+"""A worker waits longer than this before it calls again. Each Git command has this sigtermTime."""
+
 
 class Footprints:
     """The footprints of one master."""
@@ -33,9 +37,12 @@ class Footprints:
         self._rows = rows
         self._prefix = f"{master.masterid}/"
         self._instances: dict[int, tuple[Any, Footprint]] = {}
+        self._slow_stops: dict[int, tuple[Any, float]] = {}
+        """By build: its last step with a ``sigtermTime``, and that time."""
         self._written: dict[str, Footprint] = {}
         self._writing = defer.DeferredLock()
         patches.wrap(master.data.updates, adapter.database.STEP_HAS_LOCKS, self._before_step)
+        patches.wrap(BuildStep, adapter.builds.RUN_COMMAND, self._before_command)
         patches.wrap(master.workers, adapter.services.ADD, self._add_worker)
 
     async def write(self) -> None:
@@ -57,10 +64,18 @@ class Footprints:
             if latent.has_instance(worker)
         }
         wanted = {f"worker/{id_}": footprint for id_, (_, footprint) in self._instances.items()}
-        for build in running_builds(self._master):
+        builds = running_builds(self._master)
+        slow = ((one, self._slow_stops.get(one.buildid)) for one in builds)
+        self._slow_stops = {
+            one.buildid: its for one, its in slow if its and its[0] is one.currentStep
+        }
+        for build in builds:
             if build.executedSteps:
                 requests = [one.id for one in build.requests]
-                footprint = Footprint(build.workername, build.buildid, requests, units_of(build))
+                _, stop_s = self._slow_stops.get(build.buildid, (None, 0.0))
+                footprint = Footprint(
+                    build.workername, build.buildid, requests, units_of(build), stop_s=stop_s
+                )
                 wanted[f"build/{build.buildid}"] = footprint
         return wanted
 
@@ -74,6 +89,13 @@ class Footprints:
     async def _before_step(self, record: Call, *args: Any, **kwargs: Any) -> Any:
         await self.write()
         return await record(*args, **kwargs)
+
+    def _before_command(self, run: Call, step: Any, command: Any) -> Any:
+        stop_s = getattr(command, "args", {}).get("sigtermTime") or 0
+        if stop_s <= RECONNECT_S:
+            return run(step, command)
+        self._slow_stops[step.build.buildid] = (step, float(stop_s))
+        return defer.Deferred.fromCoroutine(self.write()).addCallback(lambda _: run(step, command))
 
     def _add_worker(self, add: Call, worker: Any) -> Any:
         if latent.is_latent(worker):

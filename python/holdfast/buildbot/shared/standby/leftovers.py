@@ -1,8 +1,9 @@
 """Ends the wait for a dead master's commands and latent instances, as soon as they are gone.
 
 A remote PB worker has one connection, and kills its commands when that ends. So its login here
-shows that they are over. A local or msgpack worker lets them run on, and a latent one never comes
-back, so only the removal of its instance counts. All other leftovers last for the grace.
+shows that they are over, or will be after their ``sigtermTime``. A local or msgpack worker lets
+them run on, and a latent one never comes back, so only the removal of its instance counts. All
+other leftovers last for the grace.
 """
 
 from __future__ import annotations
@@ -56,11 +57,14 @@ class Leftovers:
         self._has_beaten = has_beaten
         self._removals: dict[tuple[str, str], bool | None] = {}
         """Whether the instance of an epoch and a worker is known to be gone; None meanwhile."""
+        self._logins: dict[tuple[str, str], float] = {}
+        """When the worker of an epoch was first seen here, by the database's clock."""
 
     async def settle(self, view: View, *, is_active: bool) -> bool:
         """Deletes the leftovers that are over; returns whether there were any."""
         keys = {(one.epoch, one.worker) for one in view.leftovers.values()}
         self._removals = {key: done for key, done in self._removals.items() if key in keys}
+        self._logins = {key: seen for key, seen in self._logins.items() if key in keys}
         for one in view.leftovers.values():
             self._begin_removal(one, is_active)
         ends = {name: self._end(one, view, is_active) for name, one in view.leftovers.items()}
@@ -87,7 +91,10 @@ class Leftovers:
         if self._is_supervised and isinstance(worker, LocalWorker):
             return "the supervisor has ended its commands"
         if worker and not latent.is_latent(worker) and isinstance(worker.conn, pb.Connection):
-            return "the worker has logged in here"
+            self._logins.setdefault(key, view.now)
+        if key in self._logins:
+            has_stopped = view.now >= self._logins[key] + one.stop_s
+            return "the worker has logged in here" if has_stopped else None
         is_removing = self._removals.get(key, False) is None
         is_late = view.now >= one.until + (REMOVAL_S if is_removing else 0)
         if one.instance and (is_late or self._removals.get(key) is False):

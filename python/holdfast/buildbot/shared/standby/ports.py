@@ -1,6 +1,7 @@
 """Keeps the ports for workers, Try and ``sendchange`` closed unless this master is active.
 
-The port is closed because a refused login would end the worker's process.
+The port is closed because a refused login would end the worker's process. For the same reason, a
+stopping master leaves a login unanswered: the worker calls again when the connection ends.
 
 The port also answers the proxy's question whether it may cut the workers off all other masters. A
 PB server greets with the list of its dialects, and clients ignore those that they do not know.
@@ -11,7 +12,7 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any, Callable
 
-from twisted.internet import endpoints
+from twisted.internet import defer, endpoints
 from twisted.spread.pb import PBServerFactory
 
 from holdfast.buildbot import adapter
@@ -45,13 +46,15 @@ class Ports:
         self._patches = patches
         self._is_sole = is_sole
         self._is_open = False
+        self._is_stopping = False
         self._failing: set[str] = set()
         for manager in self._managers:
             patches.wrap(manager, adapter.services.ADD, self._add)
+        patches.wrap(master.pbmanager, adapter.services.ADD, self._add_logins)
 
     def open(self) -> None:
         """Opens the ports that are closed. On one machine, the last master may still have them."""
-        self._is_open = True
+        self._is_open = not self._is_stopping
         for dispatcher in self._dispatchers():
             if isinstance(dispatcher.port, _Closed):
                 dispatcher.port = dispatcher.start_listening_port()
@@ -62,6 +65,11 @@ class Ports:
         for dispatcher in self._dispatchers():
             port, dispatcher.port = dispatcher.port, _Closed()
             port.stopListening()
+
+    def stop(self) -> None:
+        """Closes the ports for good, before Buildbot begins to stop."""
+        self._is_stopping = True
+        self.close()
 
     def _dispatchers(self) -> list[Any]:
         return [one for manager in self._managers for one in manager if one.port is not None]
@@ -75,6 +83,16 @@ class Ports:
         if isinstance(dispatcher.serverFactory, PBServerFactory):
             self._patches.wrap(dispatcher.serverFactory, adapter.ports.GREET, self._greet)
         return add(dispatcher)
+
+    def _add_logins(self, add: Call, dispatcher: Any) -> Any:
+        self._patches.wrap(dispatcher.portal, adapter.ports.LOG_IN, self._log_in)
+        return add(dispatcher)
+
+    def _log_in(self, log_in: Call, *arguments: Any) -> Any:
+        if self._is_stopping:
+            return defer.Deferred()
+        logging_in = log_in(*arguments)
+        return logging_in.addErrback(lambda why: defer.Deferred() if self._is_stopping else why)
 
     def _listen(self, address: str, listen: Call) -> Any:
         try:

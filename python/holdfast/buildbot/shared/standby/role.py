@@ -111,6 +111,7 @@ class Role:
         """Hands the role to a ready heir, before Buildbot begins to stop."""
         reactor = self._master.reactor
         self._is_stopping = True
+        self._ports.stop()
         self._apply()
         closing = spawn(web.close(self._master), "closing the web port")
         await wait_at_most(reactor, HAND_OVER_S, self.loop.run_now())
@@ -124,13 +125,13 @@ class Role:
 
     def status(self) -> dict[str, Any]:
         """Returns this master's part in the site, for operators."""
-        is_active = self._state is State.ACTIVE
+        held = status.held(self._master, self._view) if self._state is State.ACTIVE else []
         return {
             # Operators stop the active master when they see a standby.
             "role": self._state.value if self._configured_at < math.inf else None,
             "configuration": self._digest,
             "drain": self._drain.status() if self._state is State.DRAINING else None,
-            "held": status.held(self._master, self._view) if is_active else [],
+            "held": [*self._builds.warnings, *held],
         }
 
     async def _configure(self, apply: Call, new_config: Any) -> None:
@@ -242,11 +243,11 @@ class Role:
 
     async def _begin_drain(self) -> None:
         master = self._master
-        async with master.botmaster.brd.activity_lock:
-            if not (master.running and self._should_drain()):
-                return
-            self._state, self._sole_at = State.DRAINING, -math.inf
-            self._apply()
+        await self._builds.between_starts()
+        if not (master.running and self._should_drain()):
+            return
+        self._state, self._sole_at = State.DRAINING, -math.inf
+        self._apply()
         self._ports.close()
         self._workers.close()
         if not self._is_stopping:
@@ -312,10 +313,10 @@ class Role:
             return Rules()
         leftovers, drain = list(self._view.leftovers.values()), self._view.drain
         if self._state is State.DRAINING:
-            # Any triggered build may be one that its own builds wait for, through other builds.
             return Rules(
-                is_open=self._drain.is_waiting,
+                is_open=bool(self._drain.needed),
                 only_children=True,
+                needed=self._drain.needed,
                 starts_instances=False,
                 leftovers=leftovers,
                 is_shared=True,
@@ -359,7 +360,7 @@ class Role:
             reactor.stop()
 
     def _is_finished(self) -> bool:
-        if running_builds(self._master) or self._master.botmaster.brd.active:
+        if running_builds(self._master) or self._builds.is_starting:
             return False
         if self._state is State.DRAINING:
             heir = self._view.active

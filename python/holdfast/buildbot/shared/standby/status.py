@@ -21,6 +21,8 @@ def held(master: BuildMaster, view: View) -> list[str]:
         if latent.is_latent(master.workers.workers.get(one.worker)):
             lines.append(f"builds on {one.worker!r} wait: its old instance may still run")
         cause = f"a command of {one.master} may still run on {one.worker!r}"
+        if one.stop_s:
+            lines.append(f"builds on {one.worker!r} wait: a command has {one.stop_s:g} s to stop")
         lines += [f"request {request} waits: {cause}" for request in one.requests]
         lines += [f"the lock {name!r} stays taken: {cause}" for name in one.locks]
     if view.drain is not None:

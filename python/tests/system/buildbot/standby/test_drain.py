@@ -15,6 +15,20 @@ from tests.support.buildbot.masters import now
 from tests.support.scale import HANG, bound, is_full, is_timed, report, scale, summary
 from tests.system.buildbot.shared.farm import RETRY, SUCCESS
 
+LOG_IN_DURING_THE_STOP = """
+from twisted.internet import defer, task
+[portal] = [one.portal for one in master.pbmanager]
+log_in, stop_builds, stopping = portal.login, master.botmaster.cleanShutdown, defer.Deferred()
+def late(*arguments):
+    open(f"{master.basedir}/logging-in", "w").close()
+    return stopping.addCallback(lambda _: log_in(*arguments))
+def stop(quickMode=False, **options):
+    if quickMode:
+        stopping.callback(None)
+    return stop_builds(quickMode, **options)
+portal.login, master.botmaster.cleanShutdown = late, stop
+"""
+
 
 @pytest.fixture(scope="module")
 def rig(new_rig):
@@ -155,10 +169,14 @@ def test_cancelled_stop_makes_a_standby(rig):
 
 
 def test_clean_stop_of_all_masters_starts_nothing_new_and_ends(rig):
+    """The idle worker logs in at the heir while that stops. Both workers are one process."""
     old, heir = rig.pair()
+    assert heir.ask(LOG_IN_DURING_THE_STOP) is None
     with rig.building("locked", "last"):
         rig.drain(old, heir)
+        rig.wait((heir.path / "logging-in").exists, "the idle worker logs in")
         rig.drain(heir, old)
+        rig.wait_workers(old)
         rig.front.hook("next", "local")
         rig.wait(lambda: "next" in rig.scheduled("local"), "it is scheduled")
     assert [one.process.wait(HANG) for one in rig.hosts] == [0, 0]
