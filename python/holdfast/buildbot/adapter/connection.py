@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Callable
+from typing import Any, Callable
 
 from sqlalchemy.engine import Connection
 
@@ -25,6 +25,22 @@ class ObservedConnection(Connection):
     def before_partial_rollback(self) -> None:
         """Called before a rollback to a savepoint."""
         raise NotImplementedError
+
+    @_CONNECTION.uses(Use.SHARED, "_handle_dbapi_exception")
+    def first_row(self, statement: str) -> Any:
+        """As ``exec_driver_sql(statement).first()``, at half the cost, and without events."""
+        if not self.in_transaction():
+            self.begin()
+        connection, cursor = self.connection, None
+        try:
+            cursor = connection.cursor()
+            cursor.execute(statement)
+            row = cursor.fetchone()
+            cursor.close()
+        except BaseException as error:
+            # Raises SQLAlchemy's own error, and discards a connection that is broken.
+            self._handle_dbapi_exception(error, statement, None, cursor, None)
+        return row
 
     def _commit_impl(self) -> None:
         self.around_commit(super()._commit_impl)

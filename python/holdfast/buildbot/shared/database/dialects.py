@@ -9,16 +9,13 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from holdfast.buildbot.adapter.connection import ObservedConnection
 from holdfast.buildbot.core.outage import DRIVERS
 
 _WRITE = "UPDATE object_state SET value_json = {} WHERE objectid = :objectid AND name = :name"
 # MariaDB tells only privileged users who holds a row, so the row itself names its writer.
 _WRITE_MARIADB = sa.text(_WRITE.format("CONCAT('[', :text, ',', CONNECTION_ID(), ']')"))
 _WRITE_SQLITE = sa.text(_WRITE.format(":text"))
-_WRITE_POSTGRESQL = sa.text(
-    _WRITE.format(":text")
-    + " RETURNING set_config('idle_in_transaction_session_timeout', :idle_ms, true)"
-)
 _END_WRITERS_POSTGRESQL = sa.text(
     "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE granted AND transactionid IN"
     " (SELECT xmax FROM object_state WHERE objectid = :objectid AND name LIKE :pattern)"
@@ -77,12 +74,10 @@ def now(conn: sa.Connection) -> float:
 def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle_s: float) -> bool:
     """Writes a count into ``object_state`` (see :func:`count_in`); returns whether the row exists.
 
-    From then on, the server rolls the transaction back if it is idle for ``idle_s`` seconds.
+    From then on, MariaDB rolls the transaction back if it is idle for ``idle_s`` seconds.
+    PostgreSQL has :func:`raise_count`.
     """
     values = {"objectid": objectid, "name": name, "text": text}
-    if conn.dialect.name == "postgresql":
-        values["idle_ms"] = str(round(idle_s * 1000))
-        return conn.execute(_WRITE_POSTGRESQL, values).first() is not None
     if conn.dialect.name == "sqlite":
         return bool(conn.execute(_WRITE_SQLITE, values).rowcount)
     seconds = math.ceil(idle_s)
@@ -90,6 +85,29 @@ def write_limited(conn: sa.Connection, objectid: int, name: str, text: str, idle
         conn.exec_driver_sql(f"SET SESSION idle_write_transaction_timeout = {seconds}")
         conn.info["holdfast_idle_s"] = seconds
     return bool(conn.execute(_WRITE_MARIADB, values).rowcount)
+
+
+def raise_count(
+    conn: ObservedConnection, objectid: int, name: str, prefix: str, idle_s: float
+) -> tuple[int, dict[str, int]] | None:
+    """Adds 1 to a count, limits the idle time, and reads counts, in one statement of PostgreSQL.
+
+    Returns the new count and the earlier counts under a prefix, or None if the row does not exist.
+    Every writing transaction runs this, so it goes straight to the driver. Drivers differ in their
+    parameters, so the names are part of the text, and must be the plug-in's own.
+    """
+    ours = f"objectid = {objectid:d}"
+    row = conn.first_row(
+        "UPDATE object_state SET value_json = CAST(value_json AS bigint) + 1"
+        f" WHERE {ours} AND name = '{name}' RETURNING value_json,"
+        " (SELECT string_agg(name || ' ' || value_json, ' ') FROM object_state"
+        f" WHERE {ours} AND left(name, {len(prefix)}) = '{prefix}'),"
+        f" set_config('idle_in_transaction_session_timeout', '{idle_s * 1000:.0f}', true)"
+    )
+    if row is None:
+        return None
+    words = row[1].split()
+    return int(row[0]), dict(zip(words[::2], map(int, words[1::2])))
 
 
 def count_in(text: str) -> int:

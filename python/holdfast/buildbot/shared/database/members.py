@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
     from buildbot.master import BuildMaster
 
+    from holdfast.buildbot.adapter.connection import ObservedConnection
     from holdfast.buildbot.core.cluster import ClusterSettings
 
 EXIT_RESTART = 75
@@ -142,7 +143,7 @@ class Membership:
         self.commits = dict.fromkeys(self.fences, 0)
         """The count of each fence row at its last commit."""
         self._beats = 0
-        # Built once, because every transaction runs it.
+        # Built once, because every beat runs it.
         self._my_fences = fences.query(f"{masterid}/")
         self._me = Member(self.epoch, masterid, master.name, 0.0, 0.0, sends_epoch=True)
         self._has_left = False
@@ -252,17 +253,22 @@ class Membership:
             self._fences.clear(conn, f"{masterid}/")
 
     def stamp(
-        self, conn: sa.Connection, fence: str, known: Mapping[str, int], idle_s: float
+        self, conn: ObservedConnection, fence: str, known: Mapping[str, int], idle_s: float
     ) -> int:
         """Counts a commit in a fence row, and returns the new count.
 
         Exits if the epoch has ended, or if the database lacks one of the ``known`` commits.
         """
-        counts = self._counts(conn)
-        count = counts.get(fence, 0) + 1
-        # Write first: a replica may lag without harm as long as it is read-only.
-        if not dialects.write_limited(conn, self._fences.objectid, fence, str(count), idle_s):
-            self.exit()
+        objectid = self._fences.objectid
+        if conn.dialect.name == "postgresql":
+            raised = dialects.raise_count(conn, objectid, fence, f"{self.masterid}/", idle_s)
+            count, counts = raised or self.exit()
+        else:
+            counts = self._counts(conn)
+            count = counts.get(fence, 0) + 1
+            if not dialects.write_limited(conn, objectid, fence, str(count), idle_s):
+                self.exit()
+        # Only after the write: a replica may lag without harm as long as it is read-only.
         if _is_behind(counts, known):
             self.exit(_WENT_BACK)
         return count

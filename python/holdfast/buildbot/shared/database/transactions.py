@@ -94,7 +94,9 @@ class Transactions:
     def do(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> defer.Deferred[T]:
         """Calls ``function(conn, …)`` in a thread, in the caller's :class:`.scope.Scope`."""
         call = _Call(lambda conn: function(conn, *args, **kwargs), current.get(), time.monotonic())
-        return defer.Deferred.fromCoroutine(self._do(call))
+        self._calls.add(call)
+        done: defer.Deferred[T] = self._pool.do_with_engine(self._in_thread, call)
+        return done.addBoth(self._after_first_attempt, call)
 
     def hurry(self, seconds: float) -> None:
         """Gives an outage only this many seconds from now, because the master stops."""
@@ -110,10 +112,15 @@ class Transactions:
         for _ in self._membership.fences:
             await self._pool.do_with_engine(lambda _engine: self._fences.get())
 
-    async def _do(self, call: _Call) -> Any:
-        self._calls.add(call)
+    def _after_first_attempt(self, result: Any, call: _Call) -> Any:
+        """Nearly all calls end here. A coroutine for each of them would show in a profile."""
+        if isinstance(result, (Interrupted, Withheld)):
+            return defer.Deferred.fromCoroutine(self._after_failure(result, call))
+        self._calls.discard(call)
+        return result
+
+    async def _after_failure(self, result: Any, call: _Call) -> Any:
         try:
-            result = await self._pool.do_with_engine(self._in_thread, call)
             tries = 0
             while isinstance(result, Interrupted):
                 if patience_s(call.scope, result) == 0:

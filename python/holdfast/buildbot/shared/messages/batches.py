@@ -64,10 +64,11 @@ class _Entry:
 
     @property
     def is_steering(self) -> bool:
-        return any(
-            key[0] in ("control", "holdfast") or key[-1] in _STEERING.get(key[0], ())
-            for key in self.keys
-        )
+        return any(map(_is_steering, self.keys))
+
+
+def _is_steering(key: Key) -> bool:
+    return key[0] in ("control", "holdfast") or key[-1] in _STEERING.get(key[0], ())
 
 
 class Outbox:
@@ -78,6 +79,8 @@ class Outbox:
         self._n = 0
         self._entries: deque[_Entry] = deque()
         self._bytes = 0
+        self.is_urgent = False
+        """Whether a message waits that other masters act on, and not only their browsers."""
         self.dropped = 0
         """The number of messages dropped because they were too old or the outbox was full."""
 
@@ -93,6 +96,7 @@ class Outbox:
         """Adds a message. Raises ``ValueError`` if it is too large."""
         if len(body) > MESSAGE_BYTES_MAX:
             raise ValueError(f"it has {len(body):,} bytes; the limit is {MESSAGE_BYTES_MAX:,}")
+        self.is_urgent |= _is_steering(key)
         last = self._entries[-1] if self._entries else None
         if last and last.body == body and len(last.keys) < 4 and now - last.at < 1:
             last.keys.append(key)
@@ -117,6 +121,7 @@ class Outbox:
                     break
                 texts.append(text)
             self._bytes -= self._entries.popleft().size
+        self.is_urgent &= bool(self._entries)
         messages = f"[{','.join(texts)}]"
         if len(messages) <= BATCH_BYTES + 1:
             return [self._value(f'"messages":{messages}')] if texts else []

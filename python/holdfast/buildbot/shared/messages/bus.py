@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 CLASS_NAME = "holdfast.buildbot.Messages"
 GATHER_S = 0.03
 """How long a message waits to be batched, in seconds. Limits a master's rate of cluster writes."""
+LAZY_S = 0.3
+"""How long messages wait that are only for browsers, such as new lines of a log, in seconds."""
 
 
 class _Objects(NamedTuple):
@@ -83,6 +85,7 @@ class Bus:
         """Sends the last messages if the cluster answers at once, and stops."""
         self._listening.cancel()
         self._tidying.cancel()
+        self._outbox.is_urgent = True
         await self._sending.addTimeout(BRIEF_S, self._reactor, lambda *_: None)
         self._is_sending = True
         forgetting = spawn(self.forget(_masterid(self._me)), "deleting the last messages")
@@ -119,19 +122,24 @@ class Bus:
 
     async def _send_all(self) -> None:
         try:
-            await task.deferLater(self._reactor, GATHER_S)
             while not self._senders.is_settled:
                 await task.deferLater(self._reactor, GATHER_S)
             while self._outbox:
+                await self._gather()
                 taken_at = self._reactor.seconds()
                 for value in self._outbox.take(taken_at):
                     await self._write(value, taken_at + batches.AGE_MAX_S)
                 if self._outbox.dropped and not self._is_in_trouble:
                     note(f"{self._outbox.dropped:,} messages were dropped: the cluster was away")
                     self._outbox.dropped = 0
-                await task.deferLater(self._reactor, 0 if self._outbox.is_full else GATHER_S)
         finally:
             self._is_sending = False
+
+    async def _gather(self) -> None:
+        for _ in range(round(LAZY_S / GATHER_S)):
+            await task.deferLater(self._reactor, 0 if self._outbox.is_full else GATHER_S)
+            if self._outbox.is_urgent or self._outbox.is_full:
+                return
 
     async def _write(self, value: bytes, until: float) -> None:
         while self._reactor.seconds() < until:

@@ -26,6 +26,7 @@ from tests.support.scale import HANG, is_timed, scale
 LEASE = 3.0 if is_timed() else 4.0
 GRACE = scale(10.0, 4.0)
 SUCCESS, RETRY, CANCELLED = 0, 5, 6
+RELEASES = {"0.3.0": "aafc3712", "0.4.0": "170ce3fa"}
 
 WORKER = """
 import sys
@@ -85,20 +86,21 @@ class Host(Master):
         self.wait_log("seconds)")
         assert "configuration update complete" in self.log()[self._log_from :], self.log()[-3000:]
 
-    def start_released(self):
-        """Starts the master once with the plug-in of release 0.3.0."""
+    def start_released(self, version="0.3.0"):
+        """Starts the master once with the plug-in of a release."""
         directory, tac = self.path / "released", self.path / "buildbot.tac"
         directory.mkdir()
-        files = subprocess.check_output(["git", "archive", "aafc3712:python", "holdfast"], cwd=ROOT)
+        tree = f"{RELEASES[version]}:python"
+        files = subprocess.check_output(["git", "archive", tree, "holdfast"], cwd=ROOT)
         subprocess.run(["tar", "x"], input=files, cwd=directory, check=True)
         usual = tac.read_text()
         tac.write_text(f"import sys; sys.path.insert(0, {str(directory)!r})\n{usual}")
         self.farm.start(self)
         tac.write_text(usual)
-        assert self.version() == "0.3.0"
+        assert self.is_released()
 
-    def version(self):
-        return self.ask("import holdfast; return holdfast.__version__")
+    def is_released(self):
+        return self.ask("import holdfast; return '/released/' in holdfast.__file__")
 
     def excuse_errors(self):
         """Marks the tracebacks logged so far as expected."""

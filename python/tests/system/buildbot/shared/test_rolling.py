@@ -7,11 +7,10 @@ import threading
 
 import pytest
 
-import holdfast
 from tests.support.cluster import LATE_ELECTIONS, run_cluster
 from tests.support.scale import HANG, report, scale
 
-from .farm import RETRY, SUCCESS
+from .farm import RELEASES, RETRY, SUCCESS
 
 PERIOD = scale(2, 4)
 """The time between two hooks, in seconds."""
@@ -27,13 +26,17 @@ def test_rolling_restarts_lose_and_double_nothing(new_farm):
 
 
 @pytest.mark.full
-def test_upgrade_from_release_0_3_0_loses_and_doubles_nothing(new_farm):
+@pytest.mark.parametrize("release", RELEASES)
+def test_upgrade_from_a_release_loses_and_doubles_nothing(new_farm, release):
     with run_cluster(3, LATE_ELECTIONS) as cluster, new_farm(cluster, a={}, b={}) as farm:
         for host in farm.hosts:
-            host.start_released()
+            host.start_released(release)
         count = restart_all(farm, cluster, 1, hooks_after_each=30)
-        assert {host.version() for host in farm.hosts} == {holdfast.__version__}
-        report("upgrade of two masters", f"{count} hooks, each scheduled once and built")
+        assert not any(host.is_released() for host in farm.hosts)
+        report(
+            f"upgrade of two masters from {release}",
+            f"{count} hooks, each scheduled once and built",
+        )
 
 
 def restart_all(farm, cluster, period, hooks_after_each=0):

@@ -76,6 +76,17 @@ def test_message_arrives_as_a_local_one_and_only_once():
     assert received(sent(outbox) * 2) == [(LOG, {"at": at}), (STOP, {"at": at})]
 
 
+def test_only_messages_that_steer_make_the_outbox_urgent():
+    outbox = Outbox()
+    outbox.put(LOG, encode("same"), 0)
+    assert not outbox.is_urgent
+    outbox.put(STOP, encode("same"), 0)
+    outbox.put(LOG, encode("more"), 0)
+    assert outbox.is_urgent
+    sent(outbox)
+    assert not outbox.is_urgent
+
+
 def test_largest_message_arrives_in_parts_or_not_at_all():
     outbox, body = Outbox(), '"' * (batches.MESSAGE_BYTES_MAX // 2 - 1)
     assert len(encode(body)) == batches.MESSAGE_BYTES_MAX

@@ -76,6 +76,8 @@ def configuration(basedir, *, url, ports, plugin, front=0, blocks_s=0, **options
         _add_people(c, **options["mocks"])
     if "many" in options:
         _add_many(c, site, *options["many"])
+    if "busy" in options:
+        _make_busy(c, options["busy"])
     if plugin is not None:
         c["multiMaster"] = True
         c["mq"] = {"type": "holdfast"}
@@ -126,6 +128,14 @@ def _add_people(c, irc, smtp, try_port):
     c["services"].append(reporters.IRC("127.0.0.1", "bot", ["#ci"], port=irc))
     port = f"tcp:{try_port}:interface=127.0.0.1"
     c["schedulers"].append(schedulers.Try_Userpass("try", ["quick"], port, [("me", "secret")]))
+
+
+def _make_busy(c, workers):
+    """Leaves one builder with short builds, and no services."""
+    commands = [steps.ShellCommand(command=one.split()) for one in ("seq 2000", "sleep 0.5")]
+    c["workers"] = [worker.Worker(name, "secret") for name in workers]
+    c["builders"] = [builder("busy", " ".join(workers), *commands)]
+    c["schedulers"], c["services"] = [scheduler("busy")], [Probe()]
 
 
 def _add_many(c, site, builders, workers):
