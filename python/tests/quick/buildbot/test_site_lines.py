@@ -1,0 +1,70 @@
+"""D15: the lines that a site appends to its ``master.cfg`` open no port that was private."""
+
+from __future__ import annotations
+
+import pytest
+from buildbot.config.errors import ConfigErrors
+from buildbot.plugins import schedulers, util, worker
+from buildbot.worker import docker
+
+from tests.support.checkout import ROOT
+
+LINES = (ROOT / "docs/deploy/site/master.cfg").read_text()
+MSGPACK = "msgpack_experimental_v7"
+
+
+def appended(pb=9989, www=8010, *, directory="master", edit=("", ""), **more):
+    """Returns a site's dictionary after the lines. Its ``master.cfg`` has no variable ``c``."""
+    c = {"protocols": {"pb": {"port": pb}, **more.pop("protocols", {})}, "www": {"port": www}}
+    c["www"].update(auth=more.pop("auth", None))
+    names = {"BuildmasterConfig": {**c, **more}, "basedir": f"/srv/{directory}", "util": "own"}
+    exec(LINES.replace(*edit), names)
+    assert names["util"] == "own"
+    return names["BuildmasterConfig"]
+
+
+def ports(c):
+    return [one.get("port") for one in (*c["protocols"].values(), c["www"])]
+
+
+@pytest.mark.parametrize("port", [8010, "8010", "tcp:8010", "tcp:port=8010:interface=0.0.0.0"])
+def test_plain_ports_move_behind_the_proxy(port):
+    assert ports(appended(www=port, protocols={"null": {}})) == [9990, None, 8011]
+    assert ports(appended(www=port, directory="spare")) == [9991, 8012]
+
+
+@pytest.mark.parametrize(
+    ("site", "name"),
+    [
+        ({"www": "tcp:8010:interface=127.0.0.1"}, "www"),
+        ({"www": "unix:/run/buildbot.sock"}, "www"),
+        ({"www": None}, "www"),
+        ({"www": 8011}, "www"),
+        ({"pb": "ssl:9989:privateKey=key.pem"}, "pb"),
+        ({"pb": "tcp6:9989"}, "pb"),
+        ({"protocols": {MSGPACK: {"port": 9987}}}, MSGPACK),
+        ({"schedulers": [schedulers.Try_Userpass("try", ["b"], 9990, [("me", "secret")])]}, "pb"),
+    ],
+)
+def test_other_ports_are_refused_until_the_site_names_its_inner_ones(site, name):
+    with pytest.raises(ConfigErrors, match=rf"set inner_ports\['{name}'\]"):
+        appended(**site)
+    named = ("inner_ports={},", f"inner_ports={{{name!r}: 'tcp:7:interface=10.0.0.1'}},")
+    assert ports(appended(**site, edit=named)).count("tcp:7:interface=10.0.0.1") == 1
+
+
+def test_login_by_a_header_is_refused_until_the_site_confirms_a_firewall():
+    with pytest.raises(ConfigErrors, match="RemoteUserAuth"):
+        appended(auth=util.RemoteUserAuth())
+    appended(auth=util.RemoteUserAuth(), edit=("has_firewall=False", "has_firewall=True"))
+
+
+def test_container_that_would_call_the_inner_port_is_refused(monkeypatch):
+    monkeypatch.setattr(docker, "docker_py_version", docker.parse_version("7.0"))
+
+    def container(host):
+        return worker.DockerLatentWorker("box", "secret", "unix:///x", "image", masterFQDN=host)
+
+    with pytest.raises(ConfigErrors, match="masterFQDN='ci:9989'"):
+        appended(workers=[container("ci")])
+    appended(workers=[container("ci:9989"), container(None)])
