@@ -5,7 +5,6 @@ The tests share two masters and one worker, and run in order: the last one ends 
 
 from __future__ import annotations
 
-import contextlib
 import http.client
 import json
 import math
@@ -30,6 +29,7 @@ INTER = 0.5
 """The time between two checks, in seconds."""
 FALL = math.ceil((LEASE + GRACE) / (2 * INTER)) + 1
 """Computed with the formula in the manual."""
+PING, PONG = b"\x89\x80\0\0\0\0", b"\x8a\0"
 
 
 def for_active_masters():
@@ -38,6 +38,8 @@ def for_active_masters():
     workers = re.search(r"listen workers\n.*?(?=```)", page, re.DOTALL)[0]
     text = re.sub(r"listen workers\n.*(?=frontend www)", workers, SHIPPED, flags=re.DOTALL)
     text = text.replace("inter 5s fall 14", f"inter 1s fall {FALL}")
+    # The worker then goes where the hooks go.
+    text = text.replace("balance leastconn", "balance first")
     return text.replace("inter 1s", f"inter {INTER * 1000:.0f}ms")
 
 
@@ -47,10 +49,13 @@ class Front(HAProxy):
     def __init__(self, farm):
         super().__init__(farm)
         self.start(for_active_masters())
-        self.spawn([sys.executable, "-c", WORKER, "worker-a", str(self.ports[0]), farm.path])
+        self._worker = None
+        self.connect_worker()
 
     def wait_up(self):
-        both = [(name, host) for name in ("workers", "requests") for host in self.farm.hosts]
+        both = [
+            (name, host) for name in ("workers", "requests", "open") for host in self.farm.hosts
+        ]
         self.farm.wait(lambda: all(self.is_up(*one) for one in both), "HAProxy uses both masters")
 
     def connection(self, source="127.0.0.1"):
@@ -68,6 +73,16 @@ class Front(HAProxy):
 
     def hook(self, revision, project="unbuilt"):
         assert self.send_hook(revision, project).getresponse().read() == b"1 change found"
+
+    def connect_worker(self):
+        """Starts the worker afresh, so that it goes to the master that gets the hooks."""
+        farm, connected = self.farm, "SELECT masterid FROM connected_workers"
+        if self._worker is not None:
+            self._worker.kill()
+        self.wait_up()
+        worker = [sys.executable, "-c", WORKER, "worker-a", str(self.ports[0]), farm.path]
+        self._worker = self.spawn(worker)
+        farm.wait(lambda: farm.hosts[0].id in farm.column(connected), "the worker connects")
 
     def start_build(self, revision):
         """Returns the master that runs the build, and the other one."""
@@ -138,17 +153,15 @@ def test_event_stream_gets_its_filter_and_its_events(front):
     connection.close()
 
 
-def test_short_freeze_moves_hooks_and_browsers_but_not_the_worker(front):
+def test_short_freeze_moves_hooks_but_neither_browsers_nor_the_worker(front):
     farm = front.farm
     with farm.holding("main"):
         host, _ = front.start_build("short")
         websocket = front.websocket_to(host)
         front.wait_up()
         frozen = host.signal(signal.SIGSTOP)
-        # The masters take turns, so the frozen one gets one of these.
         early = [front.send_hook(f"early-{nth}") for nth in range(2)]
-        with contextlib.suppress(ConnectionResetError):
-            assert websocket.recv(1) == b""
+        farm.wait(lambda: not front.is_up("requests", host), "HAProxy avoids it")
         assert now() - frozen < bound(6 * INTER + 0.5)
         for nth in range(2):
             front.hook(f"late-{nth}")
@@ -157,6 +170,8 @@ def test_short_freeze_moves_hooks_and_browsers_but_not_the_worker(front):
         assert [one.getresponse().read() for one in early] == [b"1 change found"] * 2
     farm.wait(lambda: farm.results("short") != [None], "the build ends")
     assert farm.results("short") == [SUCCESS]
+    websocket.sendall(PING)
+    assert websocket.recv(2) == PONG
     stored = farm.column("SELECT revision FROM changes WHERE revision LIKE 'early-_'")
     assert sorted(stored) == ["early-0", "early-1"]
     # The health checks that piled up meanwhile broke no port and left no noise in the log.
@@ -181,7 +196,7 @@ def test_long_freeze_moves_the_worker(front):
 def test_kill_moves_the_worker_and_repeats_no_hook(front):
     farm = front.farm
     start_masters(farm)
-    front.wait_up()
+    front.connect_worker()
     with farm.holding("main"):
         host, heir = front.start_build("killed")
         # It stores the next hook's change, and dies before it answers.
@@ -195,9 +210,8 @@ def test_kill_moves_the_worker_and_repeats_no_hook(front):
 
         master.data.updates.addChange = add_and_die
         """)
-        # The masters take turns, so it gets one of these.
         answers = [front.send_hook(f"fatal-{nth}").getresponse().status for nth in range(2)]
-        assert sorted(answers) == [200, 502]
+        assert answers == [502, 200]
         host.process.wait(HANG)
         # HAProxy may still count the master as healthy.
         for nth in range(2):

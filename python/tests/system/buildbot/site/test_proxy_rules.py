@@ -1,0 +1,125 @@
+"""The shipped ``haproxy.cfg`` in a real HAProxy, in front of mocks of two masters."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import http.server
+import socket
+import socketserver
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.cluster import wait_until
+from tests.support.ports import reserved
+from tests.support.scale import HANG
+from tests.system.buildbot.haproxy import SHIPPED, HAProxy
+
+WRITES = ["POST /change_hook/github", "GET /change_hook/poller", "GET /auth/login", "POST /api/v2/"]
+
+
+class Greeting(socketserver.BaseRequestHandler):
+    def handle(self):
+        with contextlib.suppress(OSError):
+            self.request.sendall(b"pb")
+            while self.request.recv(99):
+                pass
+
+
+class Page(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200, self.server.name)
+        self.end_headers()
+
+    do_POST = do_GET  # noqa: N815
+
+    def log_message(self, *_):
+        pass
+
+
+class Server(socketserver.ThreadingTCPServer):
+    allow_reuse_address = daemon_threads = True
+
+
+@contextlib.contextmanager
+def serving(host, handler, address="127.0.0.1"):
+    with Server((address, host.ports[handler is Page]), handler) as server:
+        server.name = host.name
+        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
+
+
+def new_proxy(owned, path):
+    hosts = [SimpleNamespace(name=one, ports=owned.enter_context(reserved([0, 1]))) for one in "ab"]
+    return HAProxy(SimpleNamespace(owned=owned, path=path, hosts=hosts)), *hosts
+
+
+def masters_of(proxy, requests):
+    """Sends each request twice; returns the names of the masters that answer."""
+    names = set()
+    for request in (one for one in requests for _ in range(2)):
+        wire = http.client.HTTPConnection("127.0.0.1", proxy.ports[1], HANG)
+        with contextlib.closing(wire):
+            wire.request(*request.split())
+            names.add(wire.getresponse().reason)
+    return names
+
+
+def test_hooks_and_logins_reach_one_master_and_prefer_the_open_port_for_workers(tmp_path):
+    """D15. No master says that it is the sole one, as in a drain."""
+    with contextlib.ExitStack() as owned, contextlib.ExitStack() as pages_of_b:
+        proxy, a, b = new_proxy(owned, tmp_path)
+        owned.enter_context(serving(a, Page))
+        pages_of_b.enter_context(serving(b, Page))
+        proxy.start()
+        assert masters_of(proxy, ["GET /api/v2/builds"]) == {"a", "b"}
+        wait_until(lambda: masters_of(proxy, WRITES) == {"a"}, lambda: "without an active master")
+        owned.enter_context(serving(b, Greeting))
+        wait_until(lambda: masters_of(proxy, WRITES) == {"b"}, lambda: "with one")
+        with serving(a, Greeting):
+            wait_until(lambda: masters_of(proxy, WRITES) == {"a"}, lambda: "with two")
+        wait_until(lambda: masters_of(proxy, WRITES) == {"b"}, lambda: "with one again")
+        pages_of_b.close()
+        assert masters_of(proxy, WRITES) == {"a"}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("lost", ["master", "worker"])
+def test_connection_to_a_lost_machine_ends_without_any_check(tmp_path, lost):
+    """D13: after a reload, the old process checks nothing."""
+    call = f"from {__name__} import lose; lose({lost!r}, {str(tmp_path)!r})"
+    subprocess.run(["unshare", "-rn", sys.executable, "-c", call], check=True)
+
+
+def lose(lost, path):
+    """Runs in a network namespace, with shorter times. A machine is an address on ``lo``."""
+    machines = {"master": "10.0.0.1", "worker": "10.0.0.2"}
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    for address in machines.values():
+        subprocess.run(["ip", "address", "add", address, "dev", "lo"], check=True)
+    text = SHIPPED.replace("    server a ", "    source 127.0.0.1\n    server a ", 1)
+    for usual, short in {"65s": "2s", "5m": "3s", "idle 2m": "idle 1s", "vl 30s": "vl 1s"}.items():
+        text = text.replace(usual, short)
+    with contextlib.ExitStack() as owned:
+        proxy, *_ = new_proxy(owned, Path(path))
+        master = owned.enter_context(socket.create_server((machines["master"], 9989)))
+        text = text.replace("master-a.example.org:9989", f"{machines['master']}:9989 no-check", 1)
+        proxy.start(text.replace("balance roundrobin", "balance first", 1))
+        front = ("127.0.0.1", proxy.ports[0])
+        worker = socket.create_connection(front, HANG, (machines["worker"], 0))
+        master.settimeout(HANG)
+        session, _ = master.accept()
+        session.settimeout(HANG)
+        subprocess.run(["ip", "address", "del", f"{machines[lost]}/32", "dev", "lo"], check=True)
+        if lost == "master":
+            worker.sendall(b"keepalive")
+        with contextlib.suppress(ConnectionResetError):
+            assert (worker if lost == "master" else session).recv(1) == b""
