@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import re
 import socket
 import sys
 import time
@@ -30,13 +31,17 @@ LOG = Path("twistd.log")
 
 LOCK_S = 5.0
 """How long a start waits for the processes of a killed supervisor to end, in seconds."""
+_IN_FOREGROUND = re.compile(
+    rb"[^\0]*python.*[/\0](buildbot\0(re)?start\0.*--nodaemon|twistd\0.*buildbot\.tac)\0"
+)
+"""Matches the command line of a stock master under systemd or in a container."""
 
 
 def enter(directory: str) -> None:
     """Makes a master's directory the working directory."""
     try:
         os.chdir(directory)
-        TAC.stat()
+        is_worker = re.search(rb"Application\(.buildbot-worker.\)", TAC.read_bytes())
     except OSError as error:
         raise Failure(
             "usage",
@@ -44,6 +49,9 @@ def enter(directory: str) -> None:
             f"{error.filename}: {error.strerror}",
             "name the directory that has buildbot.tac",
         ) from None
+    if is_worker:
+        advice = "name the master's directory; workers are started with buildbot-worker as before"
+        raise Failure("usage", f"{directory!r} is the directory of a worker", advice=advice)
 
 
 def connect() -> socket.socket | None:
@@ -88,15 +96,17 @@ def leave() -> None:
 
 
 def stock_master() -> int | None:
-    """Returns the pid of a master that ``buildbot start`` has started in this directory.
+    """Returns the pid of a master that runs in this directory without the supervisor.
 
-    The pid file may be stale, or a copy of another directory's.
+    The pid file may be stale, or a copy of another directory's. With ``--nodaemon`` there is none.
     """
-    pid = _pid()
-    with contextlib.suppress(OSError):
-        is_twistd = b"twistd" in Path(f"/proc/{pid}/cmdline").read_bytes()
-        if pid != os.getpid() and is_twistd and os.path.samefile(f"/proc/{pid}/cwd", "."):
-            return pid
+    named = _pid()
+    for pid in set(map(int, filter(str.isdigit, os.listdir("/proc")))) - {os.getpid()}:
+        with contextlib.suppress(OSError):
+            if os.path.samefile(f"/proc/{pid}/cwd", "."):
+                command = Path(f"/proc/{pid}/cmdline").read_bytes()
+                if (pid == named and b"twistd" in command) or _IN_FOREGROUND.match(command):
+                    return pid
     return None
 
 
@@ -106,8 +116,8 @@ def refuse_stock_master() -> None:
         raise Failure(
             "already-running",
             "Buildbot runs in this directory without the supervisor",
-            f"twistd.pid names process {pid}",
-            "end it with buildbot stop --clean, then run holdfast-buildbot start",
+            f"it is process {pid}",
+            "stop it, for example with buildbot stop --clean, then run holdfast-buildbot start",
         )
 
 
