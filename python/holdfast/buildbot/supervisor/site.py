@@ -236,7 +236,11 @@ class Site:
     def _follow_reconfigurations(self) -> None:
         """The active master reconfigures first, and the others follow if it has succeeded."""
         for twin in self.twins:
-            if twin.report.updates > self._updates.get(twin.pid, 0) and twin.role == ACTIVE:
+            has_updated = twin.report.updates > self._updates.get(twin.pid, 0)
+            if has_updated and twin.role == DRAINING:
+                # One of its builds has asked for that, and has meant the site.
+                self.reconfigure()
+            elif has_updated and twin.role == ACTIVE:
                 self.reconfig_failure = None
                 if twin.generation == self.generation:
                     self.deployed = twin.report.files

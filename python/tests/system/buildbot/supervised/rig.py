@@ -102,8 +102,12 @@ class Rig(contextlib.ExitStack):
         for name in names:
             (self.path / name).mkdir(exist_ok=True)
             command = [sys.executable, "-c", WORKER, name, str(self.pb), str(self.path / name)]
-            process = self.enter_context(subprocess.Popen(command, start_new_session=True))
-            self.callback(os.killpg, process.pid, signal.SIGKILL)
+            self.spawn(command)
+
+    def spawn(self, command):
+        """Runs a program as long as the rig."""
+        process = self.enter_context(subprocess.Popen(command, start_new_session=True))
+        self.callback(os.killpg, process.pid, signal.SIGKILL)
 
     def status(self):
         """Asks the supervisor as the command does, which would take a tenth of a second."""
@@ -194,6 +198,16 @@ class Rig(contextlib.ExitStack):
                     found.append(int(process.name))
         return found
 
+    def listening(self, of=None):
+        """The TCP addresses of some processes; by default of the site's, apart from the node."""
+        if of is None:
+            of = set(self.processes())
+            if (self.directory / ".holdfast/control").exists():
+                of.discard(self.status()["node"]["pid"])
+        listed = subprocess.run(["ss", "-ltnpH"], capture_output=True, text=True, check=True).stdout
+        mine = (line for line in listed.splitlines() if any(f"pid={pid}," in line for pid in of))
+        return sorted(line.split()[3] for line in mine)
+
     def kill_all(self, below=None):
         """As a power cut: no process sees the end of another."""
         for number in (signal.SIGSTOP, signal.SIGKILL):
@@ -216,9 +230,9 @@ class Rig(contextlib.ExitStack):
 class Hooks(threading.Thread):
     """Sends a hook a second during a ``with`` statement, without waiting for the answers."""
 
-    def __init__(self, rig, period=1.0):
+    def __init__(self, rig, period=1.0, branch="quick"):
         super().__init__()
-        self._rig, self._period = rig, period
+        self._rig, self._period, self._branch = rig, period, branch
         self._over = threading.Event()
         self.accepted, self.failed, self.seconds = [], [], []
         self.sent = 0
@@ -247,7 +261,7 @@ class Hooks(threading.Thread):
     def _send(self, revision):
         began = time.monotonic()
         try:
-            self._rig.hook(revision=revision)
+            self._rig.hook(self._branch, revision)
         except (OSError, http.client.HTTPException) as error:
             self.failed.append(getattr(error, "reason", error))
         else:

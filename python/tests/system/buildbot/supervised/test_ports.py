@@ -10,7 +10,6 @@ import os
 import signal
 import socket
 import stat
-import subprocess
 
 import pytest
 
@@ -55,14 +54,6 @@ def rig(new_rig):
         yield made
 
 
-def listening(rig):
-    """The TCP addresses of the site's processes, apart from the node."""
-    listed = subprocess.run(["ss", "-ltnpH"], capture_output=True, text=True, check=True).stdout
-    pids = set(rig.processes()) - {rig.status()["node"]["pid"]}
-    mine = (line for line in listed.splitlines() if any(f"pid={pid}," in line for pid in pids))
-    return sorted(line.split()[3] for line in mine)
-
-
 def told(rig):
     with socket.socket(socket.AF_UNIX) as end:
         end.settimeout(HANG)
@@ -72,7 +63,7 @@ def told(rig):
 
 def test_only_the_configured_addresses_are_open(rig):
     wanted = [f"127.0.0.1:{port}" for port in rig.ports[:3]]
-    wait_until(lambda: listening(rig) == wanted, lambda: listening(rig))
+    wait_until(lambda: rig.listening() == wanted, rig.listening)
     assert stat.S_IMODE((rig.directory / "teller").stat().st_mode) == 0o640
 
 
@@ -94,7 +85,7 @@ def test_draining_master_closes_its_kept_connections_and_a_removed_port_closes(r
     rig.run("restart")
     assert kept.sock.recv(1) == b""
     assert {told(rig) for _ in range(20)} == {rig.active()}
-    wait_until(lambda: len(listening(rig)) == 2, lambda: listening(rig))
+    wait_until(lambda: len(rig.listening()) == 2, rig.listening)
     assert rig.pids("draining")
     (rig.path / "go").touch()
     rig.wait_healthy()
@@ -106,7 +97,7 @@ def test_reconfiguration_moves_a_port_to_another_address_and_number(rig):
         rig.configure(f"site['www']['port'] = 'tcp:{port}:interface={address}'")
         assert rig.run("reconfig") == "Reconfigured.\n"
         wanted = sorted([f"{address}:{port}", f"127.0.0.1:{rig.pb}"])
-        wait_until(lambda wanted=wanted: listening(rig) == wanted, lambda: listening(rig))
+        wait_until(lambda wanted=wanted: rig.listening() == wanted, rig.listening)
     assert not (rig.directory / "teller").exists()
     rig.web = rig.ports[3]
     os.kill(killed := rig.active(), signal.SIGKILL)
