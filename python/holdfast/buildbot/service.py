@@ -64,8 +64,8 @@ class Holdfast(BuildbotService, Plugin):
         build_grace: how long a silent master keeps its locks, and on a shared database its builds,
             after its lease has ended, in seconds: 0 to 86,400. With a standby: the longest wait for
             the commands of a dead master.
-        resume: the names of the builders whose builds, after their master has died or stopped, skip
-            the steps that had succeeded. Only on a shared database.
+        resume: the names of the builders whose builds, after their master has died, stopped or lost
+            the worker, skip the steps that had succeeded or warned. Only on a shared database.
         repeatable: the names of steps that give the same result when they run again after an
             interruption. Most plain shell steps, checkouts, transfers and tests need no entry.
         silence: the warnings of ``buildbot checkconfig`` to hide, each as ``'KIND'`` or

@@ -15,6 +15,7 @@ _BUILD.uses(Use.SHARED, "stopped_reason executedSteps terminate env sources")
 _BUILD.sets(Use.SHARED, "text conn results finished")
 _STEP.uses(Use.LOCKS, "cmd")
 _PROPERTIES.uses(Use.SHARED, "runtime")
+Part("buildbot.steps.shell:WarningCountingShellCommand").uses(Use.SHARED, "warnCount maxWarnCount")
 
 START = _BUILD.hook(Use.SHARED | Use.LOCKS, "startBuild(workerforbuilder)")
 """A build takes over the locks of its request. Buildbot never ends a build if this raises."""

@@ -9,12 +9,8 @@ from __future__ import annotations
 import stat
 from typing import TYPE_CHECKING, Any
 
-from buildbot.process.remotecommand import RemoteCommand
-from twisted.internet import defer, error
-from twisted.python.failure import Failure
-from twisted.spread import pb
-
 from holdfast.buildbot.shared.retries.records import Unsafe
+from holdfast.buildbot.shared.retries.workers import ask
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -23,8 +19,6 @@ DIRECTORIES_MAX = 16
 """Each directory costs two calls to the worker after each step."""
 NAMES_MAX = 200
 """How many names of one directory are recorded."""
-ANSWER_S = 60.0
-"""How long a build waits for one answer of its worker, in seconds."""
 
 
 async def survey(build: Any, paths: Iterable[str]) -> dict[str, Any]:
@@ -56,32 +50,10 @@ def is_outside(build: Any, path: str) -> bool:
 
 
 async def _look(build: Any, path: str) -> tuple[int | None, list[str]]:
-    status = await _ask(build, "stat", {"file": path}, "stat")
+    status = await ask(build, "stat", {"file": path})
     if status is None:
         return None, []
-    names = await _ask(build, "listdir", {"dir": path}, "files")
-    if names is None:
+    listed = await ask(build, "listdir", {"dir": path})
+    if listed is None:
         raise Unsafe(f"the worker cannot list the directory {path!r}")
-    return status[stat.ST_INO], names
-
-
-async def _ask(build: Any, name: str, arguments: dict[str, str], answer: str) -> Any:
-    """Runs a command of the worker; returns its answer, or None if it fails."""
-    command, connection = RemoteCommand(name, arguments), build.conn
-    if connection is None:
-        raise Unsafe("the worker has disconnected")
-    command.worker = build.workerforbuilder.worker
-    # Buildbot interrupts only the commands of steps.
-    why = Failure(error.ConnectionLost())  # type: ignore[no-untyped-call]
-    lost = connection.notifyOnDisconnect(lambda: command.interrupt(why))
-    try:
-        running = command.run(None, connection, build.builder.name)
-        await running.addTimeout(ANSWER_S, build.master.reactor)
-    except (error.ConnectionLost, pb.PBConnectionLost, pb.DeadReferenceError) as cause:
-        raise Unsafe("the worker has disconnected") from cause
-    except defer.TimeoutError as cause:
-        raise Unsafe(f"the worker did not answer within {ANSWER_S:g} s") from cause
-    finally:
-        if build.conn is not None:
-            lost.unsubscribe()
-    return None if command.didFail() else command.updates[answer][-1]
+    return status["stat"][-1][stat.ST_INO], listed["files"][-1]

@@ -3,8 +3,8 @@
 Invariants:
 
 - A step is recorded after Buildbot has stored its result and properties, and before the next step.
-- All recorded steps had succeeded, or their own ``doStepIf`` had skipped them. So none of them had
-  changed the build's result.
+- All recorded steps had succeeded or warned, or their own ``doStepIf`` had skipped them. So none of
+  them had ended the build.
 - While a step runs that is not repeatable, the record says only that.
 - A retry replaces the record before it adds a step, so a record describes the latest try that ran.
 """
@@ -15,14 +15,15 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from buildbot.interfaces import ILatentWorker
-from buildbot.process.results import SKIPPED, SUCCESS
+from buildbot.process.results import SKIPPED, SUCCESS, WARNINGS, worst_status
 from buildbot.reporters.utils import getURLForBuild
+from buildbot.steps.shell import WarningCountingShellCommand
 from buildbot.worker.protocols import pb
 from twisted.internet import defer
 
 from holdfast.buildbot.core.definitions import Walk
 from holdfast.buildbot.core.notes import note, note_failure
-from holdfast.buildbot.shared.retries import directories, history
+from holdfast.buildbot.shared.retries import directories, history, workers
 from holdfast.buildbot.shared.retries.memory import Memory
 from holdfast.buildbot.shared.retries.orphans import awaited
 from holdfast.buildbot.shared.retries.records import Record, Unsafe, encode
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 
 _SHUTDOWN = "Master Shutdown"
 """The reason with which a stopping master stops its builds."""
+_OUTCOMES = {SUCCESS: "succeeded", WARNINGS: "ended with warnings", SKIPPED: "also skipped"}
+"""The results of the steps that a retry can skip."""
 
 
 class Progress:
@@ -60,6 +63,9 @@ class Progress:
         requests = Walk().digest([request.id for request in build.requests])
         self._inputs = {**definition, **self._memory.inputs(), "the list of requests": requests}
         self._done: list[dict[str, Any]] = []
+        self._record = Record(build.buildid, "no step had finished")
+        """The last one written."""
+        self._process: str | None = None
         self._obstacle = _unfit(self._worker)
         """Why no later step of this build is recorded."""
 
@@ -73,7 +79,7 @@ class Progress:
         build, db = self._build, self._master.db
         tries = await db.builds.getBuilds(buildrequestid=build.requests[0].id)
         earlier = {one.id: one for one in tries if one.id != build.buildid}
-        fresh = Record(build.buildid, self._obstacle or "no step had finished")
+        fresh = Record(build.buildid, self._obstacle or self._record.obstacle)
         if not earlier:
             await self._write(fresh)
             return
@@ -88,9 +94,10 @@ class Progress:
             await self._tell(f"starts over instead of resuming #{last.number}: {_why(error)}", last)
             return
         await self._copy_data(last.id)
-        await self._write(record._replace(buildid=build.buildid))
+        await self._write(record._replace(buildid=build.buildid, is_cut_off=False))
         await self._tell(f"resumes #{last.number} after step {len(saved['steps'])}", last)
         self._memory.restore(saved["memory"])
+        build.results = worst_status(build.results, saved["results"])
         for done in saved["steps"]:
             await self._skip(done, earlier[done["build"]])
         await self._master.data.updates.setBuildProperties(build.buildid, build)
@@ -102,36 +109,51 @@ class Progress:
             try:
                 progress = await self._save(build.executedSteps[-1])
                 obstacle = await self._unless_repeatable(len(self._done))
+            except workers.Disconnected:
+                # The last record stands, and the step counts as interrupted.
+                return
             except Exception as error:
                 await self._give_up(_why(error))
             else:
                 await self._write(Record(build.buildid, obstacle, "" if obstacle else progress))
 
     async def settle(self) -> None:
-        """Withdraws the record of an interrupted build, unless its master merely stops."""
+        """Withdraws the record of an interrupted build, if its retry could not resume."""
         build = self._build
         if self._obstacle is not None or not self._is_interrupted():
             return
-        if build.stopped_reason != _SHUTDOWN:
-            await self._give_up("it was stopped" if build.conn else "the worker has disconnected")
+        if build.conn is None and build.stopped_reason is None:
+            await self._note_cut()
+        elif build.stopped_reason != _SHUTDOWN:
+            await self._give_up("it was stopped")
         elif build.conn and any(step.alwaysRun for step in build.steps):
             await self._give_up("its steps with alwaysRun ran when the master stopped")
+
+    async def _note_cut(self) -> None:
+        if self._record.obstacle is not None:
+            return
+        if json.loads(self._record.progress)["process"] is None:
+            await self._give_up("the worker has disconnected, and its process is unknown")
+        else:
+            await self._write(self._record._replace(is_cut_off=True))
 
     def _is_interrupted(self) -> bool:
         return bool(self._build.stopped or not self._build.conn)
 
     async def _save(self, step: Any) -> str:
         build, db = self._build, self._master.db
-        if step.results not in (SUCCESS, SKIPPED):
+        if step.results not in _OUTCOMES:
             raise Unsafe(history.bad_result(step))
-        if build.results != SUCCESS or build.terminate:
-            raise Unsafe(f"the step {step.name!r} changed the build's result")
+        if build.terminate:
+            raise Unsafe(f"the step {step.name!r} ended the build")
         if list(map(id, build.executedSteps + build.steps)) != list(map(id, self._planned)):
             raise Unsafe(f"the step {step.name!r} added or removed steps")
-        memory = self._memory.save()
+        saved = {"inputs": self._inputs, "memory": self._memory.save(), "results": build.results}
         done = {"build": build.buildid, "id": step.stepid, "results": step.results}
         done["statistics"] = self._memory.storable(f"a statistic of {step.name!r}", step.statistics)
         done["workdir"] = step.workdir if isinstance(step.workdir, str) and step.workdir else "."
+        if isinstance(step, WarningCountingShellCommand):
+            done["warnings"] = step.warnCount
         self._done.append(done)
         # They would be cancelled as orphans, and never be triggered again.
         children = awaited(db.model).where(db.model.builds.c.id == build.buildid).limit(1)
@@ -139,9 +161,9 @@ class Progress:
             raise Unsafe(f"the step {step.name!r} left builds that a later step may wait for")
         paths = dict.fromkeys([".", *(one["workdir"] for one in self._done)])
         surveyed = await directories.survey(build, paths)
-        return encode(
-            {"inputs": self._inputs, "steps": self._done, "memory": memory, "directories": surveyed}
-        )
+        self._process = self._process or await workers.identify(build)
+        saved.update(steps=self._done, directories=surveyed, process=self._process)
+        return encode(saved)
 
     async def _unless_repeatable(self, index: int) -> str | None:
         """Returns the obstacle that an interruption of a planned step is."""
@@ -169,12 +191,14 @@ class Progress:
         for what in (*self._inputs, *saved["inputs"]):
             if self._inputs.get(what) != saved["inputs"].get(what):
                 raise Unsafe(f"{what} has changed")
+        if record.is_cut_off and await workers.identify(build) != saved["process"]:
+            raise Unsafe("the worker has restarted")
         count = len(saved["steps"])
         if self._use_number(self._planned[:count]) and self._use_number(self._planned[count:]):
             raise Unsafe("both finished and remaining steps use the build's number")
         await history.check_steps(db, last.id, count)
         is_outside = any(directories.is_outside(build, one["workdir"]) for one in saved["steps"])
-        await history.check_rivals(build, last, works_outside=is_outside)
+        await history.check_rivals(build, self._worker, last, works_outside=is_outside)
         await directories.verify(build, saved["directories"])
         await self._memory.mask_secrets(saved["memory"])
         return saved
@@ -198,6 +222,8 @@ class Progress:
         build = self._build
         step, ran = build.steps.pop(0), await self._master.db.steps.getStep(done["id"])
         step.results, step.statistics = done["results"], dict(done["statistics"])
+        if "warnings" in done:
+            step.warnCount = done["warnings"]
         build.executedSteps.append(step)
         self._done.append(done)
         if not isinstance(step.name, str):
@@ -205,9 +231,11 @@ class Progress:
         await step.addStep()
         for link in ran.urls:
             await step.addURL(link.name, link.url)
-        outcome = "succeeded" if step.results == SUCCESS else "also skipped"
+        outcome = _OUTCOMES[step.results]
         await self._show(step.stepid, f"skipped: {outcome} in #{origin.number}", origin)
-        await self._master.data.updates.finishStep(step.stepid, SKIPPED, ran.hidden)
+        # Pages and reports look for the step that has given the build its result.
+        shown = WARNINGS if step.results == WARNINGS else SKIPPED
+        await self._master.data.updates.finishStep(step.stepid, shown, ran.hidden)
 
     async def _tell(self, text: str, last: Any) -> None:
         build, updates = self._build, self._master.data.updates
@@ -231,6 +259,7 @@ class Progress:
     async def _write(self, record: Record) -> None:
         request = self._build.requests[0].id
         await self._master.db.pool.do_with_transaction(self._records.write, request, record)
+        self._record = record
 
 
 def _unfit(worker: Any) -> str | None:

@@ -36,6 +36,8 @@ class Record(NamedTuple):
     """Why the build cannot be resumed; None if it can."""
     progress: str = ""
     """A result of :func:`encode`; empty if there is an obstacle."""
+    is_cut_off: bool = False
+    """Whether the build ended because its master had lost the connection to the worker."""
 
 
 def encode(progress: dict[str, Any]) -> str:
@@ -56,6 +58,7 @@ class Records:
     def write(self, conn: sa.Connection, request: int, record: Record) -> None:
         """Replaces the record of a request."""
         head = {"version": VERSION, "build": record.buildid, "obstacle": record.obstacle}
+        head["is_cut_off"] = record.is_cut_off
         self._rows.put(conn, f"head/{request}", json.dumps(head))
         self._rows.clear(conn, f"part/{request}/")
         for at in range(0, len(record.progress), _PART_BYTES):
@@ -91,4 +94,4 @@ def _decode(text: str) -> Record:
     if head["version"] != VERSION:
         release = "an earlier" if head["version"] < VERSION else "a later"
         return Record(head["build"], f"{release} release of Holdfast has recorded it")
-    return Record(head["build"], head["obstacle"])
+    return Record(head["build"], head["obstacle"], is_cut_off=head["is_cut_off"])

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 WAIT_MIN_S = 10.0
 """With less ``build_grace``, a worker would have no time to connect again."""
+LOST_S = 30.0
+"""How long a retry waits for a worker that a living master has lost. It may be gone for good."""
 TURN_S = 600.0
 """How long a connected worker stays reserved until a busy master first looks at its builder."""
 
@@ -31,6 +33,7 @@ TURN_S = 600.0
 class _Wait:
     began: float
     """When this master first saw that the build had ended."""
+    is_cut_off: bool
     had_turn: bool = False
     """Whether the builder has had a pass with the worker."""
 
@@ -87,7 +90,7 @@ class Returns:
         """Returns the reservations in force, by request. ``passing`` is a builder in its pass."""
         builds, now = await self._master.db.pool.do(self._read), time.monotonic()
         ended = [one for one in builds if one.results == RETRY]
-        self._waits = {one.id: self._waits.get(one.id, _Wait(now)) for one in ended}
+        self._waits = {one.id: self._waits.get(one.id, _Wait(now, one.is_cut_off)) for one in ended}
         reserved = {
             one.buildrequestid: _Reservation(one.worker, self.builders[one.builder].workerbuilddir)
             for one in builds
@@ -103,16 +106,19 @@ class Returns:
     def _lasts(self, wait: _Wait, name: str, now: float) -> bool:
         worker = self._master.workers.workers.get(name)
         is_due = worker is not None and worker.conn is not None and not wait.had_turn
-        return now < wait.began + max(self._grace_s(), TURN_S if is_due else WAIT_MIN_S)
+        absent_s = LOST_S if wait.is_cut_off else max(self._grace_s(), WAIT_MIN_S)
+        return now < wait.began + max(absent_s, TURN_S if is_due else 0)
 
     def _read(self, conn: sa.Connection) -> list[Any]:
         model, heads = self._master.db.model, self._records.heads(conn).values()
         builds, requests = model.builds.c, model.buildrequests.c
         resumable = [one.buildid for one in heads if one.obstacle is None]
+        is_cut_off = builds.id.in_([one.buildid for one in heads if one.is_cut_off])
         names = (model.workers.c.name.label("worker"), model.builders.c.name.label("builder"))
         # If the worker of another master's running build is offered here, it has left that master.
         is_elsewhere = builds.results.is_(None) & (builds.masterid != self._master.masterid)
-        query = sa.select(builds.id, builds.buildrequestid, builds.results, *names).where(
+        facts = (builds.id, builds.buildrequestid, builds.results, is_cut_off.label("is_cut_off"))
+        query = sa.select(*facts, *names).where(
             builds.id.in_(resumable),
             (builds.results == RETRY) | is_elsewhere,
             builds.workerid == model.workers.c.id,

@@ -76,6 +76,12 @@ async def recall(step):
     step.setProperty("recalled", [data.value.decode(), results, tests], "recall")
 
 
+def count_warnings(step):
+    total = step.build.getSummaryStatistic("warnings", operator.add)
+    earlier = [[one.results, getattr(one, "warnCount", None)] for one in step.build.executedSteps]
+    step.setProperty("counted", [total, earlier], "count")
+
+
 async def pause(step):
     """Waits on the master, so that a test can fail the worker between two commands."""
     site = os.path.dirname(step.master.basedir)
@@ -100,6 +106,9 @@ def add(c, site, port, names, version=1):
         command = ["sh", "-c", MAKE, site, util.Property("buildername"), "two"]
         return steps.Compile(name=name, command=command, logEnviron=False, **more)
 
+    def warn(**more):
+        return steps.Compile(command="echo warn''ing: unused", logEnviron=False, **more)
+
     def checkout(**more):
         return steps.Git(repourl=f"{site}/repository", branch="main", alwaysUseLatest=True, **more)
 
@@ -112,7 +121,11 @@ def add(c, site, port, names, version=1):
     def is_admitted(_builder, _worker, request):
         return not os.path.exists(f"{site}/hold-{request.sources[''].revision}")
 
+    def prefer_c(_builder, free, _request):
+        return max(free, key=_name, default=None)
+
     number = {"env": {"FILE": util.Interpolate("out-%(prop:buildnumber)s")}}
+    database = util.MasterLock("database").access("counting")
     one, two = gate("one"), gate("two")
     factories = {
         "rich": [
@@ -128,7 +141,10 @@ def add(c, site, port, names, version=1):
         "strict": [checkout(mode="full"), one, make("two", maxWarnCount=0), gate("publish")],
         "marked": [one, make("marked")],
         "failed": [one, shell("false"), two],
-        "warned": [one, shell("false", decodeRC={1: util.WARNINGS}, warnOnWarnings=True), two],
+        "warned": [one, warn(), two, warn(), Do(count_warnings)],
+        "orange": [one, warn(warnOnWarnings=True), two],
+        "red": [one, warn(flunkOnWarnings=True), two],
+        "waiting": [gate("two"), shell("true", locks=[database])],
         "added": [one, Do(lambda step: step.build.addStepsAfterLastStep([shell("true")])), two],
         "changed": [one, two, shell(util.renderer(lambda _: f"echo {version}"))],
         "secret": [one, steps.SetProperty(property="p", value=util.Secret("word")), two],
@@ -142,7 +158,6 @@ def add(c, site, port, names, version=1):
         "wide": [shell("mkdir $(seq 17) && cd 1 && touch $(seq 201)"), Do(survey)],
         "tidy": [one, two, shell("true", alwaysRun=True)],
     }
-    database = util.MasterLock("database").access("counting")
     settings = {
         # The site would choose another worker for each retry.
         "rich": {
@@ -155,6 +170,11 @@ def add(c, site, port, names, version=1):
         "outside": {"canStartBuild": is_admitted},
         "locked": {"canStartBuild": is_admitted, "locks": [database]},
         "key": {"locks": [database]},
+        "overtaken": {"locks": [database]},
+        "waiting": {"workernames": ["worker-b"]},
+        "flashed": {"workernames": ["worker-d"], "canStartBuild": is_admitted},
+        "reflash": {"workernames": ["worker-e"]},
+        "away": {"workernames": ["worker-c", "worker-b"], "nextWorker": prefer_c},
         "queue": {"nextBuild": lambda _, requests: requests[-1]},
         "property": {"properties": {"flags": version}},
         "local": {"workernames": ["local"]},
@@ -162,6 +182,8 @@ def add(c, site, port, names, version=1):
     }
     c["secretsProviders"] = [secrets.SecretInAFile(dirname=f"{site}/secrets")]
     c["workers"] = [worker.Worker(f"worker-{letter}", "secret") for letter in "abc"]
+    board = [util.MasterLock("board").access("exclusive")]
+    c["workers"] += [worker.Worker(f"worker-{letter}", "secret", locks=board) for letter in "de"]
     if "latent" in names:
         latent = Latent("latent", "secret", properties={"port": port})
         c["workers"] += [worker.LocalWorker("local"), latent]

@@ -14,7 +14,7 @@ import sys
 import pytest
 from buildbot.process.results import FAILURE, WARNINGS
 
-from holdfast.buildbot.shared.retries import directories
+from holdfast.buildbot.shared.retries import returns, workers
 from tests.support.buildbot.masters import Repository
 from tests.support.scale import NEVER
 
@@ -25,7 +25,6 @@ UNSAFE = {
     "failed": "the step 'shell' ended with failure",
     "strict": "If it gives the same result when it runs again, add 'two' to repeatable=[…]",
     "older": "an earlier release of Holdfast has recorded it",
-    "warned": "the step 'shell' ended with warnings",
     "unrecorded": "the step 'two' ended with failure",
     "added": "the step 'do' added or removed steps",
     "changed": "step 3 of the factory has changed",
@@ -40,13 +39,18 @@ UNSAFE = {
     "replaced": "the directory 'build' was removed or replaced",
     "used": "used #2 may have used the directory since",
     "locked": "key #1 may have held the lock 'database' since",
+    "flashed": "reflash #1 may have held the lock 'board' since",
     "outside": "may have used the directory since",
     "gone": "it ran on another worker",
     "local": "the interrupted command may still run",
     "latent": "the worker is latent",
 }
-KILLED = [*UNSAFE, "rich", "queue", "marked"]
-NAMES = [*KILLED, "plain", "tidy", "lost", "key", "pause", "wide"]
+WARNED = {"warned": SUCCESS, "orange": WARNINGS, "red": FAILURE}
+KILLED = [*UNSAFE, *WARNED, "rich", "queue", "marked"]
+LATE = ["used", "locked", "flashed", "outside"]
+"""Their retries are held back until another build has come between."""
+LOSING = ["lost", "cut", "overtaken", "waiting", "unknown", "pidfile", "away"]
+NAMES = [*KILLED, *LOSING, "plain", "tidy", "key", "reflash", "pause", "wide"]
 RECORDS = (
     "SELECT value_json FROM object_state JOIN objects o ON id = objectid AND o.name = 'progress'"
 )
@@ -92,13 +96,15 @@ def farm(new_farm):
         Repository(farm.path / "repository")
         prepare(farm, NAMES, build_grace=15)
         farm.start()
-        start_worker(farm, "worker-b")
+        for letter in "bde":
+            start_worker(farm, f"worker-{letter}")
         leaving = start_worker(farm, "worker-c")
         (farm.path / "hold-rich-three").touch()
         with inside_step_two(farm, KILLED):
             host.hook("queue-rival", "queue")
             host.hook("used-rival", "used")
             host.hook("key", "key")
+            host.hook("reflash", "reflash")
             host.kill()
             leaving.kill()
         assert SECRET not in "".join(farm.column(RECORDS))
@@ -112,23 +118,38 @@ def farm(new_farm):
         (home / "emptied/build/one").unlink()
         shutil.copytree((home / "replaced/build").rename(home / "old"), home / "replaced/build")
         host.write_config(resuming={"names": NAMES, "version": 2})
-        with farm.holding("used"), farm.holding("locked"), farm.holding("outside"):
+        with contextlib.ExitStack() as held:
+            for name in LATE:
+                held.enter_context(farm.holding(name))
             farm.start()
-            for name in sorted(set(KILLED) - {"used", "locked", "outside"}):
+            for name in sorted(set(KILLED) - set(LATE)):
                 farm.wait(lambda name=name: len(farm.builds(name)) > 1, f"{name} is retried")
             farm.wait(lambda: farm.results("used-rival") == [SUCCESS], "the reservation ends")
             farm.wait(lambda: farm.results("key") == [SUCCESS], "another build has had the lock")
+            farm.wait(lambda: farm.results("reflash") == [SUCCESS], "the board has another image")
         host.ask("master.botmaster.maybeStartBuildsForAllBuilders()")
         yield farm
 
 
 @pytest.mark.parametrize("name", UNSAFE)
 def test_unsafe_case_starts_over_and_says_why(farm, name):
-    result = {"failed": FAILURE, "strict": FAILURE, "warned": WARNINGS}.get(name, SUCCESS)
+    result = {"failed": FAILURE, "strict": FAILURE}.get(name, SUCCESS)
     said = notice(farm, retry_of(farm, name, result))
     assert said.startswith("starts over instead of resuming #1: ")
     assert said.endswith(UNSAFE[name])
     assert ran(farm, name)[-4:] == ["one", "two"] * 2
+
+
+@pytest.mark.parametrize(("name", "result"), WARNED.items())
+def test_warning_of_a_finished_step_counts_as_in_an_undisturbed_build(farm, name, result):
+    buildid = retry_of(farm, name, result)
+    assert notice(farm, buildid) == "resumes #1 after step 2"
+    assert steps_of(farm, buildid)["compile"][0] == "skipped: ended with warnings in #1"
+    shown = "SELECT results FROM steps WHERE buildid = :id AND name = 'compile'"
+    assert farm.column(shown, id=buildid) == [WARNINGS]
+    farm.hosts[0].hook(f"{name}-model", name)
+    farm.wait(lambda: farm.results(f"{name}-model") == [result], "the model is built")
+    assert properties(farm, buildid) == properties(farm, farm.builds(f"{name}-model")[0][0])
 
 
 def test_step_that_the_site_has_marked_is_repeated_alone(farm):
@@ -183,11 +204,62 @@ def test_build_that_is_resumed_twice_equals_an_undisturbed_one(stopped):
     assert [name for name in steps if name != "holdfast_resume"] == list(steps_of(farm, model))
 
 
-def test_build_that_lost_its_worker_starts_over(stopped):
+def break_connection(farm, *names):
+    """Interrupts a build of each builder on ``worker-a``, whose process lives on."""
+    with inside_step_two(farm, names):
+        farm.hosts[0].ask("master.workers.workers['worker-a'].conn.loseConnection()")
+        for name in names:
+            farm.wait(lambda name=name: farm.results(name)[0] == RETRY, f"{name} has lost it")
+
+
+def test_broken_connection_resumes_unless_an_older_build_has_got_the_lock(stopped):
+    farm, [host] = stopped, stopped.hosts
+    with contextlib.ExitStack() as waiting:
+        waiting.enter_context(inside_step_two(farm, ["waiting"]))
+        with inside_step_two(farm, ["overtaken"]):
+            host.forget_log()
+            waiting.close()
+            host.wait_log("waiting for lock")
+            break_connection(farm, "cut")
+    assert notice(farm, retry_of(farm, "cut")) == "resumes #1 after step 1"
+    assert ran(farm, "cut") == ["one", "two", "two"]
+    said = notice(farm, retry_of(farm, "overtaken"))
+    assert said.endswith("waiting #1 may have held the lock 'database' since")
+
+
+def test_worker_without_proc_is_known_by_its_pid_file_or_not_at_all(stopped):
+    farm, [host] = stopped, stopped.hosts
+    host.ask(f"import {workers.__name__} as w; w.PROC = '/nowhere'")
+    break_connection(farm, "unknown")
+    assert notice(farm, retry_of(farm, "unknown")).endswith("and its process is unknown")
+    (host.path / "worker/twistd.pid").write_text(str(host.worker.pid))
+    break_connection(farm, "pidfile")
+    assert notice(farm, retry_of(farm, "pidfile")) == "resumes #1 after step 1"
+    host.ask(f"import {workers.__name__} as w; w.PROC = '/proc'")
+
+
+def test_lost_worker_is_awaited_for_a_limited_time(stopped):
+    farm, [host] = stopped, stopped.hosts
+    leaving = start_worker(farm, "worker-c")
+    attached = "return len(master.botmaster.builders['away'].workers)"
+    farm.wait(lambda: host.ask(attached) == 2, "both workers are there")
+    host.ask(f"import {returns.__name__} as r; r.LOST_S = {NEVER}")
+    with inside_step_two(farm, ["away"]):
+        leaving.kill()
+        farm.wait(lambda: farm.results("away") == [RETRY], "the build has lost it")
+    host.hook("later", "away")
+    farm.wait(lambda: farm.results("later") == [SUCCESS], "the other worker is free")
+    assert farm.results("away") == [RETRY]
+    host.ask(f"import {returns.__name__} as r; r.LOST_S = 0")
+    assert notice(farm, retry_of(farm, "away")).endswith("it ran on another worker")
+    host.ask(f"import {returns.__name__} as r; r.LOST_S = {returns.LOST_S}")
+
+
+def test_build_whose_worker_has_restarted_starts_over(stopped):
     with inside_step_two(stopped, ["lost"]):
         stopped.hosts[0].stop_worker()
     stopped.start()
-    assert notice(stopped, retry_of(stopped, "lost")).endswith("the worker has disconnected")
+    assert notice(stopped, retry_of(stopped, "lost")).endswith("the worker has restarted")
 
 
 def test_survey_of_directories_is_limited(stopped):
@@ -204,14 +276,14 @@ def test_worker_that_fails_between_two_steps_hangs_no_build(stopped):
             host.hook(revision, "pause")
             farm.wait((farm.path / f"paused-{number}").exists, "the build pauses")
             host.worker.send_signal(signal.SIGSTOP)
-            host.ask(f"import {directories.__name__} as d; d.ANSWER_S = {answer_s}")
+            host.ask(f"import {workers.__name__} as w; w.ANSWER_S = {answer_s}")
             host.forget_log()
         host.wait_log("RemoteCommand 'stat'")
 
     freeze_worker("dies", 1, NEVER)
     host.stop_worker()
     farm.start()
-    assert notice(farm, retry_of(farm, "dies")).endswith("the worker has disconnected")
+    assert "the step 'do' was interrupted" in notice(farm, retry_of(farm, "dies"))
 
     freeze_worker("slow", 3, 1)
     farm.wait(lambda: "did not answer within 1 s" in str(farm.sql(RECORDS)), "the build goes on")
