@@ -1,7 +1,8 @@
 """Reads what a part of ``master.cfg`` is made of, without running it.
 
 A walk follows containers, steps and renderables, and the site's own classes and functions with the
-variables that they use. Of installed code and of services, it sees only the names.
+variables that they use. Of installed code and of services, it sees only the names. It stays out of
+``BuildmasterConfig`` and of builders, through which one function would pull in the whole site.
 """
 
 from __future__ import annotations
@@ -16,48 +17,96 @@ import sys
 import sysconfig
 from pathlib import PurePath
 from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Callable
 
+from buildbot.config import BuilderConfig
 from buildbot.process.buildstep import BuildStep
 from buildbot.process.properties import Interpolate
 from buildbot.util import ComparableMixin
+from buildbot.worker import AbstractWorker
 from twisted.application.service import Service
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
 _PLAIN = (str, int, float, bytes, type(None))
 _VALUES = (*_PLAIN, PurePath, enum.Enum, datetime.date, datetime.timedelta, range)
 _STANDARD_LIBRARY = sysconfig.get_path("stdlib")
+PASSWORD_LENGTH_MIN = 8
+"""A shorter password is not random, and may be part of other texts by chance."""
+
+Mask = Callable[[str], str]
+
+
+def masking(workers: Iterable[Any]) -> Mask:
+    """Returns a function that removes the workers' passwords from a text.
+
+    Sites make them at random while ``master.cfg`` loads, so they differ in each process.
+    """
+    given = {one.password for one in workers if isinstance(one.password, str)}
+    passwords = sorted((one for one in given if len(one) >= PASSWORD_LENGTH_MIN), key=len)[::-1]
+
+    @functools.cache
+    def mask(text: str) -> str:
+        for password in passwords:
+            text = text.replace(password, "")
+        return text
+
+    return mask
 
 
 class Walk:
     """Visits each object once, in an order that is the same in every process."""
 
-    def __init__(self) -> None:
-        self._seen: dict[int, tuple[int, Any]] = {}
+    def __init__(self, mask: Mask = str) -> None:
+        self._mask = mask
+        self._seen: dict[int, tuple[str, Any]] = {}
         """Keeps the objects, so that their ids are not used again."""
 
-    def through(self, root: Any) -> Iterator[Any]:
-        """Yields an object and its parts. A number stands for one that was visited before."""
-        stack = [root]
+    def through(self, root: Any, name: str = "") -> Iterator[Any]:
+        """Yields an object and its parts.
+
+        A text stands for one that was visited before: the name of its root, and its place there.
+        """
+        stack, first = [root], len(self._seen)
         while stack:
             one = stack.pop()
             if isinstance(one, _PLAIN):
-                yield one
+                yield self._mask(one) if isinstance(one, str) else one
+            elif _is_site(one):
+                yield "BuildmasterConfig"
             elif id(one) in self._seen:
                 yield self._seen[id(one)][0]
             else:
                 # Whether equal constants are one object is up to the compiler.
                 if not isinstance(one, (tuple, frozenset, CodeType)):
-                    self._seen[id(one)] = (len(self._seen), one)
+                    self._seen[id(one)] = (f"{name}#{len(self._seen) - first}", one)
                 yield one
                 stack += _parts(one)
 
-    def digest(self, root: Any) -> str:
+    def digest(self, root: Any, name: str = "") -> str:
         """Returns a hash of all that :meth:`through` yields."""
-        labels = ascii([_label(one) for one in self.through(root)])
+        labels = ascii([_label(one) for one in self.through(root, name)])
         return hashlib.sha256(labels.encode()).hexdigest()[:16]
+
+
+def variables_in(root: Any) -> dict[str, list[Any]]:
+    """Returns the data that the site's functions in an object use, by the variables' names."""
+    found: dict[str, list[Any]] = {}
+    for function in Walk().through(root):
+        if isinstance(function, FunctionType) and _is_own_function(function):
+            for name, value in _enclosed(function) + _globals(function):
+                if not (callable(value) or isinstance(value, ModuleType)):
+                    found.setdefault(name, []).append(value)
+    return found
+
+
+def _is_site(one: Any) -> bool:
+    """Whether this is ``BuildmasterConfig``, which a function may know by any name."""
+    workers = one.get("workers") if isinstance(one, dict) and "builders" in one else None
+    return isinstance(workers, (list, tuple)) and any(
+        isinstance(worker, AbstractWorker) for worker in workers
+    )
 
 
 def _label(one: Any) -> str:
@@ -99,6 +148,8 @@ def _of_instance(one: Any) -> list[Any]:
         return [one.get_step_factory()]
     if isinstance(one, Service):
         return [one.name]
+    if isinstance(one, BuilderConfig):
+        return []
     is_definition = (
         isinstance(one, (ComparableMixin, SimpleNamespace))
         or hasattr(kind, "getRenderingFor")
@@ -133,25 +184,38 @@ def _of_class(kind: type) -> list[Any]:
 
 
 def _of_function(function: FunctionType) -> list[Any]:
-    code = function.__code__
-    parts: list[Any] = [function.__defaults__, function.__kwdefaults__]
-    for cell in function.__closure__ or ():
-        try:
-            parts.append(cell.cell_contents)
-        except ValueError:  # The variable is not assigned.
-            parts.append(None)
-    if not _is_own(function.__globals__.get("__name__", ""), code.co_filename):
+    parts = [function.__defaults__, function.__kwdefaults__]
+    parts += [value for _, value in _enclosed(function)]
+    if not _is_own_function(function):
         return parts
-    names = sorted(_names(code))
-    used = [function.__globals__[name] for name in names if name in function.__globals__]
-    for module in [one for one in used if isinstance(one, ModuleType) and _is_own_module(one)]:
-        used += [vars(module)[name] for name in names if name in vars(module)]
-    return [code, *parts, *used]
+    return [function.__code__, *parts, *(value for _, value in _globals(function))]
+
+
+def _enclosed(function: FunctionType) -> list[tuple[str, Any]]:
+    found = []
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
+        try:
+            found.append((name, cell.cell_contents))
+        except ValueError:  # The variable is not assigned.
+            found.append((name, None))
+    return found
+
+
+def _globals(function: FunctionType) -> list[tuple[str, Any]]:
+    names = sorted(_names(function.__code__))
+    used = [(name, function.__globals__[name]) for name in names if name in function.__globals__]
+    for module in [one for _, one in used if isinstance(one, ModuleType) and _is_own_module(one)]:
+        used += [(name, vars(module)[name]) for name in names if name in vars(module)]
+    return used
 
 
 def _names(code: CodeType) -> set[str]:
     inner = (_names(one) for one in code.co_consts if isinstance(one, CodeType))
     return set(code.co_names).union(*inner)
+
+
+def _is_own_function(function: FunctionType) -> bool:
+    return _is_own(function.__globals__.get("__name__", ""), function.__code__.co_filename)
 
 
 def _is_own_class(kind: type) -> bool:

@@ -20,6 +20,7 @@ from holdfast.buildbot.shared.database.rows import Rows, parsed
 _ACTIVE = "active"
 DRAIN = "drain"
 HEIR = "heir"
+DIGEST = "digest/"
 LockNames = dict[str, list[str]]
 """The names of locks of any kind, by the id of a build."""
 
@@ -55,6 +56,8 @@ class View:
     """By epoch."""
     now: float = 0.0
     """The database's time, if there are leftovers."""
+    digests: dict[int, dict[str, Any]] = field(default_factory=dict)
+    """What each master says of its configuration, by its id."""
 
     @property
     def lost_by(self) -> int | None:
@@ -86,7 +89,13 @@ class RoleRows:
         claim = texts.get(_ACTIVE)
         active = members.get(json.loads(claim)["epoch"]) if claim else None
         now = dialects.now(conn) if leftovers else 0.0
-        return View(claim, active, live.get(DRAIN), live.get(HEIR), leftovers, members, now)
+        digests = {
+            int(name.removeprefix(DIGEST)): json.loads(text)
+            for name, text in texts.items()
+            if name.startswith(DIGEST)
+        }
+        drain, heir = live.get(DRAIN), live.get(HEIR)
+        return View(claim, active, drain, heir, leftovers, members, now, digests)
 
     def claim(self, conn: sa.Connection, view: View) -> None:
         """Claims a free role unless its row has changed, and commits. That ends an own drain."""

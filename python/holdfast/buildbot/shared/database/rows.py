@@ -18,6 +18,8 @@ T = TypeVar("T")
 CLASS_NAME = "holdfast.buildbot.Shared"
 VALUE_BYTES_MAX = 60_000
 """MariaDB's ``TEXT`` holds 65,535 bytes."""
+_PIECE_BYTES = VALUE_BYTES_MAX // 2 - 1
+"""Quoting a piece of JSON as a JSON string at most doubles it."""
 
 
 class Rows:
@@ -61,6 +63,16 @@ class Rows:
             update_values=((columns.value_json, text),),
             _race_hook=None,
         )
+
+    def put_long(self, conn: sa.Connection, prefix: str, text: str) -> None:
+        """Replaces the rows with a prefix by the pieces of a result of ``json.dumps``."""
+        self.clear(conn, prefix)
+        for at in range(0, len(text), _PIECE_BYTES):
+            self.add(conn, {f"{prefix}{at:08}": json.dumps(text[at : at + _PIECE_BYTES])})
+
+    def get_long(self, conn: sa.Connection, prefix: str) -> str:
+        """Returns the text of :meth:`put_long`; an empty one if there is none."""
+        return "".join(json.loads(piece) for _, piece in sorted(self.all(conn, prefix).items()))
 
     def add(self, conn: sa.Connection, texts: dict[str, str]) -> None:
         """Inserts rows. Raises ``IntegrityError`` if one exists."""

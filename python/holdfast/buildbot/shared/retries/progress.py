@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
     from holdfast.buildbot.shared.retries.records import Records
 
+VARIABLE = "the variable"
+"""Begins the name of an input that is a variable of ``master.cfg``."""
 _SHUTDOWN = "Master Shutdown"
 """The reason with which a stopping master stops its builds."""
 _OUTCOMES = {SUCCESS: "succeeded", WARNINGS: "ended with warnings", SKIPPED: "also skipped"}
@@ -188,9 +190,7 @@ class Progress:
         if self._obstacle is not None:
             raise Unsafe(self._obstacle)
         saved: dict[str, Any] = json.loads(record.progress)
-        for what in (*self._inputs, *saved["inputs"]):
-            if self._inputs.get(what) != saved["inputs"].get(what):
-                raise Unsafe(f"{what} has changed")
+        _compare(self._inputs, saved["inputs"])
         if record.is_cut_off and await workers.identify(build) != saved["process"]:
             raise Unsafe("the worker has restarted")
         count = len(saved["steps"])
@@ -260,6 +260,16 @@ class Progress:
         request = self._build.requests[0].id
         await self._master.db.pool.do_with_transaction(self._records.write, request, record)
         self._record = record
+
+
+def _compare(inputs: dict[str, str], saved: dict[str, str]) -> None:
+    """Raises :class:`Unsafe` with the first input that differs, and a variable that explains it."""
+    changed = [name for name in {**inputs, **saved} if inputs.get(name) != saved.get(name)]
+    for name in changed[1:]:
+        if name.startswith(VARIABLE) and name in inputs and name in saved:
+            raise Unsafe(f"{changed[0]} and {name} have changed")
+    if changed:
+        raise Unsafe(f"{changed[0]} has changed")
 
 
 def _unfit(worker: Any) -> str | None:

@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import sqlalchemy as sa
 
-from holdfast.buildbot.shared.database.rows import VALUE_BYTES_MAX
-
 if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.rows import Rows
 
@@ -20,8 +18,6 @@ VERSION = 2
 """Release 0.4.0 wrote version 1. It had other hashes, and took every step for repeatable."""
 PROGRESS_BYTES_MAX = 1_000_000
 """The progress is written again after each step, so its size is limited."""
-_PART_BYTES = VALUE_BYTES_MAX // 2 - 1
-"""Quoting a part as a JSON string at most doubles it."""
 
 
 class Unsafe(Exception):
@@ -60,18 +56,14 @@ class Records:
         head = {"version": VERSION, "build": record.buildid, "obstacle": record.obstacle}
         head["is_cut_off"] = record.is_cut_off
         self._rows.put(conn, f"head/{request}", json.dumps(head))
-        self._rows.clear(conn, f"part/{request}/")
-        for at in range(0, len(record.progress), _PART_BYTES):
-            part = json.dumps(record.progress[at : at + _PART_BYTES])
-            self._rows.add(conn, {f"part/{request}/{at:08}": part})
+        self._rows.put_long(conn, f"part/{request}/", record.progress)
 
     def read(self, conn: sa.Connection, request: int) -> Record | None:
         """Returns the record of a request that this master has claimed."""
         head = self._rows.get(conn, f"head/{request}")
         if head is None:
             return None
-        parts = sorted(self._rows.all(conn, f"part/{request}/").items())
-        return _decode(head)._replace(progress="".join(json.loads(part) for _, part in parts))
+        return _decode(head)._replace(progress=self._rows.get_long(conn, f"part/{request}/"))
 
     def heads(self, conn: sa.Connection) -> dict[int, Record]:
         """Returns all records without their progress, by request."""

@@ -10,10 +10,10 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.cluster import plugins_in
-from holdfast.buildbot.core.definitions import Walk
+from holdfast.buildbot.core.definitions import Mask, Walk, masking, variables_in
 from holdfast.buildbot.core.loops import Loop
 from holdfast.buildbot.core.notes import note_failure
-from holdfast.buildbot.shared.retries.progress import Progress
+from holdfast.buildbot.shared.retries.progress import VARIABLE, Progress
 from holdfast.buildbot.shared.retries.records import Records
 from holdfast.buildbot.shared.retries.returns import Returns
 
@@ -37,6 +37,7 @@ class Resumption:
         self._records = Records(master.db.model, rows)
         self._returns = Returns(master, self._records, grace_s)
         self._definitions: dict[str, dict[str, str]] = {}
+        self._mask: Mask = str
         self._repeatable: set[str] = set()
         self._running: dict[int, Progress] = {}
         """By the id of the build."""
@@ -60,7 +61,10 @@ class Resumption:
             return
         self._returns.builders = builders
         self._has_records = True
-        self._definitions = {name: define(one, one.factory.steps) for name, one in builders.items()}
+        self._mask = masking(config.workers)
+        self._definitions = {
+            name: define(one, one.factory.steps, self._mask) for name, one in builders.items()
+        }
 
     def _start_next_step(self, start: Call, build: Any) -> Any:
         is_first = not build.executedSteps and build.conn is not None
@@ -92,7 +96,7 @@ class Resumption:
         if list(map(id, steps)) == list(map(id, builder.factory.steps)):
             return self._definitions[builder.name]
         # The factory makes steps for each build, or the build is older than the configuration.
-        return define(builder, steps)
+        return define(builder, steps, self._mask)
 
     async def _prune(self) -> None:
         self._running = {id_: one for id_, one in self._running.items() if not one.is_over}
@@ -101,12 +105,18 @@ class Resumption:
             self._has_records = bool(await pool.do_with_transaction(self._records.prune))
 
 
-def define(builder: Any, steps: list[Any]) -> dict[str, str]:
+def define(builder: Any, steps: list[Any], mask: Mask) -> dict[str, str]:
     """Returns hashes of the parts of a builder, by their names for users."""
-    walk, factory = Walk(), builder.factory
+    walk, factory = Walk(mask), builder.factory
+    parts = {
+        **{f"step {nth} of the factory": step for nth, step in enumerate(steps, 1)},
+        "the factory": (type(factory), factory.buildClass, factory.workdir),
+        "the builder's env": builder.env,
+    }
+    # The parts cover them. Their own hashes only tell users which one differs.
+    variables = variables_in(list(parts.values())).items()
     return {
         "the number of steps": str(len(steps)),
-        **{f"step {nth} of the factory": walk.digest(step) for nth, step in enumerate(steps, 1)},
-        "the factory": walk.digest((type(factory), factory.buildClass, factory.workdir)),
-        "the builder's env": walk.digest(builder.env),
+        **{name: walk.digest(part, name) for name, part in parts.items()},
+        **{f"{VARIABLE} {name!r}": Walk(mask).digest(values) for name, values in variables},
     }

@@ -101,7 +101,7 @@ class Role:
         self._leftovers = Leftovers(
             master, rows.rows, peers.has_beaten, is_supervised=is_supervised
         )
-        self._digest: str | None = None
+        self._configuration = configuration.Configuration(master, rows)
         patches.wrap(master, adapter.master.APPLY, self._configure)
         patches.wrap(master.botmaster, adapter.distributor.CLEAN_SHUTDOWN, self._shut_down)
         claims.rest()
@@ -126,20 +126,20 @@ class Role:
     def status(self) -> dict[str, Any]:
         """Returns this master's part in the site, for operators."""
         held = status.held(self._master, self._view) if self._state is State.ACTIVE else []
+        remarks = self._configuration.remarks if self._state is State.STANDBY else []
         return {
             # Operators stop the active master when they see a standby.
             "role": self._state.value if self._configured_at < math.inf else None,
-            "configuration": self._digest,
+            "configuration": self._configuration.reported,
             "drain": self._drain.status() if self._state is State.DRAINING else None,
-            "held": [*self._builds.warnings, *held],
+            "held": [*self._builds.warnings, *held, *remarks],
         }
 
     async def _configure(self, apply: Call, new_config: Any) -> None:
         # An error leaves the digest unknown, and does not stop the configuration.
-        digesting = configuration.digest(self._master, new_config, self._rows.rows.objectid)
-        digest = await spawn(digesting, "digesting the configuration")
+        digests = await spawn(self._configuration.digest(new_config), "digesting the configuration")
         await apply(new_config)
-        self._digest = digest
+        self._configuration.adopt(digests)
 
     async def _round(self) -> None:
         master = self._master
@@ -163,6 +163,7 @@ class Role:
         if await self._leftovers.settle(self._view, is_active=self._state is State.ACTIVE):
             self.loop.wake()
         await self._footprints.write()
+        await self._configuration.follow(self._view)
         is_quiet = self._view.active and not (self._view.drain or self._view.leftovers)
         self.loop.period = PERIOD_S if is_quiet else BUSY_PERIOD_S
 
@@ -304,7 +305,7 @@ class Role:
             self._is_leaving,
             has_claim=self._has_claim,
             has_rival=is_foreign,
-            configuration=self._digest,
+            configuration=self._configuration.whole,
             warnings=self.status()["held"],
         )
 

@@ -11,7 +11,8 @@ from buildbot.process.build import Build
 from buildbot.worker import AbstractLatentWorker
 from twisted.internet import defer, task
 
-from holdfast.buildbot.shared.retries import directories
+from holdfast.buildbot.shared.retries import directories, returns
+from tests.support.scale import NEVER
 
 SECRET = "open-sesame"
 GATE = 'touch "$2"; echo "$2" >>"$0/ran-$1"; while [ -e "$0/hold-$1-$2" ]; do sleep 0.3; done'
@@ -97,6 +98,9 @@ async def survey(step):
 
 def add(c, site, port, names, version=1):
     """Adds these builders. A hook starts the one that its project names."""
+    # On a loaded machine, the workers take longer than the grace to return.
+    if os.path.exists(f"{site}/hold-reservations"):
+        returns.WAIT_MIN_S = NEVER
 
     def gate(name, **more):
         command = ["sh", "-c", GATE, site, util.Property("buildername"), name]
@@ -147,6 +151,7 @@ def add(c, site, port, names, version=1):
         "waiting": [gate("two"), shell("true", locks=[database])],
         "added": [one, Do(lambda step: step.build.addStepsAfterLastStep([shell("true")])), two],
         "changed": [one, two, shell(util.renderer(lambda _: f"echo {version}"))],
+        "curious": [one, two, shell(util.renderer(lambda _: f"echo {len(c['workers'])}"))],
         "secret": [one, steps.SetProperty(property="p", value=util.Secret("word")), two],
         "huge": [one, Do(lambda step: step.setStatistic("s", "x" * 1_000_000)), two],
         "tuple": [one, prop((1, 2)), two],

@@ -27,7 +27,7 @@ UNSAFE = {
     "older": "an earlier release of Holdfast has recorded it",
     "unrecorded": "the step 'two' ended with failure",
     "added": "the step 'do' added or removed steps",
-    "changed": "step 3 of the factory has changed",
+    "changed": "step 3 of the factory and the variable 'version' have changed",
     "property": "the property 'flags' has changed",
     "secret": "the property 'p' contains a secret",
     "huge": "bytes; the limit is 1,000,000",
@@ -46,7 +46,7 @@ UNSAFE = {
     "latent": "the worker is latent",
 }
 WARNED = {"warned": SUCCESS, "orange": WARNINGS, "red": FAILURE}
-KILLED = [*UNSAFE, *WARNED, "rich", "queue", "marked"]
+KILLED = [*UNSAFE, *WARNED, "rich", "queue", "marked", "curious"]
 LATE = ["used", "locked", "flashed", "outside"]
 """Their retries are held back until another build has come between."""
 LOSING = ["lost", "cut", "overtaken", "waiting", "unknown", "pidfile", "away"]
@@ -121,9 +121,14 @@ def farm(new_farm):
         with contextlib.ExitStack() as held:
             for name in LATE:
                 held.enter_context(farm.holding(name))
-            farm.start()
-            for name in sorted(set(KILLED) - set(LATE)):
+            with farm.holding("reservations"):
+                farm.start()
+            for name in sorted(set(KILLED) - {*LATE, "gone"}):
                 farm.wait(lambda name=name: len(farm.builds(name)) > 1, f"{name} is retried")
+            host.ask(f"import {returns.__name__} as r; r.WAIT_MIN_S = {returns.WAIT_MIN_S}")
+            farm.wait(lambda: len(farm.builds("gone")) > 1, "another worker takes the retry")
+            for name in sorted(set(KILLED) - {*LATE, "rich"}):
+                farm.wait(lambda name=name: None not in farm.results(name), f"{name} has ended")
             farm.wait(lambda: farm.results("used-rival") == [SUCCESS], "the reservation ends")
             farm.wait(lambda: farm.results("key") == [SUCCESS], "another build has had the lock")
             farm.wait(lambda: farm.results("reflash") == [SUCCESS], "the board has another image")
@@ -150,6 +155,10 @@ def test_warning_of_a_finished_step_counts_as_in_an_undisturbed_build(farm, name
     farm.hosts[0].hook(f"{name}-model", name)
     farm.wait(lambda: farm.results(f"{name}-model") == [result], "the model is built")
     assert properties(farm, buildid) == properties(farm, farm.builds(f"{name}-model")[0][0])
+
+
+def test_renderer_that_reads_the_whole_configuration_does_not_compare_it(farm):
+    assert notice(farm, retry_of(farm, "curious")) == "resumes #1 after step 1"
 
 
 def test_step_that_the_site_has_marked_is_repeated_alone(farm):

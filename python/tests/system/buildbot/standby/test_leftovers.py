@@ -7,6 +7,7 @@ import signal
 
 import pytest
 
+from holdfast.buildbot.shared.standby import configuration
 from tests.system.buildbot.shared.farm import CANCELLED, RETRY, SUCCESS
 
 
@@ -35,9 +36,20 @@ def test_reconfiguration_cannot_change_the_setting_and_shows_other_changes(rig):
         standby.wait_log("restart the master")
     standby.reconfigure(plugin=rig.plugin, blocks_s=0.01)
     rig.wait_shown("the configuration differs")
+    rig.wait_shown("differs from the active master's in the service 'own'")
     assert not rig.workers_of(standby)
+
+    def digests():
+        return {rig.status(host)["configuration"] for host in rig.hosts}
+
+    # Release 0.4.0 reports digests of another kind, and has no such row.
+    standby.ask(f"import {configuration.__name__} as c; c.VERSION -= 1")
+    rig.wait(lambda: digests() == {None}, "masters with different digests report none")
+    assert not rig.status(standby)["held"]
+    standby.ask(f"import {configuration.__name__} as c; c.VERSION += 1")
     active.reconfigure(blocks_s=0.01)
-    assert rig.status(active)["configuration"] == rig.status(standby)["configuration"]
+    rig.wait(lambda: None not in (found := digests()) and len(found) == 1, "both are the same")
+    rig.wait(lambda: not rig.status(standby)["held"], "no difference is named")
 
 
 def test_staging_leaves_the_container_of_production_alone(rig, new_rig):

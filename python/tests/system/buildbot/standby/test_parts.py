@@ -1,4 +1,4 @@
-"""Locks and machines that two masters share, and the digest of a configuration."""
+"""Locks and machines that two masters share."""
 
 from __future__ import annotations
 
@@ -6,14 +6,12 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from buildbot.config.master import MasterConfig
 from buildbot.locks import MasterLock, RealMasterLock
 from buildbot.machine.latent import AbstractLatentMachine
-from buildbot.plugins import steps, util, worker
+from buildbot.plugins import steps
 
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.shared.database.leftovers import EXCLUSIVE
-from holdfast.buildbot.shared.standby.configuration import digest_of
 from holdfast.buildbot.shared.standby.locks import Locks
 from holdfast.buildbot.shared.standby.workers import Workers
 
@@ -70,24 +68,3 @@ def test_machine_that_the_other_master_uses_stays_on():
         workers.foreign_siblings = foreign
         machine.stop_machine()
         assert stop.call_count == stops
-
-
-def digest(host="a", names=("x", "y"), password="secret", command="make", salt="salt"):
-    upload = steps.FileUpload(workersrc="out", masterdest=f"/srv/{host}/out")
-    factory = util.BuildFactory([steps.ShellCommand(command=command, env={"FROM": host}), upload])
-    c = {
-        "workers": [worker.Worker(name, password) for name in names],
-        "builders": [
-            util.BuilderConfig(one, workernames=[*names], factory=factory) for one in names
-        ],
-        "protocols": {"pb": {"port": 9000 + ord(host)}},
-        "multiMaster": True,
-        "buildbotNetUsageData": None,
-    }
-    return digest_of(MasterConfig.loadFromDict(c, "master.cfg"), salt, f"/srv/{host}", host)
-
-
-def test_digest_ignores_only_what_rightly_differs():
-    assert digest() == digest(host="b") == digest(names=("y", "x"))
-    others = [digest(names=["x"]), digest(password="new"), digest(command="ninja"), digest(salt="")]
-    assert digest() not in others
