@@ -51,6 +51,7 @@ LONGEST_FIRST = [
     "quick/base/test_twisted",
     "system/guides/test_guides",
     "system/wheel/test_old_name",
+    "system/buildbot/comparison/test_pair",
     "system/buildbot/separate/test_polls",
     "system/buildbot/separate/test_own_database",
     "system/buildbot/shared/test_failover",

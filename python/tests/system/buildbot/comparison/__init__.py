@@ -1,0 +1,1 @@
+"""One site and one scenario, which must end alike however the masters are run."""
