@@ -17,6 +17,8 @@ from .standby.rig import Rig
 HOOKS, ROUNDS = 40, 3
 NAMES = ["w0", "w1", "w2", "w3"]
 RATIO_MAX = 1.25
+STATEMENTS_MAX = 1.55
+"""Stock commits after every third statement, and each commit needs one statement of the fence."""
 
 METER = """
 import sqlalchemy as sa
@@ -76,4 +78,5 @@ def test_pair_under_a_burst_of_short_builds(site, postgresql, cluster, tmp_path_
         ratios.append(statistics.median(both[nth] / one[nth] for one, both in rounds))
         figure = f"{ours:.5g} beside {stock:.5g}; ratio {ratios[-1]:.2f}"
         report(f"standby, {HOOKS} short builds: {what}", figure)
+    assert ratios[2] <= STATEMENTS_MAX
     assert max(ratios[:2]) <= RATIO_MAX
