@@ -33,7 +33,7 @@
 //!
 //! # Rooms
 //! The crate is divided into layers, called rooms. Each room imports only the rooms below it in this list.
-//! `cluster-tests/tests/repository/imports.rs` checks this rule.
+//! `cluster-tests/tests/quick/repository/imports.rs` checks this rule.
 //!
 //! 1. [`persistence`], [`stm`]: stores of objects, and variables with transactions
 //! 2. `lease`: leases, locks and the right to create a value, kept alive in the background

@@ -3,7 +3,7 @@
 //! # Rooms
 //!
 //! A room is a top-level module. Each room imports only the rooms below it in this list, and
-//! `cluster-tests/tests/repository/imports.rs` checks that rule.
+//! `cluster-tests/tests/quick/repository/imports.rs` checks that rule.
 //!
 //! 1. `recovery`, `sim`: tools for the data directory of a stopped node, and the simulation of whole clusters
 //! 2. `serve`: starting and stopping a node, and its two ports

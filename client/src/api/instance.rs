@@ -416,7 +416,8 @@ mod tests {
     fn only_a_regular_file_is_replaced() -> Result<(), Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
         let (pipe, link) = (dir.path().join("pipe"), dir.path().join("link"));
-        assert!(std::process::Command::new("mkfifo").arg(&pipe).status()?.success());
+        // Not mkfifo(1): until its exec, a child would hold the locks of the tests that run beside this one.
+        rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU)?;
         assert!(Instance::from_file(&pipe).is_err() && !pipe.is_file());
         std::os::unix::fs::symlink("file", &link)?;
         assert_eq!(Instance::from_file(&link)?.origin(), Origin::Created);

@@ -343,6 +343,7 @@ mod tests {
         drop(first);
         assert!(try_lock(&places.lock_file()).unwrap().is_none());
         drop(second);
-        assert!(try_lock(&places.lock_file()).unwrap().is_some());
+        // This waits, because a child of another test shares the file until its exec.
+        Lock::take(&places).await.unwrap();
     }
 }

@@ -34,8 +34,7 @@ pub struct DataDir(Arc<Inner>);
 
 struct Inner {
     path: PathBuf,
-    /// Kept open to hold the lock.
-    _lock: File,
+    _lock: Locked,
     fault: Fault,
     written: Mutex<Option<Written>>,
     boots: Boots,
@@ -323,8 +322,18 @@ fn create(path: &Path) -> Result<(), DirError> {
     Ok(())
 }
 
+/// The open and locked file LOCK.
+struct Locked(File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread is starting shares the file until its exec.
+        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
 /// Takes the lock and writes our pid into it. This also checks that the directory is writable.
-fn lock(path: &Path) -> Result<File, DirError> {
+fn lock(path: &Path) -> Result<Locked, DirError> {
     let mut options = OpenOptions::new();
     options.create(true).truncate(false).read(true).write(true);
     let mut file = options.open(path.join(LOCK)).map_err(unwritable(path, "open LOCK"))?;
@@ -346,5 +355,5 @@ fn lock(path: &Path) -> Result<File, DirError> {
         .and_then(|()| file.write_all(format!("{}\n", std::process::id()).as_bytes()))
         .and_then(|()| sync::all(&file));
     written.map_err(unwritable(path, "write LOCK"))?;
-    Ok(file)
+    Ok(Locked(file))
 }
