@@ -2,8 +2,8 @@
 //!
 //! # Rooms
 //!
-//! Each room (top-level module) imports only the rooms listed below it. `cluster-tests/tests/repository/imports.rs` checks this
-//! rule.
+//! Each room (top-level module) imports only the rooms listed below it.
+//! `cluster-tests/tests/quick/repository/imports.rs` checks this rule.
 //!
 //! 1. `args`: the list of commands, parsing, help and completions
 //! 2. `commands`: the flags and the code of each subcommand

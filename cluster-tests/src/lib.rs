@@ -16,7 +16,7 @@
 //! # Invariants
 //! - Processes are killed only through their child handle. Dropping a [`Cluster`] or a [`StandIn`] kills its children
 //!   and waits for them. The processes of [`machines`] are also recorded by pid and start time, so the next run can
-//!   kill them if a test was killed.
+//!   kill them if a test was killed. The nodes of [`Cluster::shared`] are killed by pid when the process ends.
 //! - A node keeps its ports across restarts, and no two tests get the same ports ([`ports`]).
 //! - A node starts no election on a timeout, unless the test enables such elections ([`Options::elections`]).
 //! - Every wait has a timeout, whose error says what was awaited ([`wait_for`]).
@@ -24,7 +24,7 @@
 //!   lines of each node's log.
 //!
 //! # Environment
-//! - `HOLDFAST_BIN`: the program to test. The default is `holdfast` in the build directory.
+//! - `HOLDFAST_BINARY`, or its older name `HOLDFAST_BIN`: the program to test. By default, Cargo builds it.
 //! - `HOLDFAST_SCALE`: `timed` enforces the promised time limits. `full` also runs the workloads at full size.
 //! - `HOLDFAST_SKIPS`: a file to which [`skip()`] appends. Under `CI=true` a skip is a failure.
 //! - `HOLDFAST_FIGURES`: a file to which [`report`] appends.

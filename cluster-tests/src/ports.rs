@@ -44,7 +44,9 @@ impl Port {
 /// # Errors
 /// Fails if fewer than `count` ports are free, or if the lock files cannot be created.
 pub fn reserve(count: usize) -> anyhow::Result<Vec<Port>> {
-    let dir = std::env::temp_dir().join("holdfast-test-ports");
+    // Each user has a directory, because nobody else may write to the one that root has made.
+    let user = rustix::process::getuid().as_raw();
+    let dir = std::env::temp_dir().join(format!("holdfast-test-ports-{user}"));
     std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     let end = ephemeral_min().clamp(FIRST + 1000, END);
     let span = u32::from(end - FIRST);

@@ -1,24 +1,52 @@
 //! Locates the programs that tests start.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, ensure};
 
 use crate::skip::skip;
 
-/// Returns the path of the `holdfast` binary under test.
+/// Returns the path of the `holdfast` binary under test: the one that the environment names, or that of this source.
 ///
 /// # Errors
-/// If the program has not been built.
+/// If the named program is missing, or the build fails.
 pub fn holdfast() -> anyhow::Result<PathBuf> {
-    if let Some(path) = std::env::var_os("HOLDFAST_BIN") {
-        let path = PathBuf::from(path);
-        if !path.is_file() {
-            bail!("HOLDFAST_BIN names {}, which is not a file", path.display());
+    static BUILT: OnceLock<anyhow::Result<PathBuf>> = OnceLock::new();
+    for variable in ["HOLDFAST_BIN", "HOLDFAST_BINARY"] {
+        if let Some(named) = std::env::var_os(variable).filter(|named| !named.is_empty()) {
+            let path = workspace().join(named);
+            ensure!(path.is_file(), "{variable} names {}, which is not a file", path.display());
+            return Ok(path);
         }
-        return Ok(path);
     }
-    beside_the_tests("holdfast")
+    BUILT.get_or_init(build).as_ref().cloned().map_err(|error| anyhow!("{error:#}"))
+}
+
+/// Has Cargo bring the program up to date. `cargo test` has done so already, unless it was given a package or a target.
+fn build() -> anyhow::Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    // The test executable is TARGET/PROFILE/deps/NAME.
+    let dir = own.ancestors().nth(2).context("the tests are not in a target directory")?;
+    let (target, name) = dir.parent().zip(dir.file_name()).context("a profile's directory")?;
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(workspace()).args(["build", "--package", "holdfast-cli", "--target-dir"]);
+    cargo.arg(target).arg("--profile").arg(if name == "debug" { "dev".as_ref() } else { name });
+    // Cargo describes this package to its tests. Build scripts watch these variables, and would all run again.
+    for (variable, _) in std::env::vars_os() {
+        let text = variable.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(&variable);
+        }
+    }
+    let ended = cargo.output().context("run cargo")?;
+    ensure!(ended.status.success(), "cargo build: {}", String::from_utf8_lossy(&ended.stderr));
+    Ok(dir.join("holdfast"))
+}
+
+fn workspace() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
 }
 
 /// Returns the path of the `holdfast` binary that `scripts/releases` provides for the release at `commit`. If the

@@ -27,7 +27,7 @@
 //! # Rooms
 //!
 //! The crate has three layers, called rooms. Each room imports only the rooms below it, and
-//! `cluster-tests/tests/repository/imports.rs` checks this rule.
+//! `cluster-tests/tests/quick/repository/imports.rs` checks this rule.
 //!
 //! 1. `apply`: [`Entry`], the list of connectors, applying entries, sessions, and the leader's checks before a proposal
 //! 2. `connectors`: what requests do to object state, leases, change sources, locks, objects and variables

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.checkout import NoProgram, binary
 from tests.support.cluster import (  # noqa: F401 - fixtures
     _shared_faulty_cluster,
     client,
@@ -98,6 +99,16 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     paths = {Path(argument.partition("::")[0]) for argument in config.args}
     files = sum(len(list(path.rglob("test_*.py"))) or 1 for path in paths)
     return 0 if is_timed() or files == 1 else min(files, WORKERS)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Builds the server before any time limit runs, and names it to the workers."""
+    if not session.config.option.collectonly:
+        try:
+            os.environ["HOLDFAST_BINARY"] = binary()
+        except NoProgram as error:
+            raise pytest.UsageError(str(error)) from None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

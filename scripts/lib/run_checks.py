@@ -5,9 +5,8 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from pathlib import Path
 
-from checks import areas, cache, runs, rust, summary
+from checks import runs, rust, summary
 from checks.proofs import Proofs
 
 
@@ -15,24 +14,14 @@ def main(arguments: list[str]) -> int:
     """Runs one command from the root of the checkout, and returns its exit code."""
     lines: list[str] = []
     match arguments:
-        case ["restore-crates"]:
-            cache.restore_crates()
-        case ["save-crates"]:
-            cache.save_crates()
-        case ["restore-environment", environment, made_of]:
-            cache.restore_environment(Path(environment), made_of)
-        case ["save-environment", environment, made_of]:
-            cache.save_environment(Path(environment), made_of)
-        case ["plan", extent]:
-            areas.plan(extent)
-        case ["record-green"]:
-            areas.record_green()
         case ["run-planned", runner, profile, *targets]:
             return rust.run_planned(runner, profile, targets)
         case ["run", runner, profile, *selection]:
             return rust.run(runner, profile, selection)
+        case ["cargo-test", runner, profile, *selection]:
+            return rust.cargo_test(runner, profile, selection)
         case ["tables"]:
-            lines += summary.tables(areas.load(), runs.read_results())
+            lines += summary.tables(runs.read_results())
         case ["counts"]:
             lines.append(summary.counts(runs.read_results()))
         case ["list"]:
@@ -46,8 +35,6 @@ def main(arguments: list[str]) -> int:
         case ["finish", part, seconds, verdict]:
             return int(not Proofs().finish(part, int(seconds), has_passed=verdict == "passed"))
         case ["verify"]:
-            for area in areas.load():
-                areas.check_names(areas.FILE, area.gate + area.extended, area.sources)
             Proofs().check()
         case _:
             sys.exit(f"run_checks.py: unknown command: {' '.join(arguments)}")

@@ -2,23 +2,29 @@
 # Builds and runs the Rust tests. Sourced from the root of the checkout, after phases.bash.
 # Every command names the whole workspace: cargo then gives each dependency the same features, and compiles it once.
 
-# Time bounds are promises of the optimised program, alone on its machine.
+# Tests that are told the program do not build one of their own.
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 if [[ -n ${HOLDFAST_SCALE:-} ]]; then
+  # Time bounds are promises of the optimised program, alone on its machine.
   profile=dist
-  HOLDFAST_BINARY=$(realpath -m "${CARGO_TARGET_DIR:-target}/dist/holdfast")
-  export HOLDFAST_BINARY NEXTEST_PROFILE=prove
+  export HOLDFAST_BINARY=$target/dist/holdfast NEXTEST_PROFILE=prove
 else
   profile=dev
+  export HOLDFAST_BINARY=${HOLDFAST_BINARY:-${HOLDFAST_BIN:-$target/debug/holdfast}}
 fi
 
-has_nextest() { cargo nextest --version >/dev/null 2>&1; }
+# The quick tier tests the build of scripts/demo. The system tier measures memory, so it needs jemalloc, and it runs
+# long enough to gain from an optimised node.
+quick=(--no-default-features)
+optimised=(--config profile.dev.package.holdfast-node.opt-level=2)
+system=(--features holdfast-cluster-tests/system "${optimised[@]}")
 
-# The unit tests of the node compile four times as fast without optimisation. A profile cannot treat them differently
-# from the library, so they need a separate call of cargo. holdfast-sim has no unit tests, and would build that library.
-library_tests=(--lib --exclude holdfast-sim --config profile.dev.package.holdfast-node.opt-level=0)
-other_tests=(--bin holdfast --test it)
+# The unit tests of the node compile four times as fast without optimisation, so they have a separate call of cargo.
+# holdfast-sim has no unit tests, and would build the node's library.
+library_tests=(--lib --exclude holdfast-sim "${quick[@]}")
+other_tests=(--bin holdfast --test it "${system[@]}")
 
-build_programs() { cargo build --locked --profile "$profile" --workspace --bins "$@"; }
+build_programs() { cargo build --locked --profile "$profile" --workspace --bins "${system[@]}" "$@"; }
 build_tests() { cargo test --no-run --locked --profile "$profile" --workspace "$@"; }
 build() {
   build_programs --test it --test cluster && build_tests "${library_tests[@]}" && build_tests "${other_tests[@]}"
@@ -28,10 +34,10 @@ build() {
 run_tests() {
   local runner=unit
   [[ " $* " != *" --test cluster "* ]] || runner=cluster
-  checks run "$runner" "$profile" "$@"
+  checks run "$runner" "$profile" "${system[@]}" "$@"
 }
 
-run_cluster_tests() { checks run-planned cluster "$profile" --test cluster; }
+run_cluster_tests() { checks run-planned cluster "$profile" --test cluster "${system[@]}"; }
 
 # All tests that start no cluster.
 run_unit_tests() {
@@ -42,5 +48,6 @@ run_unit_tests() {
 
 # Always with debug assertions. Each test has two threads of its own.
 run_simulation() {
-  NEXTEST_TEST_THREADS=1 RUST_TEST_THREADS=1 checks run-planned sim dev --features holdfast-sim/sim --test sim
+  NEXTEST_TEST_THREADS=1 RUST_TEST_THREADS=1 \
+    checks run-planned sim dev --features holdfast-sim/sim --test sim "${optimised[@]}"
 }

@@ -8,6 +8,7 @@ mod args;
 mod cgroup;
 pub(crate) mod config_file;
 pub(crate) mod log;
+#[cfg(feature = "jemalloc")]
 mod memory;
 pub(crate) mod owner;
 pub(crate) mod settings;
@@ -71,8 +72,10 @@ pub(crate) fn run_with(args: &ServeArgs, file: ConfigFile, mut access: Access) -
     access.new_admin = args.new_admin;
     let config = settle(args, file)?;
     let adopted = owner::adopt(&config.data_dir);
+    #[cfg(feature = "jemalloc")]
     let given_back = memory::give_back();
     log::start(config.log_format, is_part_of_stopping)?;
+    #[cfg(feature = "jemalloc")]
     if let Err(error) = given_back {
         tracing::warn!(%error, "unused memory is not returned to the system");
     }

@@ -14,8 +14,12 @@ impl Cluster {
         let credential =
             self.credential().map(|it| it.path().display().to_string()).unwrap_or_default();
         let endpoints = self.endpoints().join(",");
-        let env =
-            [("HOLDFAST_ENDPOINTS", &*endpoints), ("HOLDFAST_CREDENTIAL", &credential), PATIENCE];
+        let mut env = vec![
+            ("HOLDFAST_ENDPOINTS", &*endpoints),
+            ("HOLDFAST_CREDENTIAL", &credential),
+            PATIENCE,
+        ];
+        env.extend(self.share.as_deref().map(|namespace| ("HOLDFAST_NAMESPACE", namespace)));
         // Allow more time when the tests run at full size, because a backup or a restore then takes minutes.
         run_holdfast(args, &env, scale(4 * HANG, HANG))
     }

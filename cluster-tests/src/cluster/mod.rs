@@ -3,6 +3,7 @@
 mod commands;
 mod faults;
 mod secured;
+mod shared;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -86,6 +87,8 @@ pub struct Cluster {
     network: Option<Network>,
     dir: Option<TempDir>,
     finished: AtomicBool,
+    /// The namespace of this test, if the nodes are those of [`Cluster::shared`].
+    share: Option<String>,
 }
 
 #[derive(Debug)]
@@ -137,7 +140,7 @@ impl Cluster {
         let nodes = RwLock::new(Vec::new());
         let network = options.network.then(Network::start).transpose()?;
         let finished = AtomicBool::new(false);
-        Ok(Cluster { options, nodes, access, network, dir: Some(dir), finished })
+        Ok(Cluster { options, nodes, access, network, dir: Some(dir), finished, share: None })
     }
 
     async fn bring_up(&self, size: usize) -> anyhow::Result<()> {
@@ -317,6 +320,9 @@ impl Cluster {
     #[must_use]
     pub fn client_with(&self, change: impl FnOnce(&mut ClientConfig)) -> Client {
         let mut config = crate::patient(self.endpoints());
+        if let Some(namespace) = &self.share {
+            config.namespace.clone_from(namespace);
+        }
         change(&mut config);
         Client::connect_with(config, self.credential())
     }
@@ -476,7 +482,9 @@ impl Cluster {
     /// If one of the checks fails.
     pub async fn finish(&self) -> anyhow::Result<()> {
         self.check()?;
-        if self.running().len() > self.size() / 2 {
+        if self.share.is_some() {
+            self.same_state_at_same_index().await?;
+        } else if self.running().len() > self.size() / 2 {
             self.leader().await?;
             self.same_state().await?;
         }
@@ -575,7 +583,9 @@ impl Drop for Cluster {
         if failed {
             self.print_logs();
         }
-        self.kill_all();
+        if self.share.is_none() {
+            self.kill_all();
+        }
         if failed && std::env::var_os("HOLDFAST_KEEP").is_some() {
             let _kept = self.dir.take().map(TempDir::keep);
         }

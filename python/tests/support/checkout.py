@@ -2,13 +2,30 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 
 
+class NoProgram(Exception):
+    """The program under test is missing, or cannot be built."""
+
+
+@functools.cache
 def binary() -> str:
-    """The server and command line program: ``HOLDFAST_BINARY``, else that of ``cargo build``."""
-    built = Path(os.environ.get("CARGO_TARGET_DIR") or "target", "debug/holdfast")
-    return str(ROOT / (os.environ.get("HOLDFAST_BINARY") or built))
+    """The server and command line program: the one that is named, or else that of this source."""
+    for variable in ("HOLDFAST_BINARY", "HOLDFAST_BIN"):
+        if named := os.environ.get(variable):
+            if not (ROOT / named).is_file():
+                raise NoProgram(f"{variable} names {ROOT / named}, which is not a file")
+            return str(ROOT / named)
+    target = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
+    build = ["cargo", "build", "--package", "holdfast-cli", "--no-default-features"]
+    try:
+        subprocess.run([*build, "--target-dir", str(target)], cwd=ROOT, check=True)
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise NoProgram(f"cannot build the server; HOLDFAST_BINARY may name one: {error}") from None
+    return str(target / "debug/holdfast")

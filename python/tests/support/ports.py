@@ -1,6 +1,6 @@
 """Ports that stay reserved even while no node or proxy is listening on them.
 
-A port is reserved among test processes by a lock on a file named after it, as in
+A port is reserved among the test processes of a user by a lock on a file named after it, as in
 cluster-tests/src/ports.rs. The kernel drops the lock when the process ends.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import os
 import random
 import socket
 import tempfile
@@ -35,7 +36,7 @@ def reserved(offsets: Iterable[int]) -> Iterator[list[int]]:
 
 
 def _try_to_reserve(port: int, locks: contextlib.ExitStack) -> bool:
-    directory = Path(tempfile.gettempdir(), "holdfast-test-ports")
+    directory = Path(tempfile.gettempdir(), f"holdfast-test-ports-{os.getuid()}")
     directory.mkdir(exist_ok=True)
     lock = locks.enter_context((directory / str(port)).open("a"))
     try:

@@ -16,7 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from checks import areas, runs
+from checks import runs
+from checks.sources import check_names, fingerprint
 
 FILE = Path(".config/proofs.toml")
 FIGURES = Path("docs/figures.json")
@@ -58,7 +59,7 @@ class Proofs:
                 yield f"{name:<24}never run"
             elif not last["passed"]:
                 yield f"{name:<24}failed on {last['commit']}"
-            elif last["fingerprint"] != areas.fingerprint(self._sources(part)):
+            elif last["fingerprint"] != fingerprint(self._sources(part)):
                 yield f"{name:<24}changed since {last['commit']}"
 
     def begin(self, name: str) -> list[str]:
@@ -74,7 +75,7 @@ class Proofs:
         sources = self._sources(part)
         modified = "-modified" if _git("status", "--porcelain", "--", *sources) else ""
         commit = _git("rev-parse", "--short=8", "HEAD") + modified
-        code = {"commit": commit, "fingerprint": areas.fingerprint(sources)}
+        code = {"commit": commit, "fingerprint": fingerprint(sources)}
         runs.file_of("part").write_text(json.dumps(code))
 
         tests = [test.split(" ", 1) for test in part.tests]
@@ -117,7 +118,7 @@ class Proofs:
     def check(self) -> None:
         """Exits if the file names something that does not exist, or if the page is out of date."""
         for part in self._parts.values():
-            areas.check_names(FILE, part.tests, self._sources(part))
+            check_names(FILE, part.tests, self._sources(part))
         if PAGE.read_text() != self._page():
             sys.exit(f"{PAGE} is out of date; scripts/prove --page generates it")
 
@@ -126,7 +127,7 @@ class Proofs:
         found = [path for one in part.sources for path in self._file["sources"].get(one, [one])]
         for runner, name in (test.split(" ", 1) for test in part.tests):
             if runner == "cluster":
-                found.append(f"cluster-tests/tests/{name.partition('::')[0]}")
+                found.append("/".join(["cluster-tests/tests", *name.split("::")[:2]]))
             elif runner == "python":
                 found.append(f"python/{name.rpartition('/')[0]}")
         return found

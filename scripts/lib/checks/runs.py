@@ -1,10 +1,11 @@
 """The plan and the results of one run, which all test runners share.
 
-A test's id is its runner (``cluster``, ``unit``, ``doc``, ``sim`` or ``python``), a blank, and its
-name for that runner. Two environment variables name the files:
+A test's id is its runner (``cluster``, ``unit``, ``doc``, ``sim``, ``python``, or ``rust`` for
+all of ``cargo test``), a blank, and its name for that runner. Two variables name the files:
 
 - ``HOLDFAST_PLAN``: a JSON object from prefixes of ids to the reason for leaving those tests out.
   The longest prefix decides. A test runs if its reason is empty, or if no prefix matches.
+  Only ``scripts/prove`` makes a plan.
 - ``HOLDFAST_RESULTS``: one :class:`Result` as JSON on each line.
 """
 

@@ -17,12 +17,6 @@ from checks.runs import Result
 def run_planned(runner: str, profile: str, targets: list[str]) -> int:
     """Runs the planned tests of these cargo targets, and returns the exit code."""
     plan = runs.read_plan()
-    if runner == "sim" and plan.get("sim ") and all(plan[key] for key in plan if key[:4] == "sim "):
-        # Listing these tests would compile the node a second time.
-        texts = map(Path.read_text, Path("cluster-tests/sim/tests").rglob("*.rs"))
-        found = re.findall(r"#\[test\]\nfn (\w+)", "".join(texts))
-        runs.record(Result(f"sim {name}", "left out", reason=plan["sim "]) for name in found)
-        return 0
     names = _listed(profile, targets)
     reasons = {name: runs.by_prefix(plan, f"{runner} {name}") or "" for name in names}
     if not os.environ.get("HOLDFAST_SCALE"):
@@ -38,13 +32,10 @@ def run_planned(runner: str, profile: str, targets: list[str]) -> int:
 
 def run(runner: str, profile: str, arguments: list[str]) -> int:
     """Runs the tests that the arguments select, and returns the exit code."""
-    if os.environ.get("HOLDFAST_SCALE") and runner != "doc":
+    if os.environ.get("HOLDFAST_SCALE"):
         arguments = [*arguments, *([] if "--" in arguments else ["--"]), "--include-ignored"]
     nextest = subprocess.run(["cargo", "nextest", "--version"], capture_output=True, check=False)
-    # nextest does not run doctests.
-    if nextest.returncode == 0 and runner != "doc":
-        return _nextest(runner, profile, arguments)
-    return _cargo_test(runner, profile, arguments)
+    return (cargo_test if nextest.returncode else _nextest)(runner, profile, arguments)
 
 
 def _listed(profile: str, targets: list[str], *options: str) -> list[str]:
@@ -74,8 +65,8 @@ def _nextest(runner: str, profile: str, arguments: list[str]) -> int:
     return code
 
 
-def _cargo_test(runner: str, profile: str, arguments: list[str]) -> int:
-    """Records no times, because cargo test reports none."""
+def cargo_test(runner: str, profile: str, arguments: list[str]) -> int:
+    """Runs tests without nextest: doctests, and tests that share a process. Records no times."""
     command = ["cargo", "test", "--no-fail-fast", "--workspace", "--profile", profile, *arguments]
     threads = {"RUST_TEST_THREADS": "1" if os.environ.get("HOLDFAST_SCALE") else "4"}
     with subprocess.Popen(

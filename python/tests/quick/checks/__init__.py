@@ -1,1 +1,1 @@
-"""Tests of the scripts that select, cache and sum up the tests."""
+"""Tests of the scripts that run and sum up the tests."""

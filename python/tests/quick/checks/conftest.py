@@ -14,12 +14,11 @@ from tests.support.scale import HANG
 
 
 class Checkout:
-    def __init__(self, root, cache):
+    def __init__(self, root):
         self.root = root
         self.environment = {
             **{name: value for name, value in os.environ.items() if "HOLDFAST" not in name},
             "CARGO_TARGET_DIR": "target",
-            "HOLDFAST_CACHE": str(cache),
             "HOLDFAST_RUN": str(root / "run"),
         }
         self.write({"run/skips": "", "run/results": "", "run/figures": ""})
@@ -56,10 +55,4 @@ class Checkout:
 
 @pytest.fixture
 def checkout(tmp_path):
-    return Checkout(tmp_path / "first", tmp_path / "cache")
-
-
-@pytest.fixture
-def clone(tmp_path):
-    """Another checkout with the same cache."""
-    return Checkout(tmp_path / "second", tmp_path / "cache")
+    return Checkout(tmp_path)

@@ -17,7 +17,7 @@ promises = [{ section = "Disks", promise = "No loss", how = "", part = "cuts", f
 
 @pytest.fixture
 def commit(checkout):
-    checkout.write({".config/proofs.toml": PROOFS, ".config/areas.toml": "", "store": "1"})
+    checkout.write({".config/proofs.toml": PROOFS, "store": "1"})
     checkout.write({"docs/figures.json": json.dumps({"parts": {}})})
     git = "git -c user.name=test -c user.email=test@localhost -c commit.gpgsign=false"
     checkout.run("sh", "-c", f"git init && git add store && {git} commit -m first")
@@ -57,3 +57,11 @@ def test_benchmark_gets_a_table_only_if_it_passed(checkout):
 def test_failure_or_missing_figure_proves_nothing(checkout, commit, figures, verdict):
     assert f"| **the part failed** | {commit} |" in prove(checkout, figures, verdict, code=1)
     assert f"failed on {commit}" in checkout.checks("stale")
+
+
+@pytest.mark.usefixtures("commit")
+def test_renamed_test_of_a_part_is_noticed(checkout):
+    test = "python test_a.py::test_small"
+    proofs = PROOFS.replace('commands = ["true"]', f'tests = ["{test}"]')
+    checkout.write({".config/proofs.toml": proofs, "python/test_a.py": "def test_tiny(): pass"})
+    assert f"nothing matches {test!r}" in checkout.checks("verify", code=1)

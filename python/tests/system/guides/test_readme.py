@@ -1,4 +1,4 @@
-"""The Python of README.md runs; cluster-tests/tests/repository/readme.rs runs the rest of it."""
+"""The Python of README.md runs; system/repository/readme.rs in cluster-tests runs the rest."""
 
 from __future__ import annotations
 

@@ -1,6 +1,0 @@
-//! Masters, their leases, and the change sources that they claim.
-
-mod expiry;
-pub(crate) mod grace;
-pub(crate) mod groups;
-mod queue;

@@ -1,0 +1,4 @@
+//! A killed leader, a restart and a join.
+
+mod catch_up;
+mod failover;

@@ -1,0 +1,3 @@
+//! Masters claim change sources, and wait for them.
+
+mod queue;

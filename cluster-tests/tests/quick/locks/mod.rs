@@ -1,0 +1,3 @@
+//! Locks, through the Rust client.
+
+pub(crate) mod named;

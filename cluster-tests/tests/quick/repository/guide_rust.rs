@@ -1,0 +1,171 @@
+//! The Rust of docs/guides/rust.md compiles and runs: each of its blocks is the body of a function here.
+
+use std::path::Path;
+
+use holdfast_cluster_tests::{Cluster, Options};
+
+/// What the page's `main` returns.
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+/// The addresses and files of the page, and the arguments that replace them here.
+const REPLACED: [(&str, &str); 3] = [
+    (r#"["127.0.0.1:7480", "127.0.0.1:7490"]"#, "endpoints"),
+    (r#""holdfast://127.0.0.1:7480,127.0.0.1:7490/jobs""#, "uri"),
+    (r#""ci.credential""#, "path"),
+];
+
+#[test]
+fn each_block_of_the_page_is_in_this_file() {
+    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let source = words(include_str!("guide_rust.rs"));
+    let mut page = include_str!("../../../../docs/guides/rust.md").to_owned();
+    for (literal, argument) in REPLACED {
+        page = page.replace(literal, argument);
+    }
+    let blocks = crate::support::docs::blocks(&page, "rust");
+    assert!(!blocks.is_empty());
+    for code in &blocks {
+        assert!(source.contains(&words(code)), "copy this block into {}:\n{code}", file!());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_blocks_run() -> Outcome {
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let client = connect(cluster.endpoints())?;
+    state(client.clone()).await?;
+    errors(client.clone()).await?;
+    leases(client.clone()).await?;
+    locks(client.clone()).await?;
+    transactions(client.clone()).await?;
+    stores(&format!("holdfast://{}/jobs", cluster.endpoint(0))).await?;
+    watches(client.clone()).await?;
+    client.close().await?;
+    Ok(cluster.finish().await?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_credential_opens_a_secured_cluster() -> Outcome {
+    let cluster = Cluster::start_secured(1).await?;
+    let credential = cluster.credential().ok_or("no credential")?;
+    state(connect_secured(credential.path())?).await?;
+    Ok(cluster.finish().await?)
+}
+
+fn connect(endpoints: Vec<String>) -> Outcome<holdfast_client::Client> {
+    use holdfast_client::{Client, ClientConfig};
+
+    let client = Client::connect(ClientConfig::new(endpoints));
+    Ok(client)
+}
+
+fn connect_secured(path: &Path) -> Outcome<holdfast_client::Client> {
+    use holdfast_client::{Client, ClientConfig, Credential};
+
+    let credential = Credential::read(path)?;
+    let config = ClientConfig::new(&credential.file().endpoints);
+    let client = Client::connect_with(config, Some(credential));
+    Ok(client)
+}
+
+async fn state(client: holdfast_client::Client) -> Outcome {
+    let state = client.state();
+    let id = state.get_object_id("nightly", "Scheduler").await?;
+    state.set(id, "last_build", "17").await?;
+    let read = state.get(id, "last_build").await?.ok_or("no value")?;
+    assert_eq!(read.bytes, b"17");
+
+    // Writes only if the value has not changed since it was read.
+    let outcome = state.set_if(id, "last_build", "18", read.mod_revision).await?;
+    assert!(outcome.written);
+
+    // The first caller's value wins, and all callers get it.
+    let first = state.atomic_create(id, "first_build", || "17").await?;
+    assert_eq!(first.value, b"17");
+    Ok(())
+}
+
+async fn errors(client: holdfast_client::Client) -> Outcome {
+    use holdfast_client::Applied;
+
+    match client.state().set(999_999, "last_build", "17").await {
+        Ok(outcome) => println!("written: {}", outcome.written),
+        Err(error) if error.reason() == Some("UNKNOWN_OBJECT") => println!("no such object"),
+        Err(error) if error.applied() == Applied::No => println!("nothing changed: {error}"),
+        Err(error) => println!("the write may be applied: {error}"),
+    }
+    Ok(())
+}
+
+async fn leases(client: holdfast_client::Client) -> Outcome {
+    use holdfast_client::{Fence, Instance, LeaseHolder, Opened};
+
+    let (instance, ttl) = (Instance::random(), std::time::Duration::from_secs(10));
+    let lease = match LeaseHolder::open(&client, "master-a", &instance, ttl).await? {
+        Opened::Granted(lease) => lease,
+        Opened::HeldBy(other) => return Err(format!("{} is already running", other.name).into()),
+    };
+    let change_source = client.change_sources().find_id("git-main").await?;
+    let token = lease.await_claim(change_source).await?; // waits until it is free
+
+    // The cluster refuses this write if the claim has ended.
+    let poller = client.state().get_object_id("git-main", "Poller").await?;
+    lease.set_fenced(poller, "last_rev", "\"f00\"", Fence { change_source, token }).await?;
+    lease.close().await?; // frees the change source at once
+    Ok(())
+}
+
+async fn locks(client: holdfast_client::Client) -> Outcome {
+    let state = client.state();
+    let id = state.get_object_id("nightly", "Scheduler").await?;
+
+    let held = client.locks().lock("nightly").hold().await?;
+    tokio::select! {
+        loss = held.lost() => return Err(format!("the lock is lost: {loss:?}").into()),
+        runs = state.add_fenced(id, "runs", 1, held.fence()) => println!("run {}", runs?),
+    }
+    held.release().await?;
+    Ok(())
+}
+
+async fn transactions(client: holdfast_client::Client) -> Outcome {
+    use holdfast_client::stm::{Interrupt, Key};
+
+    let (alice, bob) = (&Key::new("alice")?, &Key::new("bob")?);
+    let variables = client.stm();
+    let transfer = variables.transact(|transaction| async move {
+        let left = transaction.get::<i64>(alice).await?.unwrap_or(100) - 10;
+        let received = transaction.get::<i64>(bob).await?.unwrap_or(0) + 10;
+        transaction.put(alice, &left)?;
+        transaction.put(bob, &received)?;
+        Ok::<_, Interrupt>(left)
+    });
+    println!("alice has {} left", transfer.await?);
+    Ok(())
+}
+
+async fn stores(uri: &str) -> Outcome {
+    use holdfast_client::persistence::{Object, make_store};
+
+    let store = make_store(uri)?;
+    let mut job = Object::new("Job", b"make test".to_vec());
+    job.children.push(Object::new("Input", b"src.tar".to_vec()).into());
+    let id = store.save(&job).await?;
+    let tree = store.load(id).await?;
+    assert_eq!(tree.len(), 2);
+    assert_eq!(tree.root().body, b"make test");
+    Ok(())
+}
+
+async fn watches(client: holdfast_client::Client) -> Outcome {
+    use holdfast_client::{Event, WatchFilter, WatchOptions};
+
+    let id = client.state().get_object_id("nightly", "Scheduler").await?;
+    let filters = vec![WatchFilter::State { object: Some(id), name_prefix: "last_".into() }];
+    let mut watch = client.watch(WatchOptions { filters, from_revision: None }).await?;
+
+    client.state().set(id, "last_build", "19").await?;
+    let change = watch.next().await?;
+    assert!(matches!(change.event, Event::StatePut { value, .. } if value == b"19"));
+    Ok(())
+}

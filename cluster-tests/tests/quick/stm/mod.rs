@@ -1,0 +1,3 @@
+//! Variables and transactions. // T1 to T4
+
+mod conflicts;

@@ -1,0 +1,5 @@
+//! The `holdfast` command: its benchmark, its local clusters, and files of other users.
+
+mod bench;
+mod foreign_files;
+mod local_cluster;

@@ -1,0 +1,10 @@
+//! Elections and replication under kills, freezes, partitions and distance.
+
+mod busy;
+mod committed;
+mod distance;
+mod hand_over;
+mod history;
+mod partition;
+mod quiet;
+mod storm;

@@ -1,0 +1,184 @@
+//! No node dies of the cluster's own writes, and whatever waits for disk space says how much it needs. // G9 N14
+
+mod site;
+
+use std::ops::Range;
+
+use anyhow::{Context as _, ensure};
+use holdfast_cluster_tests::{bytes_below, report, scale};
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::quota::fill;
+use site::{Kind, MIB, Plan, Site};
+
+const SMALL: Plan = Plan {
+    nodes: 1,
+    disk: 1024 * MIB,
+    floor: 64 * MIB,
+    quota: 256 * MIB,
+    kind: Kind::Variables,
+    item_bytes: 50_000,
+};
+const NEEDS: &str = "more bytes of disk space";
+
+/// Regression: one transaction of deletes stopped all nodes with ENOSPC, and again at each start.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mass_delete_waits_for_space_and_a_further_one_ends_the_wait() -> anyhow::Result<()> {
+    let (nodes, count, free) = scale((3, 3_000, 76), (1, 1_200, 24));
+    let Some(mut site) = Site::start(Plan { nodes, ..SMALL }).await? else { return Ok(()) };
+    ensure!(site.write(0..count, 0).await?.is_none());
+    for (node, disk) in site.disks.iter().take(nodes).enumerate() {
+        let state = site.cluster.data_dir(node).join("state-1");
+        let is_stored = async || bytes_below(&state).ok().filter(|it| *it > count as u64 * 50_000);
+        site.cluster.wait("the variables are in sled", is_stored).await?;
+        // The log shrinks as the disk fills up, which frees space once.
+        fill(&disk.path(), free * MIB)?;
+        let log = site.cluster.data_dir(node).join("raft-log");
+        let is_purged =
+            async || bytes_below(&log).ok().filter(|bytes| *bytes < count as u64 * 30_000);
+        site.cluster.wait("the log is purged", is_purged).await?;
+        std::fs::remove_file(disk.path().join("filler"))?;
+        fill(&disk.path(), free * MIB)?;
+    }
+    site.delete(count * 3 / 5, usize::MAX).await?;
+    site.status_says(&[NEEDS]).await?;
+    (0..nodes).try_for_each(|node| site.cluster.restart(node))?;
+    site.status_says(&[NEEDS]).await?;
+    site.check_items().await?;
+    site.delete(site.count() - 10, 20).await?;
+    site.finish().await
+}
+
+/// Regression: the follower stopped with ENOSPC. Later it refused each snapshot, and nothing said why.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_without_space_falls_behind_and_says_what_it_needs() -> anyhow::Result<()> {
+    let plan =
+        Plan { nodes: 3, disk: 300 * MIB, kind: Kind::Objects, item_bytes: 500_000, ..SMALL };
+    let Some(mut site) = Site::start(plan).await? else { return Ok(()) };
+    let follower = site.cluster.follower().await?;
+    let filler = fill(&site.disks[follower].path(), 21 * MIB)?;
+    // The leader keeps up to 128 MiB of log for a follower that answers.
+    for round in 0..2 {
+        ensure!(site.write(0..60, round).await?.is_none(), "the others have room");
+    }
+    site.cluster.logged(follower, "the log needs").await?;
+    site.status_says(&[NEEDS]).await?;
+    std::fs::remove_file(filler)?;
+    site.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_does_not_fit_is_named_on_both_nodes() -> anyhow::Result<()> {
+    let plan = Plan { disk: 280 * MIB, kind: Kind::Values, ..SMALL };
+    let Some(mut site) = Site::start(plan).await? else { return Ok(()) };
+    ensure!(site.write(0..400, 0).await?.is_none());
+    let is_purged = async || site.cluster.status(0).await.ok().filter(|it| it.purged_index > 0);
+    let filler = fill(&site.disks[0].path(), 66 * MIB)?;
+    site.cluster.wait("the log is purged", is_purged).await?;
+    std::fs::remove_file(filler)?;
+
+    let filler = fill(&site.disks[1].path(), 70 * MIB)?;
+    let joined = site.cluster.join()?;
+    for node in [0, joined] {
+        site.cluster.logged(node, "the leader's snapshot needs").await?;
+    }
+    site.status_says(&["the leader's snapshot needs"]).await?;
+    std::fs::remove_file(filler)?;
+    site.cluster.settled().await?;
+    site.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes minutes, so scripts/prove runs it"]
+async fn disks_of_the_documented_size_hold_their_quota() -> anyhow::Result<()> {
+    let page = include_str!("../../../../../docs/operating/disks.md");
+    let size =
+        page.lines().find_map(|line| line.strip_prefix("| 128 MiB | ")?.strip_suffix(" MiB |"));
+    let disk = size.context("a size")?.replace(',', "").parse::<u64>()? * MIB;
+    let plan =
+        Plan { nodes: 3, disk, floor: 256 * MIB, quota: 128 * MIB, kind: Kind::Values, ..SMALL };
+    let Some(mut site) = Site::start(plan).await? else { return Ok(()) };
+    ensure!(site.write(0..1_000_000, 0).await? == Some("quota"));
+    // Refusals have left gaps among the last items.
+    for round in 1..=2 {
+        ensure!(site.write(0..site.count() - 20, round).await?.is_none(), "round {round}");
+    }
+    let old = site.cluster.follower().await?;
+    site.cluster.join()?;
+    site.cluster.settled().await?;
+    site.cluster.kill(old);
+    site.cluster.ok(&format!("members remove n{}", old + 1))?;
+    site.check_items().await?;
+    let count = site.count();
+    site.delete(count, 200).await?;
+    for node in 0..4 {
+        ensure!(!site.cluster.log(node)?.contains("disk-low"), "n{} ran short", node + 1);
+    }
+    site.finish().await?;
+    let name = format!("a quota of 128 MiB on disks of {} MiB", disk / MIB);
+    report(&name, format!("{count} values written three times and deleted; no disk was low"));
+    Ok(())
+}
+
+/// `HOLDFAST_SEED=N` or `N..M` chooses the seeds.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes minutes, so scripts/prove runs it"]
+async fn deleting_leads_from_any_full_disk_back_to_health() -> anyhow::Result<()> {
+    let first = u64::from(rand::random::<u32>());
+    let seeds: Range<u64> =
+        holdfast_cluster_tests::given_seeds()?.unwrap_or(first..first + scale(40, 2));
+    let (mut full, mut waited, mut snapshots) = (0, 0, 0);
+    for seed in seeds.clone() {
+        let Some(logs) = search(seed).await.with_context(|| format!("HOLDFAST_SEED={seed}"))?
+        else {
+            return Ok(());
+        };
+        full += u32::from(logs.contains("disk-low"));
+        waited += u32::from(logs.contains(NEEDS));
+        snapshots += u32::from(logs.contains(" a snapshot"));
+    }
+    let figure = format!(
+        "seeds {seeds:?}: {full} with a low disk, {waited} with a wait for space, {snapshots} with a \
+         snapshot; no node stopped, and all ended healthy"
+    );
+    report("small disks", figure);
+    Ok(())
+}
+
+/// Runs one seed, and returns the logs of its nodes.
+async fn search(seed: u64) -> anyhow::Result<Option<String>> {
+    let mut random = SmallRng::seed_from_u64(seed);
+    let plan = Plan {
+        nodes: 3,
+        disk: random.random_range(200..400) * MIB,
+        quota: random.random_range(20..120) * MIB,
+        kind: *[Kind::Values, Kind::Variables, Kind::Objects].choose(&mut random).unwrap(),
+        item_bytes: *[4_000, 20_000, 50_000, 120_000, 900_000].choose(&mut random).unwrap(),
+        ..SMALL
+    };
+    let (rounds, is_away) = (random.random_range(0..3), random.random_bool(0.5));
+    let at_a_time = *[20, 500, usize::MAX].choose(&mut random).unwrap();
+    println!("seed {seed}: {plan:?}, {rounds} overwrites, away: {is_away}, deletes of {at_a_time}");
+    let Some(mut site) = Site::start(plan).await? else { return Ok(None) };
+    let follower = site.cluster.follower().await?;
+    if is_away {
+        site.cluster.kill(follower);
+    }
+    site.write(0..1_000_000, 0).await?;
+    for round in 1..=rounds {
+        site.write(0..site.count(), round).await?;
+    }
+    if is_away {
+        site.cluster.start_node(follower)?;
+    }
+    site.delete(site.count() * random.random_range(1..10) / 10, at_a_time).await?;
+    site.cluster.restart(random.random_range(0..3))?;
+    site.status_says(&["Healthy", "disk-low", "quota-"]).await?;
+    site.check_items().await?;
+    site.delete(site.count(), at_a_time).await?;
+    site.status_says(&["Healthy"]).await?;
+    let logs = (0..3).map(|node| site.cluster.log(node)).collect::<anyhow::Result<_>>()?;
+    site.finish().await.map(|()| Some(logs))
+}

@@ -1,0 +1,5 @@
+//! Masters, their leases, and the change sources that they claim.
+
+mod expiry;
+pub(crate) mod grace;
+pub(crate) mod groups;
