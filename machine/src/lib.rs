@@ -67,4 +67,5 @@ pub use ground::header::{Header, LogPosition};
 pub use ground::plant;
 pub use ground::refusal::{Field, Reach, Refusal, RefusalKind};
 pub use ground::rows::{Change, State};
+pub use ground::usage::{Amount, Content, Purpose, Reserved, Usage};
 pub use ground::{Bytes, digest, level, limits, owners};

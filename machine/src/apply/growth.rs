@@ -5,7 +5,7 @@
 //! Growth counts the data that clients store: objects, values, bodies, variables, the names of masters and change
 //! sources, and new locks with their leases. All other requests still work when the quota is used up, such as deletes,
 //! releases and renewals (of sessions, leases and claims). The rows that those requests write are bounded by separate
-//! [`limits`](crate::limits), so they fit into reserved space.
+//! [`limits`](crate::limits), so they fit into reserved space. Some growth has a reserve too; see `usage.rs`.
 //!
 //! # Invariants
 //!

@@ -39,6 +39,9 @@ impl State {
         if digest != self.header().digest || bytes != self.bytes() {
             broken.push(format!("{bytes} bytes of rows and bodies with digest {digest}"));
         }
+        if self.usage != self.measure() {
+            broken.push(format!("the rows do not have the usage {:?}", self.usage));
+        }
         level::audit(view, self.header().level, &mut broken)?;
         ROWS.iter().try_for_each(|rows| (rows.audit)(view, revision, &mut broken))?;
         Ok(broken)

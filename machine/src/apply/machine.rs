@@ -110,7 +110,11 @@ impl State {
         match payload {
             Payload::Blank => {}
             Payload::Membership(members) => self.header.set_membership(at, members)?,
-            Payload::Batch(entry) => self.apply_entry(entry, &mut applied)?,
+            Payload::Batch(entry) => {
+                let before = self.rows.clone();
+                self.apply_entry(entry, &mut applied)?;
+                self.measure_changes(&before, &applied.changes);
+            }
         }
         self.header.applied = Some(at);
         Ok(applied)

@@ -10,3 +10,4 @@ pub(crate) mod machine;
 mod salvage;
 pub mod sessions;
 pub(crate) mod successor;
+mod usage;

@@ -37,6 +37,7 @@ impl State {
                 objects::stored::remove(txn, namespace, found.record.id).map(drop)
             })
         })?;
+        self.usage = self.measure();
         Ok(removed)
     }
 }

@@ -68,6 +68,7 @@ impl State {
             Counter::SessionsFrom.set(txn, sessions_from(random))
         })?;
         withheld::withhold(old.view(), &mut self, wall_ms)?;
+        self.usage = self.measure();
         self.apply_next(Payload::Membership(members))?;
         Ok(self)
     }

@@ -16,6 +16,7 @@ pub(crate) mod refusal;
 pub(crate) mod rows;
 pub(crate) mod spell;
 pub(crate) mod table;
+pub(crate) mod usage;
 
 /// Shared bytes: a row's key or value, or a value that is about to be stored.
 ///

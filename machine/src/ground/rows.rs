@@ -16,12 +16,15 @@ use crate::ground::header::{self, Header};
 use crate::ground::plant;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::{Rows, Touched, Txn, View};
+use crate::ground::usage::Usages;
 
 /// The replicated state. A clone is a cheap snapshot that shares all rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     pub(crate) rows: Rows,
     size: Size,
+    /// Steps do not change it. Their caller does, once for each entry.
+    pub(crate) usage: Usages,
     pub(crate) header: Header,
 }
 
@@ -61,14 +64,14 @@ impl Default for State {
 impl State {
     /// Creates the empty state, to which no log entry has been applied.
     pub fn new() -> State {
-        State { rows: Rows::new(), size: Size::default(), header: Header::first() }
+        let (size, usage) = (Size::default(), Usages::default());
+        State { rows: Rows::new(), size, usage, header: Header::first() }
     }
 
-    /// Builds a state from all its rows, including the header row.
-    ///
-    /// Recomputes the digest. Returns a `Fault` if there is no header, if the digest differs from the header's digest,
-    /// or if this build does not support the header's feature level.
-    pub fn from_rows(rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<State, Fault> {
+    /// Does the work of [`State::from_rows`], except for measuring the namespaces.
+    pub(crate) fn without_usage(
+        rows: impl IntoIterator<Item = (Bytes, Bytes)>,
+    ) -> Result<State, Fault> {
         let mut stored = None;
         let mut state = State::new();
         for (key, value) in rows {

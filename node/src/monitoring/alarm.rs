@@ -17,6 +17,8 @@ pub(crate) const COPY_DAMAGED: &str = "copy-damaged";
 pub(crate) const DIVERGED: &str = "diverged";
 /// Free space on this node's disk is below the setting `disk_floor_bytes`.
 pub(crate) const DISK_LOW: &str = "disk-low";
+/// How the text of [`DISK_LOW`] begins if the free space is unknown.
+pub(crate) const DISK_UNREAD: &str = "cannot read the free disk space";
 /// A write has waited for this node's disk for a second or more.
 pub(crate) const DISK_SLOW: &str = "disk-slow";
 /// The quota is reached, so writes that grow the state are refused. Raised by the leader.

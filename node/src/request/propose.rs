@@ -262,10 +262,13 @@ impl Worker {
             Admission::Answer(_) if !pending.through_log => self.answer_behind_barrier(pending),
             Admission::Answer(_) | Admission::Propose => {
                 let demand = Demand::of(&pending.request, &state);
-                match self.quota.admit(demand, || self.applied.state().bytes()) {
+                let reserved =
+                    |purpose, namespace: &str| self.applied.state().reserved(purpose, namespace);
+                match self.quota.admit(demand, || self.applied.state().bytes(), reserved) {
                     Ok(admitted) => open.admitted.push(admitted),
-                    Err(no_room) => {
-                        let failed = Failed::not_proposed(NotProposed::NoRoom(no_room), no_room);
+                    Err(refused) => {
+                        let failed =
+                            Failed::not_proposed(NotProposed::NoRoom(refused.no_room), refused);
                         return fail_all(vec![pending.answer], &failed);
                     }
                 }

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | the configured floor | new data |
 //! | half of the floor | overwrites |
+//! | a quarter of the floor | locks, and the values that coordination needs |
 //! | [`STATE_LEAVES`] | checkpoints and new generations; the log keeps their entries |
 //! | [`LARGE_REQUEST_LEAVES`] | large requests that store nothing, such as a transaction of many deletes |
 //! | [`LOG_LEAVES`] | all other entries |

@@ -164,6 +164,29 @@ fn each_alarm_has_its_remedy() {
     }
 }
 
+// G9
+#[test]
+fn the_headline_says_when_writes_are_refused() {
+    let low = "disk-low: 1 byte is free";
+    for (nodes, alarm, why) in [
+        (&[2][..], "quota-full: text", Some("the quota is full")),
+        (&[2][..], "quota-near: text", None),
+        (&[1][..], low, None),
+        (&[2][..], low, Some("disk space is low on n2")),
+        (&[1, 3][..], low, Some("disk space is low on n1 and n3")),
+        (&[2][..], "disk-low: cannot read the free disk space: text", None),
+    ] {
+        let mut scene = Scene::healthy();
+        scene.health.verdict = holdfast_client::health::Verdict::Degraded.into();
+        nodes.iter().for_each(|id| scene.report(*id).alarms.push(alarm.to_owned()));
+        let alarms = counted(nodes.len(), "alarm");
+        let refusal =
+            why.map_or(String::new(), |why| format!(" Writes that add data are refused: {why}."));
+        let expected = format!("Degraded: {alarms}.{refusal} One more node can fail.");
+        assert_eq!(scene.assess().cluster().headline(), expected);
+    }
+}
+
 #[test]
 fn two_voters_an_old_backup_and_plain_text() {
     let shrink = |scene: &mut Scene| drop(scene.health.members.pop());

@@ -25,6 +25,7 @@ use crate::ground::fault::Fault;
 #[cfg(feature = "plant")]
 use crate::ground::plant::{self, Plant};
 use crate::ground::table::{Described, Table, Txn, Value, View};
+use crate::ground::usage::Amount;
 
 /// Objects by namespace, id and upload.
 const OBJECTS: Table<(String, u64, u64), Object> = Table::new(0x60, "stored object");
@@ -56,6 +57,15 @@ impl Object {
         let Record { class_name, metadata, .. } = record.clone();
         Object { mod_revision: 0, class_name, metadata, body_bytes, chunks }
     }
+}
+
+/// The size of an object's body, and the count 1 if the row is settled; `None` for a row of another table.
+pub(crate) fn amount(key: &[u8], value: &[u8]) -> Option<Result<Amount, Fault>> {
+    OBJECTS.row(key, Some(value)).map(|row| {
+        let ((_, _, upload), object) = row?;
+        let bytes = object.map_or(0, |object| object.body_bytes);
+        Ok(Amount { count: u64::from(upload == SETTLED), bytes })
+    })
 }
 
 /// Saves an object without an upload. It becomes visible at the revision of the current step.

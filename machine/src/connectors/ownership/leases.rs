@@ -162,6 +162,11 @@ pub(crate) fn get(view: View<'_>, id: u64) -> Result<Option<Lease>, Fault> {
     LEASES.get(view, id)
 }
 
+/// Whether a key is that of a lease.
+pub(crate) fn is_row(key: &[u8]) -> bool {
+    LEASES.has(key)
+}
+
 /// Looks up a lease whose id came from another row. The lease may have expired, but a missing row is a `Fault`.
 pub(crate) fn named(view: View<'_>, id: u64) -> Result<Lease, Fault> {
     LEASES.get(view, id)?.ok_or(Fault::Contradiction { what: "no row for lease", id })

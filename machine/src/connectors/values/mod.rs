@@ -31,7 +31,7 @@ mod rows;
 use serde::{Deserialize, Serialize};
 
 pub use self::read::{Found, Listed, Object, Page, get, get_many, list, list_objects, object_id};
-pub(crate) use self::rows::{audit, describe};
+pub(crate) use self::rows::{audit, class_of, describe};
 use crate::connectors::ownership::changesources::{self, Fence};
 use crate::connectors::values::edit::{Edit, Edited};
 use crate::connectors::values::rows::{ITEMS, Item, Named, OBJECT_IDS, OBJECTS};

@@ -67,6 +67,15 @@ impl Item<'_> {
     }
 }
 
+/// The class of an object, if the object exists.
+pub(crate) fn class_of(
+    view: View<'_>,
+    namespace: &str,
+    object: i64,
+) -> Result<Option<String>, Fault> {
+    Ok(OBJECTS.get(view, (namespace, object))?.map(|named| named.class_name))
+}
+
 /// Describes a row of this file's tables.
 pub(crate) fn describe(key: &[u8], value: Option<&[u8]>) -> Described {
     let of_object = OBJECTS.describe(key, value);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use holdfast_proto::succeeds;
 use holdfast_proto::v1::{ClusterHealth, Link, MemberHealth, MemberState, NodeReport, Verdict};
 
+use super::alarm;
 use super::words::node_name;
 use crate::store::boot_count::Fork;
 pub use checks::findings;
@@ -166,6 +167,17 @@ impl Member {
     /// The mean duration of the node's recent log syncs.
     pub fn sync_time(&self) -> Option<Duration> {
         self.report.as_ref()?.sync_us.map(Duration::from_micros)
+    }
+
+    /// The text of an alarm, if the node has raised it.
+    fn alarm(&self, name: &str) -> Option<&str> {
+        let mut alarms = self.report.iter().flat_map(|report| &report.alarms);
+        alarms.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+
+    /// Whether the node has too little disk space. The alarm alone may also mean that the node cannot tell.
+    fn has_low_disk(&self) -> bool {
+        self.alarm(alarm::DISK_LOW).is_some_and(|text| !text.starts_with(alarm::DISK_UNREAD))
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use holdfast_proto::v1::Verdict;
 
 use super::{Cluster, Member, State};
+use crate::monitoring::alarm;
 use crate::monitoring::words::{can_fail, counted, human, listed, node_name};
 
 const CANNOT_WRITE: &str = "the cluster cannot commit writes";
@@ -26,9 +27,28 @@ impl Cluster {
         let spare = can_fail(self.can_lose, " more");
         match self.verdict {
             Verdict::Healthy => format!("Healthy. {spare}"),
-            Verdict::Degraded => format!("Degraded: {}. {spare}", self.troubles()),
+            Verdict::Degraded => match self.refusal() {
+                Some(refusal) => format!("Degraded: {}. {refusal} {spare}", self.troubles()),
+                None => format!("Degraded: {}. {spare}", self.troubles()),
+            },
             Verdict::NoQuorum | Verdict::Unspecified => "No quorum.".to_owned(),
         }
+    }
+
+    /// A sentence that says why the leader refuses writes, if it does. The rule for disks is that of `request/quota`.
+    pub fn refusal(&self) -> Option<String> {
+        let is_leader = |node: &&Member| node.id == self.leader;
+        let leader = self.nodes.iter().find(is_leader)?;
+        let low: Vec<&Member> = self.voters().filter(|node| node.has_low_disk()).collect();
+        let why = if leader.alarm(alarm::QUOTA_FULL).is_some() {
+            "the quota is full".to_owned()
+        } else if leader.has_low_disk() || self.voters().count() < low.len() + self.quorum() {
+            let names: Vec<String> = low.iter().map(|node| node.name.clone()).collect();
+            format!("disk space is low on {}", listed(&names, "and"))
+        } else {
+            return None;
+        };
+        Some(format!("Writes that add data are refused: {why}."))
     }
 
     /// A short description of why the cluster is degraded.
@@ -92,8 +112,7 @@ impl Cluster {
     /// Describes the outage if voters are short of disk space, which may keep them from following a leader.
     fn without_space(&self, answering: &str) -> Option<Outage> {
         let waits = |node: &Member| {
-            let mut alarms = node.report.iter().flat_map(|report| &report.alarms);
-            let text = alarms.find_map(|text| text.strip_prefix("disk-low: "))?;
+            let text = node.alarm(alarm::DISK_LOW)?;
             Some((node.name.clone(), format!("on {}, {text}", node.name)))
         };
         let (names, causes): (Vec<_>, Vec<_>) = self.voters().filter_map(waits).unzip();

@@ -1,25 +1,28 @@
 //! Estimates how much quota and disk space a request needs.
 
-use holdfast_machine::{Command, Request, State, fenced, keyed, stm, values};
+use holdfast_machine::{Command, Purpose, Request, State, fenced, keyed, stm, values};
 
 /// An estimate of the quota and the disk space that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Demand {
+pub(crate) struct Demand<'a> {
     /// The maximum number of bytes that the request adds to the state.
     pub(super) growth: u64,
     /// Bytes to be written: the request's size, plus the size of any value that the request partly changes.
     pub(super) bytes: u64,
     /// Whether the request stores data, by adding new data or by overwriting old data.
     pub(super) stores: bool,
+    /// The purpose and the namespace, if the request stores what a site needs to fail over.
+    pub(super) purpose: Option<(Purpose, &'a str)>,
 }
 
-impl Demand {
+impl<'a> Demand<'a> {
     /// Estimates the space that `request` needs when it is applied to `state`.
-    pub(crate) fn of(request: &Request, state: &State) -> Demand {
+    pub(crate) fn of(request: &'a Request, state: &State) -> Demand<'a> {
         let growth = state.growth(request);
         let overwritten = overwrite(&request.command, state);
         let bytes = (request.encoded_len_hint() + overwritten.unwrap_or(0)) as u64;
-        Demand { growth, bytes, stores: growth > 0 || overwritten.is_some() }
+        let stores = growth > 0 || overwritten.is_some();
+        Demand { growth, bytes, stores, purpose: state.purpose(request) }
     }
 }
 
@@ -83,7 +86,7 @@ mod tests {
     }
 
     /// The space that a command needs, in a state that contains the data written by the helpers `set` and `put`.
-    fn demand(command: Command) -> Demand {
+    fn demand(command: Command) -> Demand<'static> {
         let (namespace, name, class_name) = ("default".into(), "object".into(), "Test".into());
         let object = values::Command::GetObjectId { namespace, name, class_name };
         let open = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
@@ -96,7 +99,9 @@ mod tests {
         let (mut state, entry) = (State::new(), Entry { clock_ms: 1, wall_ms: 1, requests });
         let applied = state.apply(LogPosition { term: 1, index: 0 }, Payload::Batch(&entry));
         assert!(applied.expect("apply").responses.iter().all(|response| response.outcome.is_ok()));
-        Demand::of(&Request { origin: None, command }, &state)
+        let request = Request { origin: None, command };
+        let Demand { growth, bytes, stores, .. } = Demand::of(&request, &state);
+        Demand { growth, bytes, stores, purpose: None }
     }
 
     fn keyed(deletes: bool) -> Command {

@@ -4,27 +4,30 @@
 //! with different settings still apply the same entries. The *floor* is the disk space that must stay free when the
 //! state grows. At the quota or the floor, memory and disk are not yet exhausted. So requests that do not grow the
 //! state are still accepted (see [`State::growth`](holdfast_machine::State::growth)). `reserve` rations the space below
-//! the floor.
+//! the floor. Locks and the values that coordination needs may still grow, within the limits of `rations`.
 //!
 //! A disk can run out of inodes before it runs out of bytes, so there is also a floor for inodes. A large value gets
 //! its own file. The inode floor is the number of the smallest such files that would fill the byte floor.
 //!
 //! Invariants:
-//! - An admitted request never takes the state beyond its quota, even if all requests in flight are applied first.
+//! - Only a request with a ration takes the state beyond its quota, even if all requests in flight are applied first.
 //! - Each flag, such as "disk is low", is set at one threshold and cleared at another, so that it does not flap.
 
 mod demand;
+mod rations;
 mod reserve;
 
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use holdfast_machine::grouped;
+use holdfast_machine::{Purpose, Reserved, grouped};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::runtime::locked;
 use crate::store::StateStore;
 pub(crate) use demand::Demand;
+use rations::{Ration, Rations, Spent};
 use reserve::Reserve;
 
 /// Disks are checked again once the admitted growth exceeds `min(free - floor, floor) / LOOK_SHARE`. The check is
@@ -61,6 +64,22 @@ pub(crate) enum NoRoom {
         grouped(.actual), grouped(.allowed)
     )]
     Backlog { node: u64, actual: u64, allowed: u64 },
+}
+
+/// A refusal with its message. Clients get the same reason and numbers whether or not a reserve was tried.
+#[derive(Debug)]
+pub(crate) struct Refused {
+    pub(crate) no_room: NoRoom,
+    spent: Option<Spent>,
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.spent {
+            Some(spent) => write!(f, "{spent}; {}", self.no_room),
+            None => write!(f, "{}", self.no_room),
+        }
+    }
 }
 
 /// The free space on a node's data disk.
@@ -113,6 +132,7 @@ pub(crate) struct Quota {
     floor_bytes: u64,
     floor_inodes: u64,
     sums: Arc<Sums>,
+    rations: Rations,
     disks: Mutex<Disks>,
     /// A single permit, held while this node's disk is being checked.
     looking: Arc<Semaphore>,
@@ -146,6 +166,7 @@ pub(crate) struct Admitted {
     growth: u64,
     cost: u64,
     sums: Arc<Sums>,
+    _ration: Option<Ration>,
 }
 
 impl Drop for Admitted {
@@ -163,6 +184,7 @@ impl Quota {
             floor_bytes,
             floor_inodes: if floor_bytes == 0 { 0 } else { files + INODES_BESIDE },
             sums: Arc::default(),
+            rations: Rations::new(quota_bytes),
             disks: Mutex::default(),
             looking: Arc::new(Semaphore::new(1)),
             look_soon: Notify::new(),
@@ -171,50 +193,60 @@ impl Quota {
         }
     }
 
-    /// Admits a request, or returns why it is refused. `state_bytes` returns the size of the latest applied state.
+    /// Admits a request, or returns why it is refused. `state_bytes` and `reserved` read the latest applied state.
     pub(crate) fn admit(
         &self,
-        demand: Demand,
+        demand: Demand<'_>,
         state_bytes: impl FnOnce() -> u64,
-    ) -> Result<Admitted, NoRoom> {
-        let mut admitted = self.admit_growth(demand.growth, state_bytes)?;
+        reserved: impl FnOnce(Purpose, &str) -> Reserved,
+    ) -> Result<Admitted, Refused> {
+        let (Demand { growth, purpose, .. }, sums) = (demand, Arc::clone(&self.sums));
+        let ration = match (self.refusal(growth, state_bytes), purpose) {
+            (None, _) => None,
+            (Some(no_room), None) => return Err(self.refuse(no_room, None)),
+            (Some(no_room), Some(purpose)) => {
+                let ration = self.rations.admit(purpose, growth, reserved);
+                Some(ration.map_err(|spent| self.refuse(no_room, Some(spent)))?)
+            }
+        };
         let reserve = &mut locked(&self.disks).reserve;
-        admitted.cost = reserve.admit(demand).inspect_err(|_| {
-            self.refused_disk.fetch_add(1, Ordering::Relaxed);
-        })?;
+        let cost = reserve.admit(demand).map_err(|no_room| self.refuse(no_room, None))?;
         if reserve.is_look_due() {
             self.look_soon.notify_one();
         }
-        Ok(admitted)
+        sums.in_flight.fetch_add(growth, Ordering::AcqRel);
+        Ok(Admitted { growth, cost, sums, _ration: ration })
     }
 
-    fn admit_growth(
-        &self,
-        growth: u64,
-        state_bytes: impl FnOnce() -> u64,
-    ) -> Result<Admitted, NoRoom> {
+    /// Why the state may not grow by this many bytes, if it may not.
+    fn refusal(&self, growth: u64, state_bytes: impl FnOnce() -> u64) -> Option<NoRoom> {
         if growth == 0 {
-            return Ok(self.growth(0));
+            return None;
         }
         if let Some(no_room) = locked(&self.disks).admit(growth, &self.look_soon) {
-            self.refused_disk.fetch_add(1, Ordering::Relaxed);
-            return Err(no_room);
+            return Some(no_room);
         }
         // Read `in_flight` before the state's size: a request applied in between is then counted twice, not missed.
         // Only one task admits requests, so no request is added between the two reads.
         let in_flight = self.sums.in_flight.load(Ordering::Acquire);
         let actual = state_bytes().saturating_add(in_flight);
         let allowed = self.quota_bytes;
-        if actual.saturating_add(growth) > allowed {
-            self.refused_quota.fetch_add(1, Ordering::Relaxed);
-            return Err(NoRoom::Quota { actual, asked: growth, allowed });
-        }
-        Ok(self.growth(growth))
+        (actual.saturating_add(growth) > allowed).then_some(NoRoom::Quota {
+            actual,
+            asked: growth,
+            allowed,
+        })
     }
 
-    fn growth(&self, growth: u64) -> Admitted {
-        self.sums.in_flight.fetch_add(growth, Ordering::AcqRel);
-        Admitted { growth, cost: 0, sums: Arc::clone(&self.sums) }
+    fn refuse(&self, no_room: NoRoom, spent: Option<Spent>) -> Refused {
+        let counter = match no_room {
+            NoRoom::Quota { .. } => &self.refused_quota,
+            NoRoom::Disk { .. } | NoRoom::Inodes { .. } | NoRoom::Backlog { .. } => {
+                &self.refused_disk
+            }
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+        Refused { no_room, spent }
     }
 
     /// Records the free space on this node's disk.
@@ -270,8 +302,9 @@ impl Quota {
         let (spaces, voters) = voters.unwrap_or_default();
         // Disks that fill up together still differ slightly. If overwrites exhausted the fullest disk, its node would
         // stop. So once growth is refused, overwrites need space on all voters, not just on a majority.
-        let needed = if disks.no_room.is_some() { voters } else { voters / 2 + 1 };
-        disks.reserve.note(own, spaces, needed, finished);
+        let quorum = voters / 2 + 1;
+        let needed = if disks.no_room.is_some() { voters } else { quorum };
+        disks.reserve.note(own, spaces, [needed, quorum], finished);
     }
 
     /// This node's disk space at the last check.
@@ -337,7 +370,8 @@ fn judge(own: u64, spaces: &[Space], voters: usize) -> Option<NoRoom> {
 pub(crate) struct QuotaLevel {
     /// Set when usage reaches 80 % of the quota, and cleared when usage falls below 75 %.
     pub(crate) is_near: bool,
-    /// Set when the quota refuses a write. Cleared below 95 % usage, if no write was refused since the last check.
+    /// Set when the quota is used up or refuses a write. Cleared below 95 % usage, if no write was refused since the
+    /// last check.
     pub(crate) is_full: bool,
 }
 
@@ -346,7 +380,7 @@ impl QuotaLevel {
         let is_above = |percent| u128::from(used) * 100 >= u128::from(quota) * percent;
         QuotaLevel {
             is_near: is_above(if self.is_near { 75 } else { 80 }),
-            is_full: was_refused || (self.is_full && is_above(95)),
+            is_full: was_refused || is_above(if self.is_full { 95 } else { 100 }),
         }
     }
 }
@@ -371,6 +405,34 @@ mod tests {
     impl Quota {
         fn note_bytes(&self, free_bytes: u64) -> Space {
             self.note_free(1, free_bytes, u64::MAX, 0)
+        }
+
+        fn admit_growth(&self, growth: u64, state_bytes: fn() -> u64) -> Result<Admitted, NoRoom> {
+            let demand = Demand { growth, bytes: 0, stores: false, purpose: None };
+            self.admit(demand, state_bytes, |_, _| Reserved::default()).map_err(|it| it.no_room)
+        }
+    }
+
+    // G9
+    #[test]
+    fn locks_are_admitted_at_a_full_quota_and_with_two_low_disks() {
+        let (floor, purpose) = (256 << 20, Purpose::Locks);
+        let lock = Demand { growth: 100, bytes: 100, stores: true, purpose: Some((purpose, "a")) };
+        for (free_bytes, state_bytes, refused) in [(floor, 1000, (2, 0)), (200 << 20, 0, (0, 2))] {
+            let quota = Quota::new(1000, floor);
+            let own = quota.note_bytes(floor);
+            let other = |node| Space { node, free_bytes, is_low: free_bytes < floor, ..own };
+            quota.note_voters(Some((&[own, other(2), other(3)], 3)), 0);
+            let admit = |demand, own| {
+                quota.admit(demand, || state_bytes, |_, _| Reserved { own, all: own })
+            };
+            assert!(admit(lock, 0).is_ok());
+            assert_eq!(quota.refused(), (0, 0));
+            let data = admit(Demand { purpose: None, ..lock }, 0).expect_err("it is full");
+            let flood = admit(lock, purpose.share_bytes()).expect_err("its share is used");
+            let share = "this namespace has 1,048,576 bytes of locks, and its share of their reserve is 1,048,576";
+            assert_eq!(flood.to_string(), format!("{share}; {data}"));
+            assert_eq!((flood.no_room, quota.refused()), (data.no_room, refused));
         }
     }
 
@@ -444,7 +506,8 @@ mod tests {
     fn overwrites_spare_a_quorum_and_all_voters_once_growth_is_refused() {
         let floor = 64 << 20;
         let quota = Quota::new(u64::MAX, floor);
-        let admit = || quota.admit(Demand { growth: 0, bytes: 1, stores: true }, || 0);
+        let overwrite = Demand { growth: 0, bytes: 1, stores: true, purpose: None };
+        let admit = || quota.admit(overwrite, || 0, |_, _| Reserved::default());
         for (own_free, is_admitted) in [(floor, true), (floor - 1, false)] {
             let own = quota.note_bytes(own_free);
             let full = Space { node: 3, free_bytes: 0, is_low: true, ..own };
@@ -516,6 +579,8 @@ mod tests {
             (950, false, true, true),
             (949, true, true, true),
             (949, false, true, false),
+            (999, false, true, false),
+            (1000, false, true, true),
         ] {
             level = level.next(used, 1000, refused);
             assert_eq!(level, QuotaLevel { is_near: near, is_full: full }, "{used}");

@@ -7,6 +7,7 @@
 //! | request | must leave |
 //! |---|---|
 //! | stores data | half of the floor |
+//! | stores a lock or a value that coordinates | a quarter of the floor, and only on a majority of the disks |
 //! | any other above 4 KiB, such as a transaction of many deletes | 16 MiB |
 //! | the rest: deletes, claims, sessions, leases | nothing; purging the log keeps up with them |
 //!
@@ -14,7 +15,7 @@
 //! must leave room for the log's next file.
 
 use super::{Demand, NoRoom, Space};
-use crate::store::space::{LARGE_REQUEST_LEAVES, LOG_LEAVES, SETTLED_TIMES};
+use crate::store::space::{LARGE_REQUEST_LEAVES, LOG_LEAVES, SETTLED_TIMES, STATE_LEAVES};
 
 /// Number of copies of a request's bytes on disk: one in the log, and the others in the state.
 const COPIES: u64 = 1 + SETTLED_TIMES;
@@ -30,6 +31,8 @@ const LOOK_BYTES_MIN: u64 = 1 << 20;
 pub(super) struct Reserve {
     /// The disk with the least space among those that a write must fit on; `None` if no disk has a free-space floor.
     tightest: Option<Space>,
+    /// The same among the leader and a majority, which is all that a fail-over can wait for.
+    tightest_of_quorum: Option<Space>,
     /// Estimated disk bytes needed, summed over all admitted requests.
     admitted: u64,
     /// The part of `admitted` whose requests had already finished when the free space in `tightest` was measured.
@@ -38,13 +41,16 @@ pub(super) struct Reserve {
 
 impl Reserve {
     /// Admits a request and returns the disk bytes that it is estimated to take, or returns why there is no space.
-    pub(super) fn admit(&mut self, demand: Demand) -> Result<u64, NoRoom> {
+    pub(super) fn admit(&mut self, demand: Demand<'_>) -> Result<u64, NoRoom> {
         let cost = demand.bytes * COPIES;
-        if let Some(disk) = self.tightest {
+        let coordinates = demand.stores && demand.purpose.is_some();
+        let tightest = if coordinates { self.tightest_of_quorum } else { self.tightest };
+        if let Some(disk) = tightest {
             let (node, actual) =
                 (disk.node, disk.free_bytes.saturating_sub(self.admitted - self.measured));
             let (waits, is_large) = (disk.needed_bytes > 0, demand.bytes > SMALL_BYTES_MAX);
             let fits = match (demand.stores, is_large) {
+                (true, _) if coordinates => !waits && actual >= coordination_floor(disk) + cost,
                 (true, _) => !waits && actual >= disk.overwrite_floor() + cost,
                 (false, true) => actual >= LARGE_REQUEST_LEAVES + cost,
                 (false, false) => !waits || actual >= LOG_LEAVES + cost,
@@ -72,15 +78,28 @@ impl Reserve {
     /// abandoned before the measurement began.
     ///
     /// The leader's own disk must have space. At least `needed` of the disks in `voters` must also have space. `voters`
-    /// includes the leader's disk.
-    pub(super) fn note(&mut self, own: Space, voters: &[Space], needed: usize, finished: u64) {
+    /// includes the leader's disk. For coordination, `quorum` disks are enough.
+    pub(super) fn note(
+        &mut self,
+        own: Space,
+        voters: &[Space],
+        [needed, quorum]: [usize; 2],
+        finished: u64,
+    ) {
         let mut voters = voters.to_vec();
         voters.sort_by_key(|disk| std::cmp::Reverse(rank(disk)));
-        let disks = voters.into_iter().take(needed).chain([own]);
-        self.tightest =
-            disks.filter(|disk| disk.floor_bytes > 0 || disk.needed_bytes > 0).min_by_key(rank);
+        let tightest_of = |count: usize| {
+            let disks = voters.iter().copied().take(count).chain([own]);
+            disks.filter(|disk| disk.floor_bytes > 0 || disk.needed_bytes > 0).min_by_key(rank)
+        };
+        (self.tightest, self.tightest_of_quorum) = (tightest_of(needed), tightest_of(quorum));
         self.measured = finished;
     }
+}
+
+/// The disk bytes that coordination must leave free. It outlasts overwrites, and ends before checkpoints have to wait.
+fn coordination_floor(disk: Space) -> u64 {
+    (disk.floor_bytes / 4).max(STATE_LEAVES).min(disk.overwrite_floor())
 }
 
 /// Orders disks from the tightest to the roomiest.
@@ -114,16 +133,33 @@ mod tests {
 
     fn alone(own: Space) -> Reserve {
         let mut reserve = Reserve::default();
-        reserve.note(own, &[own], 1, 0);
+        reserve.note(own, &[own], [1, 1], 0);
         reserve
     }
 
-    fn overwrite(bytes: u64) -> Demand {
-        Demand { growth: 0, bytes, stores: true }
+    fn overwrite(bytes: u64) -> Demand<'static> {
+        Demand { growth: 0, bytes, stores: true, purpose: None }
     }
 
-    fn delete(bytes: u64) -> Demand {
-        Demand { growth: 0, bytes, stores: false }
+    fn delete(bytes: u64) -> Demand<'static> {
+        Demand { stores: false, ..overwrite(bytes) }
+    }
+
+    // G9
+    #[test]
+    fn coordination_outlasts_overwrites_and_a_full_minority() {
+        let lock =
+            Demand { purpose: Some((holdfast_machine::Purpose::Locks, "a")), ..overwrite(1) };
+        for (floor_bytes, left) in [(4 * FLOOR, FLOOR), (FLOOR, STATE_LEAVES), (1000, 500)] {
+            let with = |free| Space { floor_bytes, ..disk(1, free) };
+            assert!(alone(with(left + COPIES)).admit(lock).is_ok());
+            assert!(alone(with(left + COPIES - 1)).admit(lock).is_err());
+        }
+        let (mut reserve, voters) =
+            (Reserve::default(), [disk(1, FLOOR), disk(2, FLOOR), disk(3, 0)]);
+        reserve.note(voters[0], &voters, [3, 2], 0);
+        assert!(reserve.admit(overwrite(1)).is_err() && reserve.admit(lock).is_ok());
+        assert!(alone(Space { needed_bytes: 3 * FLOOR, ..disk(1, FLOOR) }).admit(lock).is_err());
     }
 
     // G9
@@ -137,7 +173,7 @@ mod tests {
         let refused = NoRoom::Disk { node: 1, actual: FLOOR / 2, allowed: FLOOR };
         assert_eq!(reserve.admit(overwrite(1)), Err(refused));
         // A new measurement shows the same free space. The first request has finished, so only the second is deducted.
-        reserve.note(own, &[own], 1, first);
+        reserve.note(own, &[own], [1, 1], first);
         assert!(reserve.admit(overwrite(601)).is_err());
         assert!(reserve.admit(overwrite(600)).is_ok());
         assert!(alone(Space { floor_bytes: 0, ..disk(1, 0) }).admit(overwrite(1)).is_ok());
@@ -169,7 +205,7 @@ mod tests {
         let refused_for = |free: &[u64], needed| {
             let voters: Vec<Space> = (1..).zip(free).map(|(n, free)| disk(n, *free)).collect();
             let mut reserve = Reserve::default();
-            reserve.note(voters[0], &voters, needed, 0);
+            reserve.note(voters[0], &voters, [needed, 2], 0);
             reserve.admit(overwrite(1)).err()
         };
         let full = |node| Some(NoRoom::Disk { node, actual: 0, allowed: FLOOR });

@@ -139,7 +139,7 @@ async fn look_at_disks(node: &Arc<Node>) {
     let own = match node.look_at_disk().await {
         Ok(own) => own,
         Err(error) => {
-            let text = format!("cannot read the free disk space: {error}");
+            let text = format!("{}: {error}", alarm::DISK_UNREAD);
             node.alarms.raise(alarm::DISK_LOW, text);
             return;
         }

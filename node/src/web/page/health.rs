@@ -120,7 +120,12 @@ impl Headline {
         let (spare, own) = (can_fail(cluster.can_lose, " more"), node_name(own));
         let (spare, cause, help) = match cluster.verdict {
             Verdict::Healthy => (spare, None, None),
-            Verdict::Degraded => (spare, Some(cluster.troubles() + ". Writes work."), None),
+            Verdict::Degraded => match cluster.refusal() {
+                Some(refusal) => {
+                    (format!("{refusal} {spare}"), Some(cluster.troubles() + "."), None)
+                }
+                None => (spare, Some(cluster.troubles() + ". Writes work."), None),
+            },
             Verdict::NoQuorum => {
                 // Unlike the command line, a single node cannot tell whether it is cut off or the other nodes have
                 // failed.

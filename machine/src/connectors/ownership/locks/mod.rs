@@ -139,7 +139,7 @@ pub enum Reply {
 }
 
 impl Command {
-    fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         match self {
             Command::OpenLease { namespace, .. }
             | Command::Acquire { namespace, .. }

@@ -1,0 +1,323 @@
+//! Assigns rows to namespaces and requests to reserves, so that the leader can admit writes by their purpose.
+//!
+//! # Invariants
+//!
+//! - After every entry, the usage equals that of a state built from the same rows. [`State::audit`] checks it.
+//! - Keeping it up to date costs a few lookups for each changed row, whatever the size of the state.
+//! - An unreadable row counts for no namespace. Applying a request that needs the row reports the fault.
+//!
+//! # What it leaves out
+//!
+//! Sessions, idempotency keys, deadlines, credentials and the chunks of open uploads belong to no namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::apply::connectors::Command;
+use crate::apply::entry::Request;
+use crate::connectors::objects::stored;
+use crate::connectors::ownership::leases;
+use crate::connectors::{fenced, keyed, values};
+use crate::ground::Bytes;
+use crate::ground::encoding::DecodeKey;
+use crate::ground::fault::Fault;
+use crate::ground::rows::{Change, State};
+use crate::ground::table::{Rows, View};
+use crate::ground::usage::{Amount, Content, Purpose, Reserved, Usage, Usages};
+
+/// The prefix of stored objects: the only rows whose size does not follow from their length.
+const STORED_OBJECT: u8 = 0x60;
+
+impl State {
+    /// Builds a state from all its rows, including the header row.
+    ///
+    /// Recomputes the digest. Returns a `Fault` if there is no header, if the digest differs from the header's digest,
+    /// or if this build does not support the header's feature level.
+    pub fn from_rows(rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<State, Fault> {
+        let mut state = State::without_usage(rows)?;
+        state.usage = state.measure();
+        Ok(state)
+    }
+
+    /// What each namespace stores, in the order of their names. A namespace without data is left out.
+    pub fn usage(&self) -> impl Iterator<Item = (&String, &Usage)> {
+        self.usage.namespaces.iter()
+    }
+
+    /// How much of a purpose's reserve is in use.
+    pub fn reserved(&self, purpose: Purpose, namespace: &str) -> Reserved {
+        self.usage.reserved(purpose, namespace)
+    }
+
+    /// The purpose and the namespace of a request that may draw on a reserve.
+    pub fn purpose<'a>(&self, request: &'a Request) -> Option<(Purpose, &'a str)> {
+        if let Command::Locks(command) = &request.command {
+            return Some((Purpose::Locks, command.namespace()));
+        }
+        if let Command::Keyed(command) = &request.command {
+            return match &command.write {
+                keyed::Write::Lock(lock) => Some((Purpose::Locks, lock.namespace.as_str())),
+                keyed::Write::Value(value) => coordinates(&value.class_name)
+                    .then_some((Purpose::Coordination, value.namespace.as_str())),
+            };
+        }
+        let (Command::State(command)
+        | Command::Fenced(fenced::Command { write: fenced::Write::State(command), .. })) =
+            &request.command
+        else {
+            return None;
+        };
+        let is_coordination = match command {
+            values::Command::GetObjectId { class_name, .. } => coordinates(class_name),
+            values::Command::Set { namespace, object, .. }
+            | values::Command::Create { namespace, object, .. }
+            | values::Command::Edit { namespace, object, .. } => {
+                object_coordinates(self.view(), namespace, *object)
+            }
+            values::Command::Delete { .. } => false,
+        };
+        is_coordination.then_some((Purpose::Coordination, command.namespace()))
+    }
+
+    /// Computes the usage from all rows.
+    pub(crate) fn measure(&self) -> Usages {
+        let (mut meter, mut usage) = (Meter::new(&self.rows), Usages::default());
+        self.rows().for_each(|(key, value)| meter.count(key, value));
+        meter.sums.into_iter().for_each(|(namespace, sum)| usage.add(namespace, &sum));
+        usage
+    }
+
+    /// Updates the usage after an entry has made these changes to the rows `before`.
+    pub(crate) fn measure_changes(&mut self, before: &Rows, changes: &[Change]) {
+        let (mut old, mut new) = (Meter::new(before), Meter::new(&self.rows));
+        let mut seen = BTreeSet::new();
+        // The last change of a row has its present value.
+        for Change { key, value, .. } in changes.iter().rev() {
+            if kind_of(key).is_none() || !seen.insert(key) {
+                continue;
+            }
+            let was = before.get(key);
+            let is_as_long = was.map(|it| it.len()) == value.as_ref().map(|it| it.len());
+            if !is_as_long || key.first() == Some(&STORED_OBJECT) {
+                was.into_iter().for_each(|was| old.count(key, was));
+                value.iter().for_each(|value| new.count(key, value));
+            }
+        }
+        let (added, removed) = (new.sums, old.sums);
+        added.into_iter().for_each(|(namespace, sum)| self.usage.add(namespace, &sum));
+        removed.into_iter().for_each(|(namespace, sum)| self.usage.subtract(namespace, &sum));
+    }
+}
+
+/// Whether objects of a class hold what a site needs to fail over. Released clients use these names.
+fn coordinates(class_name: &str) -> bool {
+    matches!(class_name, "Patroni" | "once-per") || class_name.starts_with("holdfast.buildbot.")
+}
+
+fn object_coordinates(view: View<'_>, namespace: &str, object: i64) -> bool {
+    matches!(values::class_of(view, namespace, object), Ok(Some(class)) if coordinates(&class))
+}
+
+/// What the key of a row begins with.
+#[derive(Clone, Copy)]
+enum Start {
+    Namespace,
+    ObjectId,
+    ObjectName,
+    Lease,
+}
+
+/// The content of a row, the start of its key, and how many items the row counts as. `docs/reference/formats.md` lists
+/// the prefixes.
+fn kind_of(key: &[u8]) -> Option<(Content, Start, u64)> {
+    Some(match *key.first()? {
+        0x20 => (Content::Objects, Start::ObjectId, 1),
+        0x21 => (Content::Objects, Start::ObjectName, 0),
+        0x22 => (Content::Values, Start::ObjectId, 1),
+        0x30 => (Content::Masters, Start::Namespace, 1),
+        0x31 => (Content::Masters, Start::Namespace, 0),
+        0x40 => (Content::ChangeSources, Start::Namespace, 1),
+        0x41..=0x43 | 0x46 => (Content::ChangeSources, Start::Namespace, 0),
+        0x50 => (Content::Variables, Start::Namespace, 1),
+        STORED_OBJECT => (Content::StoredObjects, Start::Namespace, 1),
+        0x70 => (Content::Locks, Start::Namespace, 1),
+        0x71 | 0x73 | 0x75..=0x77 => (Content::Locks, Start::Namespace, 0),
+        0x32 | 0x72 | 0x74 | 0x78 => (Content::Locks, Start::Lease, 0),
+        _ => return None,
+    })
+}
+
+/// Adds up rows of one state by namespace.
+struct Meter<'a> {
+    view: View<'a>,
+    sums: BTreeMap<String, Usage>,
+    /// The id of the last object, and whether it coordinates. Its values usually follow each other.
+    last: Option<(String, i64, bool)>,
+}
+
+impl<'a> Meter<'a> {
+    fn new(rows: &'a Rows) -> Meter<'a> {
+        Meter { view: View { rows, clock_ms: 0 }, sums: BTreeMap::new(), last: None }
+    }
+
+    fn count(&mut self, key: &[u8], value: &[u8]) {
+        let Some((mut content, start, count)) = kind_of(key) else { return };
+        let mut amount = Amount { count, bytes: (key.len() + value.len()) as u64 };
+        if let Some(Ok(stored)) = stored::amount(key, value) {
+            amount = Amount { count: stored.count, bytes: amount.bytes + stored.bytes };
+        }
+        let owner = match start {
+            Start::Namespace => leading::<String>(key).map(|namespace| (namespace, false)),
+            Start::ObjectId => leading::<(String, i64)>(key).map(|(namespace, object)| {
+                let coordinates = self.coordinates(&namespace, object);
+                (namespace, coordinates)
+            }),
+            Start::ObjectName => leading::<(String, String, String)>(key)
+                .map(|(namespace, _, class_name)| (namespace, coordinates(&class_name))),
+            Start::Lease => {
+                let lease = leading(key).and_then(|id| leases::get(self.view, id).ok().flatten());
+                if leases::is_row(key)
+                    && lease.as_ref().is_some_and(|it| it.master != leases::NO_MASTER)
+                {
+                    content = Content::Masters;
+                }
+                lease.map(|lease| (lease.namespace, false))
+            }
+        };
+        if let Some((namespace, coordinates)) = owner {
+            self.sums.entry(namespace).or_default().add(content, amount, coordinates);
+        }
+    }
+
+    fn coordinates(&mut self, namespace: &str, object: i64) -> bool {
+        if let Some((known, id, coordinates)) = &self.last
+            && (known.as_str(), *id) == (namespace, object)
+        {
+            return *coordinates;
+        }
+        let coordinates = object_coordinates(self.view, namespace, object);
+        self.last = Some((namespace.to_owned(), object, coordinates));
+        coordinates
+    }
+}
+
+/// Decodes the first parts of a key.
+fn leading<K: DecodeKey>(key: &[u8]) -> Option<K> {
+    K::decode_key(&mut key.get(1..)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apply::entry::Entry;
+    use crate::apply::machine::Payload;
+    use crate::ground::header::LogPosition;
+    use crate::ground::level;
+    use crate::locks::{Requester, Slots, Want};
+
+    struct Site(State);
+
+    impl Site {
+        fn new() -> Site {
+            let mut site = Site(State::new());
+            (level::FIRST..level::KNOWN)
+                .for_each(|from| site.apply(0, Request::raise(from + 1, 7)));
+            site
+        }
+
+        fn apply(&mut self, clock_ms: u64, request: Request) {
+            let index = self.0.header().applied.map_or(0, |at| at.index + 1);
+            let entry = Entry { clock_ms, wall_ms: 1, requests: vec![request] };
+            let applied = self.0.apply(LogPosition { term: 1, index }, Payload::Batch(&entry));
+            assert!(applied.expect("no fault").responses[0].outcome.is_ok());
+            assert_eq!(self.0.audit(), Ok(Vec::new()));
+        }
+
+        fn keyed(&self, write: keyed::Write) -> Request {
+            let key = keyed::Key::Numbered { sender: 1, seq: self.0.header().revision + 1 };
+            let command = Command::Keyed(keyed::Command { key, owner: None, write });
+            Request { origin: None, command }
+        }
+
+        fn put(&self, namespace: &str, class_name: &str, name: &str, bytes: usize) -> Request {
+            let [namespace, object, class_name, name] =
+                [namespace, "object", class_name, name].map(str::to_owned);
+            let (conditions, fence, deletes) = Default::default();
+            let bytes = vec![7; bytes].into();
+            self.keyed(keyed::Write::Value(keyed::Value {
+                namespace,
+                object,
+                class_name,
+                name,
+                conditions,
+                fence,
+                deletes,
+                bytes,
+            }))
+        }
+    }
+
+    // G9
+    #[test]
+    fn values_coordinate_by_the_class_of_their_object() {
+        let mut site = Site::new();
+        for (object, (class_name, is_reserved)) in (1..).zip([
+            ("Patroni", true),
+            ("once-per", true),
+            ("holdfast.buildbot.Messages", true),
+            ("holdfast.buildbot", false),
+            ("cli", false),
+        ]) {
+            let (put, before) = (
+                site.put("a", class_name, "key", 100),
+                site.0.reserved(Purpose::Coordination, "a"),
+            );
+            let expected = is_reserved.then_some((Purpose::Coordination, "a"));
+            assert_eq!(site.0.purpose(&put), expected, "{class_name}");
+            site.apply(0, put);
+            let grown = site.0.reserved(Purpose::Coordination, "a").own - before.own;
+            assert_eq!((grown > 100, grown > 0), (is_reserved, is_reserved), "{class_name}");
+
+            let (namespace, name) = ("a".to_owned(), "key".to_owned());
+            let edit = crate::Edit::Add(1);
+            let write = values::Command::Edit { namespace, object, name, edit, fence: None };
+            let fenced = fenced::Write::State(write.clone());
+            let fenced = fenced::Command { lock: "lock".to_owned(), token: 1, write: fenced };
+            for command in [Command::State(write), Command::Fenced(fenced)] {
+                let request = Request { origin: None, command };
+                assert_eq!(site.0.purpose(&request), expected, "{class_name}");
+            }
+        }
+    }
+
+    // G9
+    #[test]
+    fn a_namespace_beyond_its_share_takes_only_that_share_of_the_reserve() {
+        let (mut site, purpose) = (Site::new(), Purpose::Coordination);
+        for name in ["1", "2", "3", "4", "5"] {
+            site.apply(0, site.put("large", "Patroni", name, 1 << 20));
+        }
+        site.apply(0, site.put("small", "Patroni", "key", 1));
+        let (large, small) = (site.0.reserved(purpose, "large"), site.0.reserved(purpose, "small"));
+        assert!(large.own > 5 << 20 && small.own < 200, "{large:?} {small:?}");
+        assert_eq!(small.all, purpose.share_bytes() + small.own);
+    }
+
+    // G9 L1
+    #[test]
+    fn a_lock_counts_with_its_lease_until_that_ends() {
+        let mut site = Site::new();
+        let requester = Requester { host: "host".to_owned(), pid: 1, label: "x".repeat(200) };
+        let want = Want::Slots(Slots::Count(1));
+        let write = keyed::LockWrite::Take { want, ttl_ms: 1000, waits: false, requester };
+        let (namespace, name) = ("a".to_owned(), "lock".to_owned());
+        let take = site.keyed(keyed::Write::Lock(keyed::Lock { namespace, name, write }));
+        assert_eq!(site.0.purpose(&take), Some((Purpose::Locks, "a")));
+        let growth = site.0.growth(&take);
+        site.apply(0, take);
+        let Reserved { own, all } = site.0.reserved(Purpose::Locks, "a");
+        assert!(own == all && (250..=growth).contains(&own), "{own} of {growth}");
+        site.apply(1000, site.put("b", "cli", "key", 1));
+        assert_eq!(site.0.reserved(Purpose::Locks, "a"), Reserved::default());
+        assert!(site.0.usage().map(|(namespace, _)| namespace).eq(["b"]));
+    }
+}
