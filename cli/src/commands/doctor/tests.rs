@@ -90,6 +90,19 @@ fn a_link_that_fails_in_one_direction() {
 }
 
 #[test]
+fn a_link_to_a_full_disk_needs_space_and_no_firewall() {
+    let fill = |scene: &mut Scene| {
+        scene.report(2).links[1].failing = true;
+        scene.report(3).alarms.push("disk-low: text".to_owned());
+    };
+    finds(
+        fill,
+        6,
+        &["problem alarm: ", "warning link: n2 cannot reach n3…| free disk space on n3"],
+    );
+}
+
+#[test]
 fn distance_and_a_far_leader() {
     finds(|scene| move_away(scene, 3, 50_000), 0, &[]);
     finds(|scene| move_away(scene, 3, 50_001), 0, &["note distance: "]);
@@ -126,10 +139,20 @@ fn disks_that_are_slow_or_small() {
     finds(|scene| scene.report(3).sync_us = Some(50_001), 1, &["sync: …takes 50 ms on n3"]);
     let needed = (14 << 30) + (627 << 20) + (2 << 20) / 3;
     finds(|scene| scene.report(3).disk_free_bytes = Some(needed), 0, &[]);
-    finds(|scene| scene.report(3).disk_free_bytes = Some(needed - 1), 1, &["warning disk: n3 "]);
+    finds(|scene| scene.report(3).disk_free_bytes = Some(needed - 1), 0, &["note disk: n3 "]);
+    // Regression: a nearly empty cluster with disks of 10 GB gave exit code 1.
+    let with_state = |mib: u64| {
+        move |scene: &mut Scene| {
+            let report = scene.report(3);
+            (report.state_bytes, report.disk_free_bytes) =
+                (mib << 20, Some(10_000_000_000 - (mib << 20)));
+        }
+    };
+    finds(with_state(1000), 0, &["note disk: n3 "]);
+    finds(with_state(1030), 1, &["warning disk: n3 "]);
     // Free disk space is compared with the quota of the leader (n2). A follower's quota does not matter.
     finds(|scene| scene.report(3).quota_bytes = u64::MAX, 0, &[]);
-    finds(|scene| scene.report(2).quota_bytes = u64::MAX, 1, &["n1 has", "n2 has", "n3 has"]);
+    finds(|scene| scene.report(2).quota_bytes = u64::MAX, 0, &["n1 has", "n2 has", "n3 has"]);
 }
 
 #[test]

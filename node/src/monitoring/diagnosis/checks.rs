@@ -187,12 +187,13 @@ fn differing<'a>(values: impl Iterator<Item = (&'a str, String)>) -> Option<Stri
     (nodes.len() > 1).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
-/// Reports a disk that is smaller than a full quota needs.
+/// Reports a disk that is smaller than a full quota needs. It is a warning once the state has 80 % of what the disk holds.
 fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
     let leader = reports(cluster).find(|report| Some(report.node_id) == cluster.leader);
     let quota = leader.unwrap_or(report).quota_bytes;
     let used = report.disk_used_bytes.max(report.state_bytes);
-    let needed = space::for_quota(quota, report.disk_floor_bytes).saturating_sub(used);
+    let needed_for = |bytes| space::for_quota(bytes, report.disk_floor_bytes).saturating_sub(used);
+    let needed = needed_for(quota);
     let free = report.disk_free_bytes.filter(|free| *free < needed)?;
     let what = format!(
         "{} has {} of disk space free, and needs {} for a full quota of {}",
@@ -201,7 +202,8 @@ fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
         size(needed),
         size(quota)
     );
-    Some(finding(Warning, "disk", what, remedies::SMALL_DISK))
+    let is_near = free < needed_for(report.state_bytes.saturating_add(report.state_bytes / 4));
+    Some(finding(if is_near { Warning } else { Note }, "disk", what, remedies::SMALL_DISK))
 }
 
 fn backup(backup: Backup) -> Option<Finding> {

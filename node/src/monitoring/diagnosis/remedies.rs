@@ -18,6 +18,10 @@ pub(super) const VERSIONS: &str = "finish the upgrade, one node at a time; befor
 
 /// The remedy for a running node that another node cannot reach.
 pub(super) fn link(to: &Member) -> String {
+    // A node without space holds back the leader's entries, so calls to it time out.
+    if to.has_low_disk() {
+        return free_space(&to.name);
+    }
     format!(
         "let the nodes reach each other in both directions; {} is at {}. Check firewalls, routes and \
          --advertise-peer",
@@ -39,10 +43,14 @@ pub(super) fn not_ready(node: &Member) -> String {
     format!("wait, and stop no other node meanwhile. If it lasts, read the log of {}", node.name)
 }
 
+fn free_space(node: &str) -> String {
+    format!("free disk space on {node}; see holdfast help disk-full")
+}
+
 /// The remedy for an alarm. `text` begins with the alarm's name.
 pub(super) fn alarm(node: &str, text: &str) -> String {
     match text.split(':').next().unwrap_or_default() {
-        "disk-low" => format!("free disk space on {node}; see holdfast help disk-full"),
+        "disk-low" => free_space(node),
         "disk-slow" => format!("check the disk of {node}, and {SLOW_DISK}"),
         "quota-near" | "quota-full" => {
             "delete data, or raise --quota-bytes; see holdfast help quota-full".to_owned()
