@@ -84,11 +84,11 @@ pub(crate) struct ServeArgs {
     /// Number of log entries kept after a snapshot, so that lagging nodes can catch up
     #[arg(long, env = "HOLDFAST_LOG_KEEP_ENTRIES", value_name = "N")]
     pub(crate) log_keep_entries: Option<u64>,
-    /// Maximum size of the state, in bytes; growth beyond it is refused [default: 2147483648, less under a memory limit]
-    #[arg(long, env = "HOLDFAST_QUOTA_BYTES", value_name = "N")]
+    /// Maximum size of the state, in bytes or as "8MiB"; growth beyond it is refused [default: 2147483648, less under a memory limit]
+    #[arg(long, env = "HOLDFAST_QUOTA_BYTES", value_name = "SIZE", value_parser = crate::words::parse_size)]
     pub(crate) quota_bytes: Option<u64>,
-    /// Minimum free disk space, in bytes; below this, writes that add data are refused [default: 268435456]
-    #[arg(long, env = "HOLDFAST_DISK_FLOOR_BYTES", value_name = "N")]
+    /// Minimum free disk space, in bytes or as "1GiB"; below this, writes that add data are refused [default: 268435456]
+    #[arg(long, env = "HOLDFAST_DISK_FLOOR_BYTES", value_name = "SIZE", value_parser = crate::words::parse_size)]
     pub(crate) disk_floor_bytes: Option<u64>,
     /// Format of the log on stderr [default: text]
     #[arg(long, env = "HOLDFAST_LOG_FORMAT", value_name = "FORMAT", value_parser = log_format())]

@@ -9,12 +9,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use holdfast_node::config::LogFormat;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::settings;
 use crate::files::Input;
 use crate::output::{Code, Failure, Outcome};
-use crate::words::nearest;
+use crate::words::{nearest, parse_size};
 
 /// Maximum file size in bytes. The fully commented example has 3 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -38,7 +39,9 @@ pub(crate) struct ConfigFile {
     pub(crate) election_max_ms: Option<u64>,
     pub(crate) snapshot_every_entries: Option<u64>,
     pub(crate) log_keep_entries: Option<u64>,
+    #[serde(default, deserialize_with = "size")]
     pub(crate) quota_bytes: Option<u64>,
+    #[serde(default, deserialize_with = "size")]
     pub(crate) disk_floor_bytes: Option<u64>,
     pub(crate) log_format: Option<LogFormat>,
 }
@@ -77,6 +80,13 @@ fn parse(text: &str, path: &Path) -> Outcome<ConfigFile> {
     })
 }
 
+/// Reads a number of bytes, or a text such as "8MiB".
+fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    let value = toml::Value::deserialize(deserializer)?;
+    let text = value.as_str().map(str::to_owned).or(value.as_integer().map(|it| it.to_string()));
+    parse_size(&text.unwrap_or_default()).map(Some).map_err(D::Error::custom)
+}
+
 fn unknown_key(place: &str, key: &str) -> Failure {
     let failure = Failure::new(Code::BadConfig, format!("{place}: there is no setting {key}"));
     match nearest(key, settings::keys()) {
@@ -96,6 +106,13 @@ fn first_line(message: &str) -> &str {
 mod tests {
     //! Tests of valid files, and of the errors for invalid ones.
     use super::*;
+
+    #[test]
+    fn sizes_may_have_a_unit() {
+        assert_eq!(parse_it("quota_bytes = \"8MiB\"").unwrap().quota_bytes, Some(8 << 20));
+        let failure = parse_it("\ndisk_floor_bytes = \"8M\"").unwrap_err();
+        assert!(failure.what.contains("line 2: write a number of bytes"), "{}", failure.what);
+    }
 
     fn parse_it(text: &str) -> Outcome<ConfigFile> {
         parse(text, Path::new("holdfast.toml"))

@@ -11,4 +11,4 @@ pub(crate) use holdfast_node::words::{
 };
 pub(crate) use names::{NodeRef, ObjectName};
 pub(crate) use nearest::nearest;
-pub(crate) use units::{clock_time, measured, parse_duration};
+pub(crate) use units::{clock_time, measured, parse_duration, parse_size};

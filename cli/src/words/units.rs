@@ -1,6 +1,6 @@
-//! Parses and formats durations and times.
+//! Parses and formats durations and times, and parses sizes.
 //!
-//! Input is one or more numbers, each with a unit: `500ms`, `0.5s`, `1h30m`. A bare number is refused, because it could
+//! A duration is one or more numbers, each with a unit: `500ms`, `0.5s`, `1h30m`. A bare number is refused, because it could
 //! mean seconds or milliseconds. Output looks like `0.8 s`, `31 s` or `12 min`.
 
 use std::time::Duration;
@@ -34,6 +34,21 @@ fn milliseconds(mut text: &str) -> Option<u64> {
         }
         text = rest;
     }
+}
+
+/// Parses a size in bytes, with or without a unit: `1048576`, `8MiB`, `1.5 GiB`. Rounds down to whole bytes.
+pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
+    let wanted = "write a number of bytes, or one with KiB, MiB, GiB or TiB, such as 512MiB";
+    text.parse().ok().or_else(|| with_unit(text)).ok_or_else(|| wanted.to_owned())
+}
+
+fn with_unit(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
+    let power = ["B", "KiB", "MiB", "GiB", "TiB"].iter().position(|it| *it == unit.trim_start())?;
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    (digits.checked_mul(1 << (10 * power))? / divisor).try_into().ok()
 }
 
 /// Formats a measured duration, to the millisecond.
@@ -83,6 +98,22 @@ mod tests {
             "99999999999999999h",
         ] {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn sizes_take_the_units_of_our_tables() {
+        for (text, bytes) in [
+            ("0", 0),
+            ("7 B", 7),
+            ("8MiB", 8 << 20),
+            ("1.50 GiB", 3 << 29),
+            ("16777215TiB", 0xff_ffff << 40),
+        ] {
+            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+        }
+        for wrong in ["", "MiB", "8M", "8MB", "-1", "1.5", "1.5.0GiB", "1GiB1", "16777216TiB"] {
+            assert!(parse_size(wrong).is_err(), "{wrong}");
         }
     }
 
