@@ -3,6 +3,7 @@
 use std::pin::Pin;
 
 use clap::ArgMatches;
+use clap::parser::ValueSource;
 use tokio::runtime::Builder;
 
 use super::{Command, help};
@@ -19,6 +20,9 @@ use crate::serve;
 use crate::system::{container, program};
 
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
+    if has_empty_namespace(matches) {
+        output.note("warning: --namespace is empty, so this command uses its default");
+    }
     let done = |()| Exit::Done;
     match command {
         // A node creates its own async runtime, so these commands do not use the runtime that `wait` creates.
@@ -60,6 +64,14 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::StandIn(args) => wait(failover::stand_in(args)),
         Command::Network(args) => wait(network::process::run(args)),
     }
+}
+
+/// Whether the command line has `--namespace ""`, as an unset shell variable gives. Released scripts may rely on it.
+fn has_empty_namespace(matches: &ArgMatches) -> bool {
+    let is_empty =
+        matches!(matches.try_get_one::<String>("namespace"), Ok(Some(it)) if it.is_empty());
+    (is_empty && matches.value_source("namespace") == Some(ValueSource::CommandLine))
+        || matches.subcommand().is_some_and(|(_, inner)| has_empty_namespace(inner))
 }
 
 /// Runs a command on this thread.
