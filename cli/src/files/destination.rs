@@ -186,6 +186,10 @@ pub(crate) struct Draft<'a> {
 }
 
 impl Draft<'_> {
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
     pub(crate) fn finish(self) -> Outcome<()> {
         sync(&self.file).map_err(|error| self.destination.failed(&error))?;
         self.aside.as_ref().map_or(Ok(()), |(path, _)| self.destination.deliver(path))

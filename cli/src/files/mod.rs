@@ -8,8 +8,10 @@ pub(crate) mod export_file;
 pub(crate) mod input;
 pub(crate) mod lines;
 mod scratch;
+mod spool;
 pub(crate) mod value_file;
 
 pub(crate) use destination::Destination;
 pub(crate) use input::Input;
 pub(crate) use scratch::Scratch;
+pub(crate) use spool::Spool;

@@ -5,7 +5,8 @@
 //! the rows in idempotent batches, so an interrupted import can be resumed by running it again.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::{self, BufReader, BufWriter, Write};
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter};
 use std::path::Path;
 
 use holdfast_client::{Error, Row, State};
@@ -15,7 +16,7 @@ use crate::cluster::Connection;
 use crate::files::export_file::{Counts, Head, Number, Reader, SCHEMA, Writer};
 use crate::files::input::Replay;
 use crate::files::lines::{Bad, Lines};
-use crate::files::{Destination, Input, value_file};
+use crate::files::{Destination, Input, Spool, value_file};
 use crate::output::{Audience, Code, Exit, Failure, Outcome, Output};
 use crate::words::ObjectName;
 
@@ -33,9 +34,10 @@ pub(crate) async fn export(
     output: Output,
 ) -> Outcome<Exit> {
     let destination = Destination::open(to.unwrap_or(Path::new("-")))?;
-    let mut draft = destination.begin()?;
+    let draft = destination.begin()?;
     let failed = |error| destination.failed(&error);
-    let (counts, revision) = write(connection, &mut draft, destination.audience(), failed).await?;
+    let (counts, revision) =
+        write(connection, draft.file(), destination.audience(), failed).await?;
     draft.finish()?;
     output.note(&format!("exported {counts} at revision {revision}"));
     Ok(Exit::Done)
@@ -44,7 +46,19 @@ pub(crate) async fn export(
 /// Writes all rows. Returns the number of rows and the revision at which they were read.
 pub(super) async fn write(
     connection: &Connection,
-    out: impl Write,
+    file: &File,
+    audience: Audience,
+    failed: impl Fn(io::Error) -> Failure + Copy,
+) -> Outcome<(Counts, u64)> {
+    let spool = file.try_clone().and_then(Spool::new).map_err(failed)?;
+    let written = download(connection, &spool, audience, failed).await;
+    spool.finish().map_err(failed)?;
+    written
+}
+
+async fn download(
+    connection: &Connection,
+    spool: &Spool,
     audience: Audience,
     failed: impl Fn(io::Error) -> Failure + Copy,
 ) -> Outcome<(Counts, u64)> {
@@ -57,11 +71,13 @@ pub(super) async fn write(
         namespace: connection.client.namespace().to_owned(),
         revision: Number(revision),
     };
-    let mut writer = Writer::begin(BufWriter::new(out), audience, &head).map_err(failed)?;
+    let out = BufWriter::with_capacity(64 << 10, spool);
+    let mut writer = Writer::begin(out, audience, &head).map_err(failed)?;
     while let Some(rows) = connection.ok(export.next().await).await? {
         for row in rows {
             writer.row(row).map_err(failed)?;
         }
+        spool.pace().await;
     }
     let (_, counts) = writer.end().map_err(failed)?;
     Ok((counts, revision))
