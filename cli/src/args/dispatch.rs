@@ -13,7 +13,7 @@ use crate::commands::{
     changesource, clients, config, doctor, form, init, join, lock, master, members, object, state,
     status, stm, trust, ui, watch,
 };
-use crate::output::{Exit, Outcome, Output};
+use crate::output::{Code, Exit, Failure, Outcome, Output};
 use crate::playground::local::{self, down, failover, logs, network, ps, up};
 use crate::playground::{bench, demo};
 use crate::serve;
@@ -21,6 +21,10 @@ use crate::system::{container, program};
 
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     if has_empty_namespace(matches) {
+        if matches!(command, Command::State(args) if args.overwrites()) {
+            let help = "name the namespace, or leave out --namespace to use the default";
+            return Err(Failure::new(Code::Usage, "--namespace is empty").help(help));
+        }
         output.note("warning: --namespace is empty, so this command uses its default");
     }
     let done = |()| Exit::Done;

@@ -3,8 +3,10 @@
 //! Restore and recovery both create a new single-node cluster in an empty directory (`successor.rs`). Restore takes its
 //! state from a backup, and recovery from a surviving directory (`offline.rs`). `replay.rs` applies that directory's
 //! log, and `losses.rs` finds the data lost to damage. `owner.rs` keeps both directories usable when root runs the
-//! command. All functions block.
+//! command. `contents.rs` reads single values from a backup. All functions block.
 
+mod contents;
+mod file;
 mod losses;
 mod offline;
 mod owner;
@@ -12,19 +14,19 @@ mod replay;
 mod successor;
 
 use std::fs::File;
-use std::io;
 use std::path::Path;
 
-use holdfast_machine::State;
 pub use holdfast_machine::locks::WITHHELD;
 
+pub use contents::Contents;
 pub use losses::{Losses, LostEntries, LostObject, Salvage};
 pub use offline::{Survey, Survivor};
 pub use successor::{Clock, Founded};
 
 pub use crate::monitoring::withheld::Withheld;
 use crate::serve::ServeError;
-use crate::store::backup::{self, Head, Reader, damaged};
+use crate::store::backup::{self, Head, Reader};
+use file::{read_state, unreadable};
 use owner::Owner;
 use successor::{Origin, Target};
 
@@ -65,33 +67,4 @@ pub fn restore_from(
         target.found(state, origin, clock, |put| reader.bodies(put).map_err(failed))
     })?;
     Ok((head, founded))
-}
-
-fn read_state(head: &Head, reader: &mut Reader<File>) -> io::Result<State> {
-    let mut rows = Vec::new();
-    reader.rows(|key, value| rows.push((key.into(), value.into())))?;
-    let state = State::from_rows(rows).map_err(|fault| {
-        let is_newer = matches!(fault, holdfast_machine::Fault::UnknownLevel { .. });
-        if is_newer { io::Error::new(io::ErrorKind::Unsupported, fault) } else { damaged(fault) }
-    })?;
-    if Head::of(&head.cluster_id, &state, head.unix_ms) != *head {
-        return Err(damaged("its state has another digest than its head"));
-    }
-    Ok(state)
-}
-
-fn unreadable(file: &Path, error: &io::Error) -> ServeError {
-    let (code, help) = if error.kind() == io::ErrorKind::InvalidData {
-        ("bad-backup", "use another copy of this backup, or an older backup")
-    } else if error.kind() == io::ErrorKind::Unsupported {
-        ("newer-format", "use the release that wrote it, or a newer one")
-    } else {
-        ("local-files", "name a file that holdfast backup wrote, and that this user may read")
-    };
-    ServeError::new(
-        code,
-        format!("cannot use the backup {}", file.display()),
-        error.to_string(),
-        help,
-    )
 }

@@ -26,7 +26,7 @@ pub(crate) enum StateVerb {
         /// Key within the object
         key: String,
         #[command(flatten)]
-        read: ReadArgs,
+        from: SourceArgs,
     },
     /// Write a value; exit 1 if a concurrent write won
     #[command(visible_alias = "put")]
@@ -116,8 +116,11 @@ pub(crate) enum StateVerb {
         /// Overwrite values that differ in the database
         #[arg(long, requires = "to_buildbot_sql")]
         overwrite: bool,
+        /// Export only this object, as name or class/name
+        #[arg(long, conflicts_with = "to_buildbot_sql")]
+        object: Option<ObjectName>,
         #[command(flatten)]
-        read: ReadArgs,
+        from: SourceArgs,
     },
     /// Import an export file or a handwritten file of values; skips rows that already exist unchanged
     #[command(after_help = IMPORT_HELP)]
@@ -128,6 +131,12 @@ pub(crate) enum StateVerb {
         /// Import this Buildbot database instead; a URL like db_url in master.cfg
         #[arg(long, value_name = "URL")]
         from_buildbot_sql: Option<String>,
+        /// Match objects by name and class, and replace values that differ; deletes nothing
+        #[arg(long, conflicts_with = "from_buildbot_sql")]
+        overwrite: bool,
+        /// List the values that would be written, and write nothing
+        #[arg(long, conflicts_with = "from_buildbot_sql")]
+        dry_run: bool,
     },
     /// List the objects, or the keys and values of one object
     #[command(visible_alias = "ls")]
@@ -135,8 +144,25 @@ pub(crate) enum StateVerb {
         /// The object, as name or class/name; lists all objects if omitted
         object: Option<ObjectName>,
         #[command(flatten)]
-        read: ReadArgs,
+        from: SourceArgs,
     },
+}
+
+/// The flags of the verbs that only read.
+#[derive(Debug, Args)]
+pub(crate) struct SourceArgs {
+    #[command(flatten)]
+    pub(crate) read: ReadArgs,
+    /// Read this backup instead of a cluster; - reads stdin
+    #[arg(long, value_name = "FILE", conflicts_with = "local")]
+    pub(crate) from_backup: Option<PathBuf>,
+}
+
+impl StateArgs {
+    /// Whether the command overwrites many values, and so must not guess its namespace.
+    pub(crate) fn overwrites(&self) -> bool {
+        matches!(self.verb, StateVerb::Import { overwrite: true, .. })
+    }
 }
 
 const IMPORT_HELP: &str = "\

@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::process::Command;
 
+use super::source::Source;
 use super::transfer::{self, Imported};
 use crate::cluster::Connection;
 use crate::files::input::Replay;
@@ -47,14 +48,14 @@ pub(super) async fn import(connection: &Connection, url: &str, output: Output) -
 
 /// Copies all rows of the cluster's namespace into the Buildbot database at `url`.
 pub(super) async fn export(
-    connection: &Connection,
+    source: &Source,
     url: &str,
     overwrite: bool,
     output: Output,
 ) -> Outcome<Exit> {
     let mut file = aside()?;
     let (counts, revision) =
-        transfer::write(connection, &file, Audience::Program, |error| no_room(&error)).await?;
+        transfer::write(source, None, &file, Audience::Program, |error| no_room(&error)).await?;
     file.rewind().map_err(|error| no_room(&error))?;
     let overwrite: &[&str] = if overwrite { &["--overwrite"] } else { &[] };
     let mut python = Python::new(&[&["write", url], overwrite].concat());

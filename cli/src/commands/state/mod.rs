@@ -2,7 +2,9 @@
 
 mod args;
 mod buildbot_sql;
+mod compare;
 mod exclusive;
+mod source;
 mod transfer;
 pub(super) mod value;
 
@@ -21,6 +23,7 @@ use crate::output::{
 use crate::words::ObjectName;
 use args::{FenceRef, StateVerb};
 use exclusive::ExclusiveArgs;
+use source::Source;
 use value::{read_value, shown};
 
 pub(crate) use args::StateArgs;
@@ -42,18 +45,41 @@ enum Condition {
 
 /// Runs `holdfast state …`.
 pub(crate) async fn run(args: &StateArgs, output: Output) -> Outcome<Exit> {
+    if let StateVerb::Get { from, .. }
+    | StateVerb::List { from, .. }
+    | StateVerb::Export { from, .. } = &args.verb
+        && let Some(backup) = &from.from_backup
+    {
+        return read(&Source::backup(backup, &args.call, output).await?, &args.verb, output).await;
+    }
     let connection = Connection::open(&args.call, output).await?;
     let done = carry_out(&connection, &args.verb, output).await;
     connection.close().await;
     done
 }
 
+/// Carries out a verb that only reads.
+async fn read(source: &Source, verb: &StateVerb, output: Output) -> Outcome<Exit> {
+    if let StateVerb::Get { object, key, .. } = verb {
+        get(source, object, key, output).await
+    } else if let StateVerb::Export { to_buildbot_sql: Some(url), overwrite, .. } = verb {
+        buildbot_sql::export(source, url, *overwrite, output).await
+    } else if let StateVerb::Export { file, object, .. } = verb {
+        transfer::export(source, object.as_ref(), file.as_deref(), output).await
+    } else if let StateVerb::List { object: Some(object), .. } = verb {
+        list(source, object, output).await
+    } else {
+        list_objects(source, output).await
+    }
+}
+
 async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) -> Outcome<Exit> {
     let key_of = |object, key| ObjectKey { connection, object, key, output };
     match verb {
-        StateVerb::Get { object, key, read } => {
-            let connection = &connection.reading(read.local);
-            ObjectKey { connection, object, key, output }.get().await
+        StateVerb::Get { from, .. }
+        | StateVerb::List { from, .. }
+        | StateVerb::Export { from, .. } => {
+            read(&Source::cluster(connection, from.read.local), verb, output).await
         }
         StateVerb::Set { object, key, value, if_revision, fence, lock, raw } => {
             let value = read_value(value, *raw)?;
@@ -83,43 +109,22 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
             let prefix = format!("state/{object}/{key}");
             watch::watch(connection, &prefix, *from_revision, output).await
         }
-        StateVerb::Export { to_buildbot_sql: Some(url), overwrite, read, .. } => {
-            buildbot_sql::export(&connection.reading(read.local), url, *overwrite, output).await
-        }
-        StateVerb::Export { file, to_buildbot_sql: None, read, .. } => {
-            transfer::export(&connection.reading(read.local), file.as_deref(), output).await
-        }
         StateVerb::Import { from_buildbot_sql: Some(url), .. } => {
             buildbot_sql::import(connection, url, output).await
         }
-        StateVerb::Import { file, from_buildbot_sql: None } => {
+        StateVerb::Import { file, from_buildbot_sql: None, overwrite, dry_run } => {
             // Argument validation ensures that there is either a file or a database.
             let file = file.as_deref().unwrap_or(Path::new("-"));
-            transfer::import(connection, file, output).await
-        }
-        StateVerb::List { object, read } => {
-            let connection = &connection.reading(read.local);
-            match object {
-                Some(object) => list(connection, object, output).await,
-                None => list_objects(connection, output).await,
+            let mode = compare::Mode { overwrite: *overwrite, dry_run: *dry_run };
+            match mode.overwrite || mode.dry_run {
+                true => compare::import(connection, file, mode, output).await,
+                false => transfer::import(connection, file, output).await,
             }
         }
     }
 }
 
 impl ObjectKey<'_> {
-    async fn get(&self) -> Outcome<Exit> {
-        let (state, id) = existing(self.connection, self.object).await?;
-        let value = self.connection.call(state.get(id, self.key)).await?;
-        let value = value.ok_or_else(|| self.absent())?;
-        self.output.answer_verbatim(&value.bytes, || {
-            let mut row = shared(self.object).item(self.key, &value.bytes, value.mod_revision);
-            row["revision"] = json!(value.revision.to_string());
-            with_schema(schema::STATE, row)
-        });
-        Ok(Exit::Done)
-    }
-
     async fn set(&self, value: Vec<u8>, condition: Condition) -> Outcome<Exit> {
         let ObjectKey { connection, key, .. } = *self;
         let (state, id) = self.writable().await?;
@@ -172,16 +177,16 @@ impl ObjectKey<'_> {
     }
 
     async fn delete(&self) -> Outcome<Exit> {
-        let (state, id) = existing(self.connection, self.object).await?;
-        if !self.connection.call(state.delete(id, self.key)).await? {
-            return Err(self.absent());
+        let id = Source::cluster(self.connection, false).existing(self.object).await?;
+        if !self.connection.call(self.connection.client.state().delete(id, self.key)).await? {
+            return Err(absent(self.object, self.key));
         }
         let json = shared(self.object).deleted(self.key);
         self.output.answer_verbatim("deleted", || with_schema(schema::STATE_DEL, json));
         Ok(Exit::Done)
     }
 
-    /// Like [`existing`], but creates a missing object.
+    /// Returns the API of object state, and the id of the object. Creates a missing object.
     async fn writable(&self) -> Outcome<(State, i64)> {
         let (state, ObjectName { name, class }) = (self.connection.client.state(), self.object);
         let id = self.connection.call(state.get_object_id(name, class)).await?;
@@ -194,15 +199,25 @@ impl ObjectKey<'_> {
         json["key"] = json!(self.key);
         self.output.answer_verbatim(text, || with_schema(schema, json));
     }
-
-    fn absent(&self) -> Failure {
-        Failure::new(Code::Absent, format!("{} has no key {}", self.object, self.key))
-    }
 }
 
-async fn list(connection: &Connection, object: &ObjectName, output: Output) -> Outcome<Exit> {
-    let (state, id) = existing(connection, object).await?;
-    let items = connection.call(state.list(id)).await?;
+fn absent(object: &ObjectName, key: &str) -> Failure {
+    Failure::new(Code::Absent, format!("{object} has no key {key}"))
+}
+
+async fn get(source: &Source, object: &ObjectName, key: &str, output: Output) -> Outcome<Exit> {
+    let value = source.value(source.existing(object).await?, key).await?;
+    let value = value.ok_or_else(|| absent(object, key))?;
+    output.answer_verbatim(&value.bytes, || {
+        let mut row = shared(object).item(key, &value.bytes, value.mod_revision);
+        row["revision"] = json!(value.revision.to_string());
+        with_schema(schema::STATE, row)
+    });
+    Ok(Exit::Done)
+}
+
+async fn list(source: &Source, object: &ObjectName, output: Output) -> Outcome<Exit> {
+    let items = source.values(source.existing(object).await?).await?;
     let rows =
         items.iter().map(|it| [it.name.clone(), it.mod_revision.to_string(), shown(&it.bytes)]);
     let table = Table::new(&["KEY", "REVISION", "VALUE"], rows);
@@ -212,8 +227,8 @@ async fn list(connection: &Connection, object: &ObjectName, output: Output) -> O
     Ok(Exit::Done)
 }
 
-async fn list_objects(connection: &Connection, output: Output) -> Outcome<Exit> {
-    let objects = connection.call(connection.client.state().list_objects()).await?;
+async fn list_objects(source: &Source, output: Output) -> Outcome<Exit> {
+    let objects = source.objects().await?;
     let json = objects
         .iter()
         .map(|it| schema::state::Object { class: &it.class_name, name: &it.name }.listed(it.id))
@@ -223,16 +238,6 @@ async fn list_objects(connection: &Connection, output: Output) -> Outcome<Exit> 
     }));
     output.list(schema::OBJECTS, "objects", &Table::new(&["OBJECT", "ID"], rows), json);
     Ok(Exit::Done)
-}
-
-/// Returns the connection's object state API and the id of `object`. Fails if the object does not exist.
-async fn existing(connection: &Connection, object: &ObjectName) -> Outcome<(State, i64)> {
-    let state = connection.client.state();
-    let id = connection.call(state.find_object_id(&object.name, &object.class)).await?;
-    id.map(|id| (state, id)).ok_or_else(|| {
-        Failure::new(Code::Absent, format!("object {object} does not exist"))
-            .help("list them: holdfast state list")
-    })
 }
 
 fn set_text(written: &Written) -> String {

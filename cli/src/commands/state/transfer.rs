@@ -12,8 +12,9 @@ use std::path::Path;
 use holdfast_client::{Error, Row, State};
 use serde_json::{Value, json};
 
+use super::source::Source;
 use crate::cluster::Connection;
-use crate::files::export_file::{Counts, Head, Number, Reader, SCHEMA, Writer};
+use crate::files::export_file::{Counts, Head, Number, Reader, Writer};
 use crate::files::input::Replay;
 use crate::files::lines::{Bad, Lines};
 use crate::files::{Destination, Input, Spool, value_file};
@@ -25,70 +26,80 @@ const ROWS_MAX: usize = 1000;
 /// A batch is sent once its names and values total this many bytes, which is half of what the cluster allows.
 const BYTES_MAX: usize = 1 << 20;
 /// The hint for an import that ended early.
-const GO_ON: &str = "earlier lines may have been imported; run the command again to continue";
+pub(super) const GO_ON: &str =
+    "earlier lines may have been imported; run the command again to continue";
 
-/// Writes all rows to a file, or to stdout.
-pub(crate) async fn export(
-    connection: &Connection,
+/// Writes all rows, or those of one object, to a file or to stdout.
+pub(super) async fn export(
+    source: &Source,
+    object: Option<&ObjectName>,
     to: Option<&Path>,
     output: Output,
 ) -> Outcome<Exit> {
+    let only = match object {
+        Some(object) => Some(source.existing(object).await?),
+        None => None,
+    };
     let destination = Destination::open(to.unwrap_or(Path::new("-")))?;
     let draft = destination.begin()?;
     let failed = |error| destination.failed(&error);
     let (counts, revision) =
-        write(connection, draft.file(), destination.audience(), failed).await?;
+        write(source, only, draft.file(), destination.audience(), failed).await?;
     draft.finish()?;
     output.note(&format!("exported {counts} at revision {revision}"));
     Ok(Exit::Done)
 }
 
-/// Writes all rows. Returns the number of rows and the revision at which they were read.
+/// Writes all rows, or `only` those of one object. Returns their number and the revision at which they were read.
 pub(super) async fn write(
-    connection: &Connection,
+    source: &Source,
+    only: Option<i64>,
     file: &File,
     audience: Audience,
     failed: impl Fn(io::Error) -> Failure + Copy,
 ) -> Outcome<(Counts, u64)> {
     let spool = file.try_clone().and_then(Spool::new).map_err(failed)?;
-    let written = download(connection, &spool, audience, failed).await;
+    let written = download(source, only, &spool, audience, failed).await;
     spool.finish().map_err(failed)?;
     written
 }
 
 async fn download(
-    connection: &Connection,
+    source: &Source,
+    only: Option<i64>,
     spool: &Spool,
     audience: Audience,
     failed: impl Fn(io::Error) -> Failure + Copy,
 ) -> Outcome<(Counts, u64)> {
-    let mut export = connection.call(connection.client.state().export()).await?;
-    let header = export.header();
-    let revision = header.revision;
-    let head = Head {
-        schema: SCHEMA.to_owned(),
-        cluster_id: header.cluster_id.clone(),
-        namespace: connection.client.namespace().to_owned(),
-        revision: Number(revision),
+    let is_wanted = |row: &Row| match row {
+        Row::Master { .. } | Row::ChangeSource { .. } => only.is_none(),
+        Row::Object { id, .. } | Row::Value { object: id, .. } => only.is_none_or(|it| it == *id),
     };
+    let (head, mut rows) = source.rows().await?;
     let out = BufWriter::with_capacity(64 << 10, spool);
     let mut writer = Writer::begin(out, audience, &head).map_err(failed)?;
-    while let Some(rows) = connection.ok(export.next().await).await? {
-        for row in rows {
+    while let Some(part) = rows.next().await? {
+        for row in part.into_iter().filter(is_wanted) {
             writer.row(row).map_err(failed)?;
         }
         spool.pace().await;
     }
     let (_, counts) = writer.end().map_err(failed)?;
-    Ok((counts, revision))
+    Ok((counts, head.revision.0))
 }
 
-/// Imports all rows from a file or stdin.
-pub(crate) async fn import(connection: &Connection, from: &Path, output: Output) -> Outcome<Exit> {
+/// Opens a file to import. Returns its name in messages, the file, and whether it has handwritten values.
+pub(super) fn open(from: &Path) -> Outcome<(String, Replay, bool)> {
     let input = Input::open(from)?;
     let (name, mut file) = (input.name.clone(), input.replayable()?);
     let by_hand = value_file::is_one(BufReader::new(&mut file));
     file.rewind().map_err(|error| Failure::file("read", from, &error))?;
+    Ok((name, file, by_hand))
+}
+
+/// Imports all rows from a file or stdin.
+pub(crate) async fn import(connection: &Connection, from: &Path, output: Output) -> Outcome<Exit> {
+    let (name, file, by_hand) = open(from)?;
     if by_hand {
         return import_values(connection, file, &name, output).await;
     }
@@ -177,7 +188,7 @@ pub(super) fn import_json(rows: u64, written: u64, from: Value) -> Value {
     json!({ "schema": "holdfast.import/v1", "rows": rows, "written": written, "from": from })
 }
 
-fn damaged(name: &str, bad: &Bad) -> Failure {
+pub(super) fn damaged(name: &str, bad: &Bad) -> Failure {
     let Bad { line, what } = bad;
     Failure::new(Code::BadExport, format!("line {line} of {name} cannot be used"))
         .cause(what)
