@@ -57,6 +57,11 @@ pub mod health {
     };
 }
 
+/// The protobuf types that [`Cluster::namespaces`] returns.
+pub mod namespaces {
+    pub use holdfast_proto::v1::{Amount, NamespaceUsage, WithheldLocks};
+}
+
 pub use api::*;
 pub use engine::{Client, Credential};
 pub use ground::{Applied, Attempt, BootTime, Cause, ClientConfig, Error, Header};

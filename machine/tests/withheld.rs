@@ -55,7 +55,14 @@ fn a_slot_is_withheld_for_the_whole_ttl_and_the_old_lease_is_lost() {
     let [first, second] = [(); 2].map(|()| ask(new, two, 50_000, ""));
     pass(new, 8999);
     assert_eq!([slot_of(new, first), slot_of(new, second)], [Some(0), None]);
+    let withholding = locks::Withholding { names: ["a".to_owned()].into(), remaining_ms: 1 };
+    assert_eq!(locks::withheld(&new.state), Ok([(NAMESPACE.to_owned(), withholding)].into()));
+    assert_eq!(
+        ["a", "b"].map(|name| locks::withheld_ms(&new.state, NAMESPACE, name)),
+        [Ok(1), Ok(0)]
+    );
     pass(new, 1);
+    assert_eq!(locks::withheld(&new.state), Ok([].into()));
     assert_eq!(slot_of(new, second), Some(1));
 }
 

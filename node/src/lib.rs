@@ -82,7 +82,7 @@ mod store {
 }
 
 #[cfg(not(feature = "sim"))]
-pub use monitoring::{diagnosis, schema};
+pub use monitoring::{diagnosis, namespaces, schema};
 pub use monitoring::{plugin, words};
 #[cfg(not(feature = "sim"))]
 #[doc(hidden)]

@@ -1,9 +1,10 @@
-"""Warnings about uses of locks that are allowed, but rarely meant. On the package's thread only."""
+"""Warnings about locks that are withheld or used in odd ways. On the package's thread only."""
 
 from __future__ import annotations
 
 import functools
 import logging
+import math
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -43,6 +44,18 @@ def check_wait(lease: LeaseHolder, request: Request) -> None:
             f"a thread waits for lock {request.name!r}, which it already holds; "
             "locks are not reentrant",
         )
+
+
+def note_withheld(namespace: str, request: Request, seconds: float) -> None:
+    """Warns that a lock is withheld. A caller that keeps asking is warned as the time shrinks."""
+    minutes = math.ceil(seconds / 60)
+    left = f"{minutes} min" if minutes <= 10 else f"{math.ceil(minutes / 60)} h"
+    _warn_once(
+        namespace,
+        f"lock {request.name!r} is withheld for up to {left}: a holder from before the cluster was "
+        "restored, recovered or moved may still run. If it has ended, run "
+        f"holdfast lock release --withheld in namespace {namespace!r}",
+    )
 
 
 def check_turns(namespace: str, request: Request) -> None:

@@ -423,6 +423,8 @@ async def _ask(
     outcome = asked.WhichOneof("outcome")
     if outcome is None:
         raise malformed("Acquire", Header.of(asked.header))
+    if asked.withheld_ms:
+        _lock_advice.note_withheld(context.namespace, request, asked.withheld_ms / 1000)
     return asked.granted if outcome == "granted" else None
 
 

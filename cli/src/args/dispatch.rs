@@ -10,8 +10,8 @@ use super::{Command, help};
 use crate::cluster::local::Places;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
-    changesource, clients, config, doctor, form, init, join, lock, master, members, object, state,
-    status, stm, trust, ui, watch,
+    changesource, clients, config, doctor, form, init, join, lock, master, members, namespace,
+    object, state, status, stm, trust, ui, watch,
 };
 use crate::output::{Code, Exit, Failure, Outcome, Output};
 use crate::playground::local::{self, down, failover, logs, network, ps, up};
@@ -64,6 +64,7 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::Master(args) => wait(master::run(args, output)),
         Command::Stm(args) => wait(stm::run(args, output)),
         Command::Object(args) => wait(object::run(args, output)),
+        Command::Namespace(args) => wait(namespace::run(args, output)),
         Command::Watch(args) => wait(watch::run(args, output)),
         Command::StandIn(args) => wait(failover::stand_in(args)),
         Command::Network(args) => wait(network::process::run(args)),

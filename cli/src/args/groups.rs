@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
     (
         "Commands for masters, locks and data",
-        &["master", "changesource", "lock", "state", "stm", "object", "watch"],
+        &["master", "changesource", "lock", "state", "stm", "object", "namespace", "watch"],
     ),
     ("Commands for other needs", &["form", "join", "completions", "help", "version"]),
 ];

@@ -16,8 +16,8 @@ use crate::cluster::ClusterArgs;
 use crate::cluster::local::LocalNameArgs;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
-    changesource, clients, config, doctor, form, init, join, lock, master, members, object, state,
-    status, stm, trust, ui, watch,
+    changesource, clients, config, doctor, form, init, join, lock, master, members, namespace,
+    object, state, status, stm, trust, ui, watch,
 };
 use crate::output::Format;
 use crate::output::codes::EXIT_TABLE;
@@ -98,6 +98,8 @@ pub(crate) enum Command {
     Stm(stm::StmArgs),
     /// Save and load files as stored objects
     Object(object::ObjectArgs),
+    /// Show how much each namespace stores
+    Namespace(namespace::NamespaceArgs),
     /// Print changes, one per line, until interrupted
     Watch(watch::WatchArgs),
     /// Measure the throughput and latency of a cluster

@@ -149,7 +149,7 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
             .help("list what there is now, and watch without --from-revision"),
         "QUOTA_FULL" => Failure::new(Code::QuotaFull, "the state has reached its quota")
             .cause(message)
-            .help("nothing was applied; delete what is not needed: holdfast state del"),
+            .help("nothing was applied; holdfast namespace list shows what fills it, and holdfast state del deletes"),
         "DISK_FULL" => Failure::new(Code::DiskFull, "a disk is nearly full")
             .cause(message)
             .help("nothing was applied; delete files on that disk, then repeat"),

@@ -10,6 +10,7 @@ pub(crate) mod join;
 pub(crate) mod lock;
 pub(crate) mod master;
 pub(crate) mod members;
+pub(crate) mod namespace;
 pub(crate) mod object;
 pub(crate) mod recovery;
 pub(crate) mod state;

@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_client::Error;
+use holdfast_client::namespaces::NamespaceUsage;
 use holdfast_network::Rules;
 use holdfast_node::schema::cluster::{add_backup, add_security};
+use holdfast_node::schema::namespaces::add_withheld;
 use holdfast_proto::v1::Security;
 use serde_json::Value;
 
+use super::namespace::{largest_line, withheld_lines};
 use crate::cluster::plugin::{self, Report};
 use crate::cluster::status::json::json;
 use crate::cluster::status::text::text;
@@ -54,17 +57,20 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
     match (output.format, assessment.failure()) {
         (Format::Text, Some(failure)) => Err(with_condition(failure, condition)),
         (_, failure) => {
-            let (report, backup) = match failure {
-                Some(_) => (None, None),
+            let (report, backup, namespaces) = match failure {
+                Some(_) => (None, None, Namespaces::default()),
                 None => {
                     let report = plugin_report(&probe, &assessment, &args.namespace);
-                    let (report, backup) = tokio::join!(report, last_backup(&probe, &assessment));
+                    let (backup, namespaces) =
+                        (last_backup(&probe, &assessment), Namespaces::read(&probe, &assessment));
+                    let (report, backup, namespaces) = tokio::join!(report, backup, namespaces);
                     // The time of the last backup does not affect the health verdict, so ignore a failure to read that
                     // time.
-                    (report, backup.unwrap_or_default())
+                    (report, backup.unwrap_or_default(), namespaces)
                 }
             };
             let mut lines = vec![text(&assessment, site_sources(report.as_ref()))];
+            lines.extend(namespaces.lines());
             lines.extend(security_line(security));
             lines.extend(backup.map(backup_line));
             lines.extend(condition.map(|c| format!("network  {c}")));
@@ -74,10 +80,36 @@ pub(crate) async fn run(args: &StatusArgs, output: Output) -> Outcome<Exit> {
                 add_security(&mut json, security);
                 plugin::json::add_to_status(&mut json, report.as_ref());
                 add_backup(&mut json, backup);
+                add_withheld(&mut json, &namespaces.withholding);
                 json
             });
             Ok(assessment.exit())
         }
+    }
+}
+
+/// What `status` says about namespaces. It never affects the verdict or the exit code.
+#[derive(Default)]
+struct Namespaces {
+    /// The line that names the largest ones, if the state is near its quota.
+    largest: Option<String>,
+    withholding: Vec<NamespaceUsage>,
+}
+
+impl Namespaces {
+    /// Leaves out what the nodes do not tell in time, or what their release cannot tell.
+    async fn read(probe: &Probe, assessment: &Assessment) -> Namespaces {
+        let cluster = probe.client(&assessment.answering).with_local_reads().cluster();
+        let withholding = cluster.withholding().await.unwrap_or_default();
+        let largest = match assessment.alarms.iter().any(|(_, text)| text.starts_with("quota-")) {
+            true => cluster.namespaces().await.ok().and_then(largest_line),
+            false => None,
+        };
+        Namespaces { largest, withholding }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        self.largest.iter().cloned().chain(withheld_lines(&self.withholding)).collect()
     }
 }
 
@@ -153,9 +185,12 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
     loop {
         let assessment = look(probe).await;
         let security = security(probe, &assessment).await;
-        let mut report = None;
+        let (mut report, mut namespaces) = (None, Namespaces::default());
         if assessment.failure().is_none() {
-            report = plugin_report(probe, &assessment, namespace).await;
+            (report, namespaces) = tokio::join!(
+                plugin_report(probe, &assessment, namespace),
+                Namespaces::read(probe, &assessment)
+            );
         }
         match output.format {
             Format::Text => {
@@ -165,6 +200,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
                 };
                 // `print_styled` passes control characters through. That is safe, as `text` is already escaped.
                 print_styled(&format!("{}{text}", if redraws { CLEAR } else { "" }));
+                namespaces.lines().iter().for_each(|line| print_line(line));
                 security_line(security).iter().for_each(|line| print_line(line));
                 plugin_lines(report.as_ref())
                     .iter()
@@ -176,6 +212,7 @@ async fn watch(probe: &Probe, namespace: &str, output: Output) -> Outcome<Exit> 
                 let mut json = json(&assessment);
                 add_security(&mut json, security);
                 plugin::json::add_to_status(&mut json, report.as_ref());
+                add_withheld(&mut json, &namespaces.withholding);
                 print_json(&json);
             }
         }

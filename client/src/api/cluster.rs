@@ -176,6 +176,46 @@ impl Cluster {
         self.members_with(true).await
     }
 
+    /// Lists what each namespace stores, by name. Leaves out the namespaces that this client may not read. Each page
+    /// of 1,000 is linearizable.
+    ///
+    /// # Errors
+    /// The common read errors (see `Client`). Refused by nodes of releases up to 0.4.0.
+    pub async fn namespaces(&self) -> Result<Vec<proto::NamespaceUsage>, Error> {
+        self.list_namespaces(proto::ListNamespacesRequest::default()).await
+    }
+
+    /// Like [`Cluster::namespaces`], but only those that withhold locks after a restore, a recovery or a fork.
+    ///
+    /// # Errors
+    /// The same errors as [`Cluster::namespaces`].
+    pub async fn withholding(&self) -> Result<Vec<proto::NamespaceUsage>, Error> {
+        self.list_namespaces(proto::ListNamespacesRequest {
+            only_withheld: true,
+            ..Default::default()
+        })
+        .await
+    }
+
+    async fn list_namespaces(
+        &self,
+        first: proto::ListNamespacesRequest,
+    ) -> Result<Vec<proto::NamespaceUsage>, Error> {
+        let mut all: Vec<proto::NamespaceUsage> = Vec::new();
+        loop {
+            let after_name = all.last().map(|last| last.name.clone()).unwrap_or_default();
+            let read = self.client.read_options();
+            let page = self
+                .client
+                .read(proto::ListNamespacesRequest { read, after_name, ..first })
+                .await?;
+            all.extend(page.namespaces);
+            if !page.more {
+                return Ok(all);
+            }
+        }
+    }
+
     /// Adds a node as a learner. The node becomes a voter once it has caught up, unless it asked to stay a learner.
     ///
     /// # Errors
@@ -288,6 +328,8 @@ numbered! {
     GetHealthResponse {}
     ListMembersRequest {}
     ListMembersResponse { ; members }
+    ListNamespacesRequest {}
+    ListNamespacesResponse {}
     JoinRequest {}
     JoinResponse { node_id: Node }
     RemoveMemberRequest { node_id: Node }

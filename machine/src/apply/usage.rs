@@ -43,6 +43,11 @@ impl State {
         self.usage.namespaces.iter()
     }
 
+    /// What one namespace stores.
+    pub fn usage_of(&self, namespace: &str) -> Usage {
+        self.usage.namespaces.get(namespace).copied().unwrap_or_default()
+    }
+
     /// How much of a purpose's reserve is in use.
     pub fn reserved(&self, purpose: Purpose, namespace: &str) -> Reserved {
         self.usage.reserved(purpose, namespace)

@@ -5,6 +5,8 @@ pub(crate) mod alarm;
 pub mod diagnosis;
 #[cfg(not(feature = "sim"))]
 pub(crate) mod events;
+#[cfg(not(feature = "sim"))]
+pub mod namespaces;
 pub mod plugin;
 #[cfg(not(feature = "sim"))]
 pub mod schema;

@@ -25,6 +25,7 @@ CLOSE_SESSION = Call("Cluster", "CloseSession", cluster_pb2.CloseSessionRequest,
 STATUS = Call("Cluster", "Status", cluster_pb2.StatusRequest, cluster_pb2.StatusResponse, by_itself=True)
 GET_HEALTH = Call("Cluster", "GetHealth", cluster_pb2.GetHealthRequest, cluster_pb2.GetHealthResponse, by_itself=True)
 LIST_MEMBERS = Call("Cluster", "ListMembers", cluster_pb2.ListMembersRequest, cluster_pb2.ListMembersResponse, by_itself=True)
+LIST_NAMESPACES = Call("Cluster", "ListNamespaces", cluster_pb2.ListNamespacesRequest, cluster_pb2.ListNamespacesResponse, by_itself=True)
 JOIN = Call("Cluster", "Join", cluster_pb2.JoinRequest, cluster_pb2.JoinResponse, by_itself=True)
 REMOVE_MEMBER = Call("Cluster", "RemoveMember", cluster_pb2.RemoveMemberRequest, cluster_pb2.RemoveMemberResponse, by_itself=True)
 MOVE_LEAD = Call("Cluster", "MoveLead", cluster_pb2.MoveLeadRequest, cluster_pb2.MoveLeadResponse, by_itself=True)

@@ -61,6 +61,68 @@ class CloseSessionResponse(_message.Message):
     header: _common_pb2.ResponseHeader
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ...) -> None: ...
 
+class ListNamespacesRequest(_message.Message):
+    __slots__ = ("read", "after_name", "only_withheld")
+    READ_FIELD_NUMBER: _ClassVar[int]
+    AFTER_NAME_FIELD_NUMBER: _ClassVar[int]
+    ONLY_WITHHELD_FIELD_NUMBER: _ClassVar[int]
+    read: _common_pb2.ReadOptions
+    after_name: str
+    only_withheld: bool
+    def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., after_name: _Optional[str] = ..., only_withheld: bool = ...) -> None: ...
+
+class ListNamespacesResponse(_message.Message):
+    __slots__ = ("header", "namespaces", "more")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    NAMESPACES_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    header: _common_pb2.ResponseHeader
+    namespaces: _containers.RepeatedCompositeFieldContainer[NamespaceUsage]
+    more: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., namespaces: _Optional[_Iterable[_Union[NamespaceUsage, _Mapping[str, _Any]]]] = ..., more: bool = ...) -> None: ...
+
+class NamespaceUsage(_message.Message):
+    __slots__ = ("name", "bytes", "objects", "values", "variables", "stored_objects", "masters", "changesources", "locks", "withheld")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    VARIABLES_FIELD_NUMBER: _ClassVar[int]
+    STORED_OBJECTS_FIELD_NUMBER: _ClassVar[int]
+    MASTERS_FIELD_NUMBER: _ClassVar[int]
+    CHANGESOURCES_FIELD_NUMBER: _ClassVar[int]
+    LOCKS_FIELD_NUMBER: _ClassVar[int]
+    WITHHELD_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    bytes: int
+    objects: Amount
+    values: Amount
+    variables: Amount
+    stored_objects: Amount
+    masters: Amount
+    changesources: Amount
+    locks: Amount
+    withheld: WithheldLocks
+    def __init__(self, name: _Optional[str] = ..., bytes: _Optional[int] = ..., objects: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., values: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., variables: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., stored_objects: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., masters: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., changesources: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., locks: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., withheld: _Optional[_Union[WithheldLocks, _Mapping[str, _Any]]] = ...) -> None: ...
+
+class Amount(_message.Message):
+    __slots__ = ("count", "bytes")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    bytes: int
+    def __init__(self, count: _Optional[int] = ..., bytes: _Optional[int] = ...) -> None: ...
+
+class WithheldLocks(_message.Message):
+    __slots__ = ("count", "first_name", "remaining_ms")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    FIRST_NAME_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    first_name: str
+    remaining_ms: int
+    def __init__(self, count: _Optional[int] = ..., first_name: _Optional[str] = ..., remaining_ms: _Optional[int] = ...) -> None: ...
+
 class StatusRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from holdfast._wire import common_pb2 as holdfast_dot_v1_dot_common__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17holdfast/v1/locks.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"\xb8\x01\n\x04Lock\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05slots\x18\x02 \x01(\r\x12\x12\n\nslot_names\x18\x03 \x03(\t\x12(\n\x07holders\x18\x04 \x03(\x0b\x32\x17.holdfast.v1.LockHolder\x12\x19\n\x11waiting_lease_ids\x18\x05 \x03(\x04\x12\x10\n\x08\x63\x61pacity\x18\x06 \x01(\x04\x12(\n\x07waiters\x18\x07 \x03(\x0b\x32\x17.holdfast.v1.LockWaiter\"\xa9\x01\n\nLockHolder\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\x12\r\n\x05token\x18\x03 \x01(\x04\x12\x1a\n\x12lease_remaining_ms\x18\x04 \x01(\x04\x12\x0e\n\x06weight\x18\x05 \x01(\x04\x12)\n\trequester\x18\x06 \x01(\x0b\x32\x16.holdfast.v1.Requester\x12\x15\n\rsince_unix_ms\x18\x07 \x01(\x04\"p\n\nLockWaiter\x12\x10\n\x08lease_id\x18\x01 \x01(\x04\x12\x0e\n\x06weight\x18\x02 \x01(\x04\x12)\n\trequester\x18\x03 \x01(\x0b\x32\x16.holdfast.v1.Requester\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x04\"5\n\tRequester\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0b\n\x03pid\x18\x02 \x01(\r\x12\r\n\x05label\x18\x03 \x01(\t\"w\n\x14OpenLockLeaseRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x04\x12\x10\n\x08grace_ms\x18\x04 \x01(\x04\"V\n\x15OpenLockLeaseResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\"\xbb\x02\n\x0e\x41\x63quireRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\x12\n\x05slots\x18\x05 \x01(\rH\x00\x88\x01\x01\x12\x12\n\nslot_names\x18\x06 \x03(\t\x12\x11\n\tonly_free\x18\x07 \x01(\x08\x12\x16\n\x0e\x66irst_lease_id\x18\x08 \x01(\x04\x12\x15\n\x08\x63\x61pacity\x18\t \x01(\x04H\x01\x88\x01\x01\x12\x13\n\x06weight\x18\n \x01(\x04H\x02\x88\x01\x01\x12)\n\trequester\x18\x0b \x01(\x0b\x32\x16.holdfast.v1.RequesterB\x08\n\x06_slotsB\x0b\n\t_capacityB\t\n\x07_weight\"\xcf\x01\n\x0f\x41\x63quireResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12+\n\x07granted\x18\x02 \x01(\x0b\x32\x18.holdfast.v1.LockGrantedH\x00\x12.\n\x07waiting\x18\x03 \x01(\x0b\x32\x1b.holdfast.v1.WaitingForLockH\x00\x12\'\n\x05taken\x18\x04 \x01(\x0b\x32\x16.holdfast.v1.LockTakenH\x00\x42\t\n\x07outcome\"*\n\x0bLockGranted\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0c\n\x04slot\x18\x02 \x01(\r\"\x1f\n\x0eWaitingForLock\x12\r\n\x05\x61head\x18\x01 \x01(\x04\"\x0b\n\tLockTaken\"p\n\x12ReleaseLockRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05token\x18\x04 \x01(\x04\"T\n\x13ReleaseLockResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x10\n\x08released\x18\x02 \x01(\x08\"s\n\x12StopWaitingRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\"R\n\x13StopWaitingResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x0e\n\x06waited\x18\x02 \x01(\x08\"Y\n\x0eGetLockRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"m\n\x0fGetLockResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12$\n\x04lock\x18\x02 \x01(\x0b\x32\x11.holdfast.v1.LockH\x00\x88\x01\x01\x42\x07\n\x05_lock\"a\n\x10ListLocksRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\nafter_name\x18\x03 \x01(\t\"p\n\x11ListLocksResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12 \n\x05locks\x18\x02 \x03(\x0b\x32\x11.holdfast.v1.Lock\x12\x0c\n\x04more\x18\x03 \x01(\x08\x32\xdb\x03\n\x05Locks\x12V\n\rOpenLockLease\x12!.holdfast.v1.OpenLockLeaseRequest\x1a\".holdfast.v1.OpenLockLeaseResponse\x12\x44\n\x07\x41\x63quire\x12\x1b.holdfast.v1.AcquireRequest\x1a\x1c.holdfast.v1.AcquireResponse\x12P\n\x0bReleaseLock\x12\x1f.holdfast.v1.ReleaseLockRequest\x1a .holdfast.v1.ReleaseLockResponse\x12P\n\x0bStopWaiting\x12\x1f.holdfast.v1.StopWaitingRequest\x1a .holdfast.v1.StopWaitingResponse\x12\x44\n\x07GetLock\x12\x1b.holdfast.v1.GetLockRequest\x1a\x1c.holdfast.v1.GetLockResponse\x12J\n\tListLocks\x12\x1d.holdfast.v1.ListLocksRequest\x1a\x1e.holdfast.v1.ListLocksResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17holdfast/v1/locks.proto\x12\x0bholdfast.v1\x1a\x18holdfast/v1/common.proto\"\xb8\x01\n\x04Lock\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05slots\x18\x02 \x01(\r\x12\x12\n\nslot_names\x18\x03 \x03(\t\x12(\n\x07holders\x18\x04 \x03(\x0b\x32\x17.holdfast.v1.LockHolder\x12\x19\n\x11waiting_lease_ids\x18\x05 \x03(\x04\x12\x10\n\x08\x63\x61pacity\x18\x06 \x01(\x04\x12(\n\x07waiters\x18\x07 \x03(\x0b\x32\x17.holdfast.v1.LockWaiter\"\xa9\x01\n\nLockHolder\x12\x0c\n\x04slot\x18\x01 \x01(\r\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\x12\r\n\x05token\x18\x03 \x01(\x04\x12\x1a\n\x12lease_remaining_ms\x18\x04 \x01(\x04\x12\x0e\n\x06weight\x18\x05 \x01(\x04\x12)\n\trequester\x18\x06 \x01(\x0b\x32\x16.holdfast.v1.Requester\x12\x15\n\rsince_unix_ms\x18\x07 \x01(\x04\"p\n\nLockWaiter\x12\x10\n\x08lease_id\x18\x01 \x01(\x04\x12\x0e\n\x06weight\x18\x02 \x01(\x04\x12)\n\trequester\x18\x03 \x01(\x0b\x32\x16.holdfast.v1.Requester\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x04\"5\n\tRequester\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0b\n\x03pid\x18\x02 \x01(\r\x12\r\n\x05label\x18\x03 \x01(\t\"w\n\x14OpenLockLeaseRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x04\x12\x10\n\x08grace_ms\x18\x04 \x01(\x04\"V\n\x15OpenLockLeaseResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x10\n\x08lease_id\x18\x02 \x01(\x04\"\xbb\x02\n\x0e\x41\x63quireRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\x12\x12\n\x05slots\x18\x05 \x01(\rH\x00\x88\x01\x01\x12\x12\n\nslot_names\x18\x06 \x03(\t\x12\x11\n\tonly_free\x18\x07 \x01(\x08\x12\x16\n\x0e\x66irst_lease_id\x18\x08 \x01(\x04\x12\x15\n\x08\x63\x61pacity\x18\t \x01(\x04H\x01\x88\x01\x01\x12\x13\n\x06weight\x18\n \x01(\x04H\x02\x88\x01\x01\x12)\n\trequester\x18\x0b \x01(\x0b\x32\x16.holdfast.v1.RequesterB\x08\n\x06_slotsB\x0b\n\t_capacityB\t\n\x07_weight\"\xe4\x01\n\x0f\x41\x63quireResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12+\n\x07granted\x18\x02 \x01(\x0b\x32\x18.holdfast.v1.LockGrantedH\x00\x12.\n\x07waiting\x18\x03 \x01(\x0b\x32\x1b.holdfast.v1.WaitingForLockH\x00\x12\'\n\x05taken\x18\x04 \x01(\x0b\x32\x16.holdfast.v1.LockTakenH\x00\x12\x13\n\x0bwithheld_ms\x18\x05 \x01(\x04\x42\t\n\x07outcome\"*\n\x0bLockGranted\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0c\n\x04slot\x18\x02 \x01(\r\"\x1f\n\x0eWaitingForLock\x12\r\n\x05\x61head\x18\x01 \x01(\x04\"\x0b\n\tLockTaken\"p\n\x12ReleaseLockRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\r\n\x05token\x18\x04 \x01(\x04\"T\n\x13ReleaseLockResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x10\n\x08released\x18\x02 \x01(\x08\"s\n\x12StopWaitingRequest\x12*\n\x07\x63ontext\x18\x01 \x01(\x0b\x32\x19.holdfast.v1.WriteContext\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x10\n\x08lease_id\x18\x04 \x01(\x04\"R\n\x13StopWaitingResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12\x0e\n\x06waited\x18\x02 \x01(\x08\"Y\n\x0eGetLockRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\"m\n\x0fGetLockResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12$\n\x04lock\x18\x02 \x01(\x0b\x32\x11.holdfast.v1.LockH\x00\x88\x01\x01\x42\x07\n\x05_lock\"a\n\x10ListLocksRequest\x12&\n\x04read\x18\x01 \x01(\x0b\x32\x18.holdfast.v1.ReadOptions\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\nafter_name\x18\x03 \x01(\t\"p\n\x11ListLocksResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.holdfast.v1.ResponseHeader\x12 \n\x05locks\x18\x02 \x03(\x0b\x32\x11.holdfast.v1.Lock\x12\x0c\n\x04more\x18\x03 \x01(\x08\x32\xdb\x03\n\x05Locks\x12V\n\rOpenLockLease\x12!.holdfast.v1.OpenLockLeaseRequest\x1a\".holdfast.v1.OpenLockLeaseResponse\x12\x44\n\x07\x41\x63quire\x12\x1b.holdfast.v1.AcquireRequest\x1a\x1c.holdfast.v1.AcquireResponse\x12P\n\x0bReleaseLock\x12\x1f.holdfast.v1.ReleaseLockRequest\x1a .holdfast.v1.ReleaseLockResponse\x12P\n\x0bStopWaiting\x12\x1f.holdfast.v1.StopWaitingRequest\x1a .holdfast.v1.StopWaitingResponse\x12\x44\n\x07GetLock\x12\x1b.holdfast.v1.GetLockRequest\x1a\x1c.holdfast.v1.GetLockResponse\x12J\n\tListLocks\x12\x1d.holdfast.v1.ListLocksRequest\x1a\x1e.holdfast.v1.ListLocksResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -47,29 +47,29 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ACQUIREREQUEST']._serialized_start=804
   _globals['_ACQUIREREQUEST']._serialized_end=1119
   _globals['_ACQUIRERESPONSE']._serialized_start=1122
-  _globals['_ACQUIRERESPONSE']._serialized_end=1329
-  _globals['_LOCKGRANTED']._serialized_start=1331
-  _globals['_LOCKGRANTED']._serialized_end=1373
-  _globals['_WAITINGFORLOCK']._serialized_start=1375
-  _globals['_WAITINGFORLOCK']._serialized_end=1406
-  _globals['_LOCKTAKEN']._serialized_start=1408
-  _globals['_LOCKTAKEN']._serialized_end=1419
-  _globals['_RELEASELOCKREQUEST']._serialized_start=1421
-  _globals['_RELEASELOCKREQUEST']._serialized_end=1533
-  _globals['_RELEASELOCKRESPONSE']._serialized_start=1535
-  _globals['_RELEASELOCKRESPONSE']._serialized_end=1619
-  _globals['_STOPWAITINGREQUEST']._serialized_start=1621
-  _globals['_STOPWAITINGREQUEST']._serialized_end=1736
-  _globals['_STOPWAITINGRESPONSE']._serialized_start=1738
-  _globals['_STOPWAITINGRESPONSE']._serialized_end=1820
-  _globals['_GETLOCKREQUEST']._serialized_start=1822
-  _globals['_GETLOCKREQUEST']._serialized_end=1911
-  _globals['_GETLOCKRESPONSE']._serialized_start=1913
-  _globals['_GETLOCKRESPONSE']._serialized_end=2022
-  _globals['_LISTLOCKSREQUEST']._serialized_start=2024
-  _globals['_LISTLOCKSREQUEST']._serialized_end=2121
-  _globals['_LISTLOCKSRESPONSE']._serialized_start=2123
-  _globals['_LISTLOCKSRESPONSE']._serialized_end=2235
-  _globals['_LOCKS']._serialized_start=2238
-  _globals['_LOCKS']._serialized_end=2713
+  _globals['_ACQUIRERESPONSE']._serialized_end=1350
+  _globals['_LOCKGRANTED']._serialized_start=1352
+  _globals['_LOCKGRANTED']._serialized_end=1394
+  _globals['_WAITINGFORLOCK']._serialized_start=1396
+  _globals['_WAITINGFORLOCK']._serialized_end=1427
+  _globals['_LOCKTAKEN']._serialized_start=1429
+  _globals['_LOCKTAKEN']._serialized_end=1440
+  _globals['_RELEASELOCKREQUEST']._serialized_start=1442
+  _globals['_RELEASELOCKREQUEST']._serialized_end=1554
+  _globals['_RELEASELOCKRESPONSE']._serialized_start=1556
+  _globals['_RELEASELOCKRESPONSE']._serialized_end=1640
+  _globals['_STOPWAITINGREQUEST']._serialized_start=1642
+  _globals['_STOPWAITINGREQUEST']._serialized_end=1757
+  _globals['_STOPWAITINGRESPONSE']._serialized_start=1759
+  _globals['_STOPWAITINGRESPONSE']._serialized_end=1841
+  _globals['_GETLOCKREQUEST']._serialized_start=1843
+  _globals['_GETLOCKREQUEST']._serialized_end=1932
+  _globals['_GETLOCKRESPONSE']._serialized_start=1934
+  _globals['_GETLOCKRESPONSE']._serialized_end=2043
+  _globals['_LISTLOCKSREQUEST']._serialized_start=2045
+  _globals['_LISTLOCKSREQUEST']._serialized_end=2142
+  _globals['_LISTLOCKSRESPONSE']._serialized_start=2144
+  _globals['_LISTLOCKSRESPONSE']._serialized_end=2256
+  _globals['_LOCKS']._serialized_start=2259
+  _globals['_LOCKS']._serialized_end=2734
 # @@protoc_insertion_point(module_scope)

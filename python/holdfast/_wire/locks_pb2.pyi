@@ -111,16 +111,18 @@ class AcquireRequest(_message.Message):
     def __init__(self, context: _Optional[_Union[_common_pb2.WriteContext, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., name: _Optional[str] = ..., lease_id: _Optional[int] = ..., slots: _Optional[int] = ..., slot_names: _Optional[_Iterable[str]] = ..., only_free: bool = ..., first_lease_id: _Optional[int] = ..., capacity: _Optional[int] = ..., weight: _Optional[int] = ..., requester: _Optional[_Union[Requester, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class AcquireResponse(_message.Message):
-    __slots__ = ("header", "granted", "waiting", "taken")
+    __slots__ = ("header", "granted", "waiting", "taken", "withheld_ms")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     GRANTED_FIELD_NUMBER: _ClassVar[int]
     WAITING_FIELD_NUMBER: _ClassVar[int]
     TAKEN_FIELD_NUMBER: _ClassVar[int]
+    WITHHELD_MS_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     granted: LockGranted
     waiting: WaitingForLock
     taken: LockTaken
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., granted: _Optional[_Union[LockGranted, _Mapping[str, _Any]]] = ..., waiting: _Optional[_Union[WaitingForLock, _Mapping[str, _Any]]] = ..., taken: _Optional[_Union[LockTaken, _Mapping[str, _Any]]] = ...) -> None: ...
+    withheld_ms: int
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., granted: _Optional[_Union[LockGranted, _Mapping[str, _Any]]] = ..., waiting: _Optional[_Union[WaitingForLock, _Mapping[str, _Any]]] = ..., taken: _Optional[_Union[LockTaken, _Mapping[str, _Any]]] = ..., withheld_ms: _Optional[int] = ...) -> None: ...
 
 class LockGranted(_message.Message):
     __slots__ = ("token", "slot")

@@ -52,6 +52,12 @@ pub(crate) fn may_read(node: &Node, caller: Option<&Caller>, request: &impl Rule
     has_role(needs, caller).0 && caller.credential().is_some_and(is_within)
 }
 
+/// Whether a caller may know that a namespace exists, and what it stores.
+pub(crate) fn may_see(node: &Node, caller: Option<&Caller>, namespace: &str) -> bool {
+    let namespace = namespace.to_owned();
+    may_read(node, caller, &holdfast_proto::v1::GetStateRequest { namespace, ..Default::default() })
+}
+
 /// Checks that the caller has the role that the call needs. This can run before the request is decoded.
 pub(crate) fn admit_role(
     node: &Node,

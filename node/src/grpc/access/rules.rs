@@ -132,6 +132,8 @@ rules! { r:
 
     StatusRequest, GetHealthRequest, ListMembersRequest, GetLastBackupRequest, GetSecurityRequest
         => only(AnyCredential);
+    // The service leaves out the namespaces that the caller may not read.
+    ListNamespacesRequest => only(AnyCredential);
     JoinRequest => only(Node);
 
     // Admins only, because an import changes the id counters that all namespaces share.

@@ -13,8 +13,10 @@ use tonic::Response;
 
 pub(super) use super::join::join;
 use crate::grpc::access::caller::Caller;
+use crate::grpc::access::guard::{Check, may_see};
 use crate::grpc::call::{Call, Result, or_default};
 use crate::grpc::connector::unexpected;
+use crate::monitoring::namespaces;
 use crate::monitoring::words::millis;
 use crate::raft::storage::machine::applied_index;
 use crate::raft::types::Member;
@@ -130,6 +132,28 @@ pub(super) async fn list_members(
 ) -> Result<v1::ListMembersResponse> {
     let header = call.header(&call.read(request.read).await?);
     Ok(v1::ListMembersResponse { header, members: describe_members(&call.node) })
+}
+
+pub(super) async fn list_namespaces(
+    call: Call,
+    request: v1::ListNamespacesRequest,
+) -> Result<v1::ListNamespacesResponse> {
+    let state = call.read(request.read).await?;
+    // The caller's credential may have been removed while the read waited.
+    Check::of_call(&call, "ListNamespaces", &request)
+        .map_or(Ok(()), |it| it.check_present(&state))?;
+    let (node, after) = (&call.node, request.after_name.as_str());
+    let is_listed = |name: &str| name > after && may_see(node, call.caller.as_deref(), name);
+    let mut found: Vec<_> = match request.only_withheld {
+        true => node.checked(namespaces::withholding(&state, is_listed))?,
+        false => node
+            .checked(namespaces::after(&state, after, is_listed))?
+            .take(limits::PAGE_MAX + 1)
+            .collect(),
+    };
+    let more = found.len() > limits::PAGE_MAX;
+    found.truncate(limits::PAGE_MAX);
+    call.sized(v1::ListNamespacesResponse { header: call.header(&state), namespaces: found, more })
 }
 
 pub(super) async fn remove_member(

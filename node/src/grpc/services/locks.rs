@@ -26,8 +26,15 @@ pub(super) async fn acquire(
     request: v1::AcquireRequest,
 ) -> Result<v1::AcquireResponse> {
     use v1::acquire_response::Outcome;
+    let (namespace, name) = (namespace(request.namespace.clone()), request.name.clone());
     let (context, command) = (request.context, acquire_command(&call.node, request)?);
     let (reply, header) = call.write(context, command).await?;
+    let withheld_ms = match matches!(reply, Reply::Granted { .. }) {
+        true => 0,
+        false => {
+            call.node.checked(locks::withheld_ms(&call.node.applied.state(), &namespace, &name))?
+        }
+    };
     let outcome = Some(match reply {
         Reply::Granted { token, slot } => {
             Outcome::Granted(v1::LockGranted { token, slot: small(slot) })
@@ -38,7 +45,7 @@ pub(super) async fn acquire(
             return Err(unexpected(reply));
         }
     });
-    Ok(v1::AcquireResponse { header, outcome })
+    Ok(v1::AcquireResponse { header, outcome, withheld_ms })
 }
 
 pub(super) async fn release_lock(

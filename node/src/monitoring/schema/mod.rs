@@ -5,6 +5,7 @@
 
 pub mod cluster;
 pub mod locks;
+pub mod namespaces;
 pub mod owners;
 pub mod plugin;
 pub mod state;
@@ -27,6 +28,8 @@ pub const LOCK_RELEASE: &str = "holdfast.lock-release/v1";
 pub const MASTERS: &str = "holdfast.masters/v1";
 /// A list of [`cluster::Member`].
 pub const MEMBERS: &str = "holdfast.members/v1";
+/// A list of [`namespaces::namespace`].
+pub const NAMESPACES: &str = "holdfast.namespaces/v1";
 /// A list of [`state::Object::listed`].
 pub const OBJECTS: &str = "holdfast.objects/v1";
 /// One [`state::Object::item`], or a list of them.

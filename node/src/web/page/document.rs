@@ -13,6 +13,7 @@ use super::events::{self, Line, Part};
 use super::health::{Health, LinkCell};
 use super::lists::{Lists, Namespaces};
 use super::query::Query;
+use super::sizes::Sizes;
 use super::text::{Clock, Shown as _};
 
 const STYLE: &str = include_str!("templates/page.css");
@@ -36,6 +37,7 @@ pub(super) struct Status<'a> {
     pub(super) namespaces: Namespaces,
     /// `None` if the caller may not list the chosen namespace.
     pub(super) lists: Option<Lists<'a>>,
+    pub(super) sizes: Sizes,
     pub(super) events: Vec<Line>,
     pub(super) query: &'a Query,
 }
@@ -57,6 +59,7 @@ impl Status<'_> {
 
     fn has_alarms(&self) -> bool {
         !self.health.findings.is_empty()
+            || !self.sizes.withheld.is_empty()
             || self
                 .lists
                 .iter()

@@ -1,8 +1,8 @@
 //! The status page: one read-only HTML document at `/`, with inline style and script.
 //!
-//! This file decides what a caller may see, and collects it. `inventory` reads a namespace. `health`, `lists` and
-//! `events` prepare their parts of the page, and `templates/` has the markup. The script refreshes by refetching the
-//! same document.
+//! This file decides what a caller may see, and collects it. `inventory` reads a namespace. `health`, `lists`,
+//! `sizes` and `events` prepare their parts of the page, and `templates/` has the markup. The script refreshes by
+//! refetching the same document.
 //!
 //! Invariants:
 //! - No step waits for a quorum, another node or a disk.
@@ -15,6 +15,7 @@ mod health;
 mod inventory;
 mod lists;
 mod query;
+mod sizes;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -43,6 +44,7 @@ use health::{Facts, Health};
 use inventory::Inventories;
 use lists::{Lists, Namespaces};
 use query::Query;
+use sizes::Sizes;
 
 /// Returns the route that serves the status page once the node is running.
 pub(crate) fn routes(node: &Arc<Node>) -> Router {
@@ -121,6 +123,7 @@ impl Viewer {
         let is_allowed = self.may_list(&namespaces.chosen);
         let inventory = is_allowed.then(|| inventories.get(&state, &namespaces.chosen));
         let inventory = inventory.transpose()?;
+        let sizes = Sizes::read(&state, |name| self.may_list(name))?;
 
         // Read the health data last, so that it is still fresh after the slow read of a large inventory.
         let facts = facts(node, backups::last_wall_ms(&state)?);
@@ -131,6 +134,7 @@ impl Viewer {
             health: Health::new(&facts),
             lists: inventory.as_deref().map(|it| Lists::new(it, query, now)),
             events: events::lines(&events, &namespaces.chosen, now),
+            sizes,
             namespaces,
             query,
         };

@@ -20,6 +20,7 @@ use super::health::{Facts, Health};
 use super::inventory::{Inventory, PARTIES_MAX};
 use super::lists::{Lists, NAMESPACE_LINKS_MAX, Namespaces, SEARCH_WORDS_MAX};
 use super::query::{Query, ROWS_MAX};
+use super::sizes::Sizes;
 use super::text::{Clock, Shown as _};
 use crate::monitoring::plugin::{MASTER_CLASS, POLL_CLASS};
 
@@ -175,6 +176,7 @@ impl Site {
             health: Health::new(&self.facts),
             lists: Some(Lists::new(&inventory, &query, NOW)),
             events: events::lines(&self.events, &namespaces.chosen, NOW),
+            sizes: Sizes::read(&self.state, |_| true).unwrap(),
             namespaces,
             query: &query,
         };
@@ -227,6 +229,32 @@ fn a_healthy_cluster_is_shown_in_order() {
         "in namespace ci",
     ];
     assert!(!site.says("", &texts).contains("The lists are"));
+}
+
+// H3 G9 S10
+#[test]
+fn a_full_cluster_shows_its_refusals_its_sizes_and_what_it_withholds() {
+    let mut site = Site::new();
+    site.ask_for_lock("deploy", "make");
+    let succession =
+        holdfast_machine::Succession { floor: 1000, random: 0, wall_ms: NOW_MS, members: &[] };
+    site.state = site.state.into_successor(succession).unwrap();
+    site.facts.health.verdict = Verdict::Degraded.into();
+    site.facts.health.members[1]
+        .report
+        .as_mut()
+        .unwrap()
+        .alarms
+        .push("quota-full: text".to_owned());
+    let texts = [
+        "Writes that add data are refused: the quota is full. One more node can fail.",
+        "note lock deploy is withheld in namespace default for up to ",
+        "Namespace Size Content default",
+        "locks: 1 (",
+    ];
+    assert!(!site.says("", &texts).contains("Writes work"));
+    let hidden = Sizes::read(&site.state, |name| name != "default").unwrap();
+    assert!(hidden.rows.is_empty() && hidden.withheld.is_empty());
 }
 
 // H3

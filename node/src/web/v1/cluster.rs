@@ -1,4 +1,4 @@
-//! The cluster's status and members, as reported by the service `Cluster`.
+//! The cluster's status, members and namespaces, as reported by the service `Cluster`.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -8,16 +8,17 @@ use holdfast_proto::v1::trust_server::Trust as _;
 use holdfast_proto::v1::{self, MemberState};
 use serde_json::{Value, json};
 
+use super::answer::Page;
 use super::call::Call;
 use super::error::Result;
 use super::{answer, shared};
-use crate::grpc::access::guard::may_read;
+use crate::grpc::access::guard::{may_read, may_see};
 use crate::grpc::header::set_timeout;
 use crate::grpc::services::Services;
 use crate::monitoring::diagnosis::{self, Cluster};
 use crate::monitoring::plugin::stored;
 use crate::monitoring::schema::cluster::{Member, Node, Status, Totals};
-use crate::monitoring::{schema, words};
+use crate::monitoring::{namespaces, schema, words};
 use crate::runtime;
 use crate::runtime::lanes::LISTS;
 
@@ -72,12 +73,31 @@ pub(super) async fn members(call: Call) -> Result<Response> {
     Ok(answer::object(schema::MEMBERS, listed.header.unwrap_or_default().revision, members))
 }
 
-/// Adds the last backup, and the plug-in's reports if the caller may read them. Without a quorum, no lease ends, so the
-/// reports would show dead masters as alive.
+pub(super) async fn namespaces(call: Call) -> Result<Response> {
+    let page = Page::of(&call.query)?;
+    let rule = call.rule("ListNamespaces", &v1::ListNamespacesRequest::default());
+    let state = call.read(rule.as_ref()).await?;
+    let is_listed = |name: &str| may_see(call.node(), call.caller.as_deref(), name);
+    let mut found: Vec<_> =
+        page.take(call.checked(namespaces::after(&state, &page.after, is_listed))?);
+    let next = page.cut(&mut found, false, |namespace| namespace.name.clone());
+    let listed = Value::from_iter(found.iter().map(schema::namespaces::namespace));
+    let members = json!({ "namespaces": listed, "next": next });
+    let response = answer::object(schema::NAMESPACES, state.header().revision, members);
+    Ok(shared::charged(call.node(), response).await?.map(Body::from))
+}
+
+/// Adds the last backup, and the withheld locks and the plug-in's reports that the caller may read. Without a quorum,
+/// no lease ends, so the reports would show dead masters as alive.
 async fn add_stored(call: &Call, cluster: &Cluster, status: &mut Value) -> Result<()> {
     let state = call.node().applied.state();
     let backup = call.checked(backups::last_wall_ms(&state))?;
     schema::cluster::add_backup(status, Some(backup).filter(|unix_ms| *unix_ms != 0));
+    let is_listed = |name: &str| may_see(call.node(), call.caller.as_deref(), name);
+    schema::namespaces::add_withheld(
+        status,
+        &call.checked(namespaces::withholding(&state, is_listed))?,
+    );
     let reading = v1::GetStateRequest { namespace: call.namespace.clone(), ..Default::default() };
     let is_shown = cluster.verdict != v1::Verdict::NoQuorum
         && may_read(call.node(), call.caller.as_deref(), &reading);

@@ -24,6 +24,7 @@ use super::error::{Error, Result};
 use super::query::{self, Query};
 use super::wait::{self, Subject};
 use crate::grpc::access::guard::Check;
+use crate::monitoring::namespaces::withheld_why;
 use crate::monitoring::schema::{self, number};
 use crate::runtime::{self, Instant};
 
@@ -201,11 +202,25 @@ impl Target {
                 let members = schema::locks::released(name, true);
                 Ok(answer::object(schema::LOCK_RELEASE, revision, members))
             }
-            LockOutcome::Taken | LockOutcome::Waiting { .. } => conflict(
-                ("lock-taken", "LOCK_TAKEN"),
-                format!("others hold lock {name}, or wait for it"),
-                "wait for it with wait=1m; GET shows who holds it",
-            ),
+            LockOutcome::Taken | LockOutcome::Waiting { .. } => {
+                let (node, names) = (&self.api.node, ("lock-taken", "LOCK_TAKEN"));
+                match node.checked(locks::withheld_ms(
+                    &node.applied.state(),
+                    &self.namespace,
+                    name,
+                ))? {
+                    0 => conflict(
+                        names,
+                        format!("others hold lock {name}, or wait for it"),
+                        "wait for it with wait=1m; GET shows who holds it",
+                    ),
+                    left_ms => conflict(
+                        names,
+                        format!("lock {name} is withheld {}", withheld_why(left_ms)),
+                        "if that holder has ended, run holdfast lock release --withheld in this namespace",
+                    ),
+                }
+            }
             LockOutcome::Foreign => conflict(
                 ("not-owner", "FOREIGN_LEASE"),
                 format!("lock {name} was not taken over HTTP"),

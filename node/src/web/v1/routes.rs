@@ -48,6 +48,7 @@ macro_rules! routes {
 pub(super) static ALL: &[Route] = routes! {
     GET "/v1/status" [&["namespace"]] => cluster::status;
     GET "/v1/members" [&["timeout", "local"]] => cluster::members;
+    GET "/v1/namespaces" [&["timeout", "local"], PAGE] => cluster::namespaces;
     GET "/v1/masters" [&["name"], PAGE, READ] => owners::masters;
     GET "/v1/changesources" [&["name"], PAGE, READ] => owners::changesources;
     GET "/v1/holder" [HOLDER, SCOPE] => owners::holder;

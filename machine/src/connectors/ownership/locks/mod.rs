@@ -66,8 +66,8 @@ pub use want::{
     CAPACITY_MAX, HOST_BYTES_MAX, LABEL_BYTES_MAX, Requester, SLOTS_BYTES_MAX, SLOTS_MAX, Slots,
     Want,
 };
-pub use withheld::WITHHELD;
 pub(crate) use withheld::placeholders;
+pub use withheld::{WITHHELD, Withholding, withheld, withheld_ms};
 
 /// A command on locks and their leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,17 +8,69 @@
 //! - An old waiter may have got the lock after the state was saved. So a lock that had waiters has no room until the
 //!   longest ttl of its waiters has passed.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::read::{self, Held};
-use super::rows::{LOCKS, Lock, Party};
+use super::rows::{GRANTS, LOCKS, Lock, PARTIES, Party};
 use super::want::{LABEL_BYTES_MAX, Requester, Slots};
 use super::{grants, parties};
 use crate::connectors::ownership::leases::{self, Instance};
 use crate::ground::fault::Fault;
 use crate::ground::owners::Owned;
+use crate::ground::rows::State;
 use crate::ground::table::{Txn, View};
 
 /// The start of a placeholder's label. Commands recognise placeholders by this text, so it must never change.
 pub const WITHHELD: &str = "withheld for the previous cluster";
+
+/// The withheld locks of one namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Withholding {
+    /// The locks that are withheld, wholly or in part.
+    pub names: BTreeSet<String>,
+    /// The time until none of them is withheld, by the cluster clock.
+    pub remaining_ms: u64,
+}
+
+/// The withheld locks by namespace. Placeholders have the lowest lease ids, so this reads no later holder or waiter.
+pub fn withheld(state: &State) -> Result<BTreeMap<String, Withholding>, Fault> {
+    let (view, mut all) = (state.view(), BTreeMap::<String, Withholding>::new());
+    for row in PARTIES.scan_all(view) {
+        let ((lease, name), party) = row?;
+        if !is_placeholder(&party) {
+            break;
+        }
+        let lease = leases::named(view, lease)?;
+        let remaining_ms = lease.remaining_ms(view.clock_ms);
+        if remaining_ms > 0 {
+            let locks = all.entry(lease.namespace).or_default();
+            locks.names.insert(name);
+            locks.remaining_ms = locks.remaining_ms.max(remaining_ms);
+        }
+    }
+    Ok(all)
+}
+
+/// The time until no part of a lock is withheld, by the cluster clock; 0 if none is.
+pub fn withheld_ms(state: &State, namespace: &str, name: &str) -> Result<u64, Fault> {
+    let (view, mut longest_ms) = (state.view(), 0);
+    // Spares each waiter the scan of the holders, unless the cluster withholds something.
+    if !PARTIES.scan_all(view).next().transpose()?.is_some_and(|(_, party)| is_placeholder(&party))
+    {
+        return Ok(0);
+    }
+    for row in GRANTS.scan(view, (namespace, name)) {
+        let lease = row?.1.lease;
+        if PARTIES.get(view, (lease, name))?.as_ref().is_some_and(is_placeholder) {
+            longest_ms = longest_ms.max(leases::named(view, lease)?.remaining_ms(view.clock_ms));
+        }
+    }
+    Ok(longest_ms)
+}
+
+fn is_placeholder(party: &Party) -> bool {
+    party.requester.as_ref().is_some_and(|requester| requester.label.starts_with(WITHHELD))
+}
 
 /// A grant that a successor makes in place of an old one.
 pub(crate) struct Placeholder {

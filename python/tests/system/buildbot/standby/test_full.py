@@ -44,10 +44,10 @@ def lower_two_disks(cluster):
     return "disk space is low on n2 and n3"
 
 
-def headline(cluster):
+def status(cluster):
     command = [binary(), "status", "--endpoints", cluster.text]
     done = subprocess.run(command, env=cluster.environment, capture_output=True, timeout=HANG)
-    return done.stdout.decode().partition("\n")[0]
+    return done.stdout.decode()
 
 
 def is_refused(cluster, name):
@@ -88,13 +88,16 @@ def promote_a_replica(cluster):
 
 @pytest.mark.parametrize("fill", scale([fill_quota, lower_two_disks], [fill_quota]))
 def test_full_cluster_still_coordinates(fill, site, server, tmp_path, monkeypatch):
-    monkeypatch.setenv("HOLDFAST_QUOTA_BYTES", "1MiB" if fill is fill_quota else "1GiB")
+    monkeypatch.setenv("HOLDFAST_QUOTA_BYTES", str(1 << (20 if fill is fill_quota else 30)))
     with run_cluster() as cluster, LockingRig(site, tmp_path, server, cluster, a={}, b={}) as rig:
         rig.open()
         old, heir = rig.pair()
         why, names = fill(cluster), map(str, itertools.count())
         wait_until(lambda: is_refused(cluster, next(names)), "new data is refused")
-        wait_until(lambda: f"Writes that add data are refused: {why}." in headline(cluster), why)
+        refusal = f"Writes that add data are refused: {why}."
+        wait_until(lambda: refusal in status(cluster).partition("\n")[0], refusal)
+        if fill is fill_quota:
+            wait_until(lambda: "largest namespaces: default " in status(cluster), "it is named")
 
         flood_with_locks(cluster)
         promote_a_replica(cluster)

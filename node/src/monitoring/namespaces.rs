@@ -1,0 +1,101 @@
+//! What each namespace stores and withholds, for gRPC, HTTP, the page and the commands.
+//!
+//! Invariant: a list costs time for each namespace and each withheld lock, and none for the data in them.
+
+use std::time::Duration;
+
+use holdfast_machine::{Content, Fault, State, Usage, locks};
+use holdfast_proto::v1::{Amount, NamespaceUsage, WithheldLocks};
+
+use super::words::{counted, human};
+
+/// The namespaces after the name `after` that the caller may see, by name.
+pub(crate) fn after<'a>(
+    state: &'a State,
+    after: &str,
+    may_see: impl Fn(&str) -> bool + 'a,
+) -> Result<impl Iterator<Item = NamespaceUsage> + 'a, Fault> {
+    let withheld = locks::withheld(state)?;
+    let after = after.to_owned();
+    let later = state.usage().skip_while(move |(name, _)| **name <= after);
+    let seen = later.filter(move |(name, _)| may_see(name.as_str()));
+    Ok(seen.map(move |(name, usage)| describe(name, usage, withheld.get(name))))
+}
+
+/// The namespaces with withheld locks that the caller may see, by name.
+pub(crate) fn withholding(
+    state: &State,
+    may_see: impl Fn(&str) -> bool,
+) -> Result<Vec<NamespaceUsage>, Fault> {
+    let withheld = locks::withheld(state)?;
+    let seen = withheld.iter().filter(|(name, _)| may_see(name.as_str()));
+    Ok(seen.map(|(name, locks)| describe(name, &state.usage_of(name), Some(locks))).collect())
+}
+
+/// The largest namespaces that the caller may see, largest first.
+pub(crate) fn largest(
+    state: &State,
+    count: usize,
+    may_see: impl Fn(&str) -> bool,
+) -> Vec<NamespaceUsage> {
+    let mut all: Vec<_> = state.usage().map(|(name, usage)| (usage.bytes(), name, usage)).collect();
+    all.sort_by_key(|(bytes, ..)| std::cmp::Reverse(*bytes));
+    let seen = all.into_iter().filter(|(_, name, _)| may_see(name.as_str()));
+    seen.take(count).map(|(_, name, usage)| describe(name, usage, None)).collect()
+}
+
+/// The kinds of data in a namespace, each with its name in JSON and its amount.
+pub fn kinds(namespace: &NamespaceUsage) -> [(&'static str, Amount); 7] {
+    let kinds = [
+        ("objects", namespace.objects),
+        ("values", namespace.values),
+        ("variables", namespace.variables),
+        ("stored_objects", namespace.stored_objects),
+        ("masters", namespace.masters),
+        ("changesources", namespace.changesources),
+        ("locks", namespace.locks),
+    ];
+    kinds.map(|(kind, amount)| (kind, amount.unwrap_or_default()))
+}
+
+/// Says which locks a namespace withholds, and for how long; `None` if it withholds none.
+pub fn withheld_note(namespace: &NamespaceUsage) -> Option<String> {
+    let WithheldLocks { count, first_name, remaining_ms } = namespace.withheld.as_ref()?;
+    let others = usize::try_from(count.saturating_sub(1)).unwrap_or(usize::MAX);
+    let what = match others {
+        0 => format!("lock {first_name} is"),
+        others => format!("lock {first_name} and {} are", counted(others, "other")),
+    };
+    Some(format!("{what} withheld in namespace {} {}", namespace.name, withheld_why(*remaining_ms)))
+}
+
+/// How long a lock is withheld, and why.
+pub(crate) fn withheld_why(remaining_ms: u64) -> String {
+    format!(
+        "for up to {}: a holder from before the cluster was restored, recovered or moved may still run",
+        human(Duration::from_millis(remaining_ms))
+    )
+}
+
+fn describe(name: &str, usage: &Usage, withheld: Option<&locks::Withholding>) -> NamespaceUsage {
+    let of = |content| {
+        let amount = usage.of(content);
+        Some(Amount { count: amount.count, bytes: amount.bytes })
+    };
+    NamespaceUsage {
+        name: name.to_owned(),
+        bytes: usage.bytes(),
+        objects: of(Content::Objects),
+        values: of(Content::Values),
+        variables: of(Content::Variables),
+        stored_objects: of(Content::StoredObjects),
+        masters: of(Content::Masters),
+        changesources: of(Content::ChangeSources),
+        locks: of(Content::Locks),
+        withheld: withheld.map(|it| WithheldLocks {
+            count: it.names.len() as u64,
+            first_name: it.names.first().cloned().unwrap_or_default(),
+            remaining_ms: it.remaining_ms,
+        }),
+    }
+}
