@@ -17,10 +17,11 @@ enum May {
 
 /// Pairs of a required access level and a request. Given that access, the requests succeed if they are sent in this
 /// order. `FENCE` is a placeholder for a lock's fence.
-const REQUESTS: [(May, &str); 16] = [
+const REQUESTS: [(May, &str); 17] = [
     (May::SeeCluster, "GET /v1/openapi.json"),
     (May::SeeCluster, "GET /v1/status"),
     (May::SeeCluster, "GET /v1/members"),
+    (May::SeeCluster, "GET /v1/namespaces"),
     (May::Read, "GET /v1/masters?"),
     (May::Read, "GET /v1/changesources?"),
     (May::Read, "GET /v1/locks?"),

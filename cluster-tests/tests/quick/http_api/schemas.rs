@@ -42,6 +42,7 @@ async fn both_surfaces_have_the_same_fields() -> anyhow::Result<()> {
     for (schema, line, command) in [
         ("Status", "GET /v1/status", "status"),
         ("Members", "GET /v1/members?timeout=1m", "members"),
+        ("Namespaces", "GET /v1/namespaces?timeout=1m", "namespace list"),
         ("Masters", "GET /v1/masters?timeout=1m", "master list"),
         ("ChangeSources", "GET /v1/changesources?timeout=1m", "changesource list"),
         ("Locks", "GET /v1/locks?timeout=1m", "lock list"),

@@ -143,8 +143,15 @@ async fn the_role_is_checked_before_the_request_is_decoded() -> anyhow::Result<(
     let cluster = Cluster::start_secured(1).await?;
     let monitor = crate::quick::trust::add(&cluster, "monitor", &["--role", "monitor"])?;
     let wire = Wire::of(&cluster, 0, &monitor).await?;
-    let allowed =
-        ["Status", "GetHealth", "ListMembers", "GetLastBackup", "GetSecurity", "Exchange"];
+    let allowed = [
+        "Status",
+        "GetHealth",
+        "ListMembers",
+        "ListNamespaces",
+        "GetLastBackup",
+        "GetSecurity",
+        "Exchange",
+    ];
     for call in Call::all().iter().filter(|call| call.path.starts_with("/holdfast.v1.")) {
         let is_allowed = allowed.iter().any(|name| call.path.ends_with(&format!("/{name}")));
         let expected = if is_allowed { Code::Internal } else { Code::PermissionDenied };
