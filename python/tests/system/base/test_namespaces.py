@@ -11,9 +11,10 @@ import pytest
 
 from holdfast import LockTaken
 from tests.support.cluster import run_cluster, wait_until
-from tests.support.scale import HANG
+from tests.support.scale import HANG, scale
 
-PAGE = 1000
+PAGE = scale(1000, 2)
+"""At full scale, the command needs a second page too."""
 
 
 def ask(cluster, method, path, body=None):
@@ -51,7 +52,7 @@ def test_sizes_follow_the_data_and_come_in_pages(tmp_path):
             ask(cluster, "PUT", f"/v1/state?object=o&key=k&namespace=n{nth}", "1")
         largest, *others = listed(cluster)
         assert (largest, len(others)) == ("z", PAGE)
-        first = ask(cluster, "GET", "/v1/namespaces")
+        first = ask(cluster, "GET", f"/v1/namespaces?limit={PAGE}")
         last = ask(cluster, "GET", f"/v1/namespaces?page={first['next']}")
         assert (len(first["namespaces"]), last["next"]) == (PAGE, None)
         assert [one["namespace"] for one in last["namespaces"]] == ["z"]
