@@ -298,6 +298,7 @@ class Role:
     def _standing(self, is_ready: bool) -> Standing:
         active = self._view.active
         is_foreign = active is not None and self._peers.is_foreign(active)
+        remarks = self._configuration.remarks
         return Standing(
             self._state.value,
             is_ready,
@@ -306,7 +307,8 @@ class Role:
             has_claim=self._has_claim,
             has_rival=is_foreign,
             configuration=self._configuration.whole,
-            warnings=self.status()["held"],
+            # The supervisor compares configurations itself, and knows when they may differ.
+            warnings=[one for one in self.status()["held"] if one not in remarks],
         )
 
     def _rules(self) -> Rules:
