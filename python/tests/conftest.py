@@ -49,7 +49,7 @@ LONGEST_FIRST = [
     "system/persistence/test_cluster",
     "quick/persistence/test_contract",
     "quick/base/test_aio",
-    "quick/base/test_twisted",
+    "system/base/test_twisted",
     "system/guides/test_guides",
     "system/wheel/test_old_name",
     "system/buildbot/comparison/test_pair",
