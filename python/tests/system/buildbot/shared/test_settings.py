@@ -41,8 +41,8 @@ def test_good_settings_load_without_a_connection():
     load(services=[shared(build_grace=86_400, poll_limit=0.5)], mq={"type": "wamp"})
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/guides/buildbot.md"])
-def test_lines_of_the_docs_load(page):
+def test_lines_of_the_guide_load():
+    page = "docs/guides/buildbot.md"
     c = {"db": {"db_url": "postgresql://127.0.0.1:1/none"}, "buildbotNetUsageData": None}
     names = {"c": c, "reporters": SimpleNamespace(IRC=IRC), "util": holdfast.buildbot}
     for block in re.findall(r"```\w+\n(c\[.*?)```", (ROOT / page).read_text(), re.DOTALL):

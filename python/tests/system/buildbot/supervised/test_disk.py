@@ -21,7 +21,7 @@ def test_site_on_a_disk_that_fills_up(new_rig):
         disk = rig.path / "disk"
         disk.mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=700m", "tmpfs", disk], check=True)
-        rig.callback(subprocess.run, ["umount", disk], check=True)
+        rig.callback(subprocess.run, ["umount", "--lazy", disk], check=True)
         rig.callback(rig.kill_all)
         rig.directory = shutil.move(rig.directory, disk / "master")
 

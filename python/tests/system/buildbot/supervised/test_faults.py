@@ -31,6 +31,8 @@ class FreezeInAWrite(BuildStep):
         return 0
 
 builder('freeze', 'w2', FreezeInAWrite())
+"""
+LOCKED = """
 builder('locked', 'w2', steps.ShellCommand(command='true'),
         locks=[util.HoldfastLock('lock').access('exclusive')])
 """
@@ -38,7 +40,7 @@ builder('locked', 'w2', steps.ShellCommand(command='true'),
 
 @contextlib.contextmanager
 def running(new_rig, server=None):
-    with new_rig(server=server, config=FREEZING) as made:
+    with new_rig(server=server, config=FREEZING if server else FREEZING + LOCKED) as made:
         made.database = type(server).__name__ if server else "SQLite"
         made.run("start")
         made.start_workers("w", "w2")
