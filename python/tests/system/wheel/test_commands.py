@@ -14,6 +14,8 @@ from tests.system.wheel.environment import LIBRARIES, Environment
 
 SAID = {
     "holdfast": (0, "holdfast 0."),
+    # The package is installed without its dependencies here.
+    "holdfast-buildbot": (2, "error[usage]: a package that Holdfast needs is not installed"),
     # It needs GC3Pie, which has its own commands.
     "holdfast-gc3": (2, "error: GC3Pie is not installed"),
 }

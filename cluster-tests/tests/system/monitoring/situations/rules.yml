@@ -1,5 +1,5 @@
 # For promtool: the rules with their real durations, on series that the situations do not bring about.
-rule_files: [../../../../docs/deploy/alerts.yml]
+rule_files: [../../../../../docs/deploy/alerts.yml]
 evaluation_interval: 1m
 tests:
   - interval: 1m
