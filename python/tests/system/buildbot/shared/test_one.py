@@ -30,6 +30,9 @@ def test_bot_that_starts_again_is_connected_once(new_farm):
 
         host.reconfigure(irc={"nick": "new", "port": irc.port})
         farm.wait(lambda: irc.online == ["new"], "the bot has its new name")
+        # Buildbot logs an error if a bot stops while it loads its state, right after its login.
+        host.ask(PAST_RECONNECT)
+        assert irc.online == ["new"]
         # It stops while it waits to reconnect.
         irc.hang_up()
         host.ask("await master.service_manager.namedServices['IRC'].deactivate()" + PAST_RECONNECT)
