@@ -16,7 +16,9 @@ from .standby.rig import Rig
 
 HOOKS, ROUNDS = 40, 3
 NAMES = ["w0", "w1", "w2", "w3"]
-RATIO_MAX = 1.25
+SECONDS_MAX = 1.25
+PROCESSOR_MAX = 1.35
+"""Above that of the time, because the active master also runs the fence's statements."""
 STATEMENTS_MAX = 1.55
 """Stock commits after every third statement, and each commit needs one statement of the fence."""
 
@@ -79,4 +81,5 @@ def test_pair_under_a_burst_of_short_builds(site, postgresql, cluster, tmp_path_
         figure = f"{ours:.5g} beside {stock:.5g}; ratio {ratios[-1]:.2f}"
         report(f"standby, {HOOKS} short builds: {what}", figure)
     assert ratios[2] <= STATEMENTS_MAX
-    assert max(ratios[:2]) <= RATIO_MAX
+    assert ratios[0] <= SECONDS_MAX
+    assert ratios[1] <= PROCESSOR_MAX
