@@ -90,7 +90,7 @@ warning: no master runs 1 change source: svn
    help: start a master that has them in its master.cfg, or read its twistd.log
 warning: 1 master down: a
    help: start the master, or read its twistd.log. If it is retired: holdfast master forget NAME
-warning: no spare master can take over from b
+warning: no other master can take over from b
    help: start another master before you stop this one
 warning: git gets no new changes: its poll on b has run for 12 min (limit 10 min)
    help: on that master, end the command that hangs (such as git), or restart the master.

@@ -39,7 +39,7 @@ impl Site {
             },
             Warning {
                 check: "no-spare",
-                what: "no spare master can take over from".to_owned(),
+                what: "no other master can take over from".to_owned(),
                 names: if self.spares == 0 { self.active.clone() } else { Vec::new() },
                 help: "start another master before you stop this one",
             },

@@ -344,7 +344,7 @@ fn roles_a_drain_and_a_dead_master_are_shown() {
     let texts = [
         "no master runs 1 change source: git",
         "1 master down: &#60;i&#62;",
-        "no spare master can take over from b",
+        "no other master can take over from b",
         "a draining for 3 min, waits for 1 build: &#60;i&#62; #7 on w draining",
         "b active",
         "&#60;i&#62; down",

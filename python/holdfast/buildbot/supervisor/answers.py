@@ -45,7 +45,7 @@ def _start(site: Site) -> Answer:
         yield _starting(site)
     while not (site.active or any(one.report.has_rival for one in site.twins)):
         _refuse_if_stopping(site)
-        yield "an earlier master has the role, until it is known to be dead"
+        yield "an earlier master counts as active until it is known to be dead"
     while not (site.standby or site.failure):
         _refuse_if_stopping(site)
         yield _starting(site)

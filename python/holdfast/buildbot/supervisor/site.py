@@ -189,7 +189,7 @@ class Site:
                 twin.ask_to_end(signal.SIGUSR1)
         active, heir = self.active, self.standby
         if old == [active] and active and heir and not active.is_leaving:
-            note(f"{active} hands the role to {heir}")
+            note(f"{active} hands over to {heir}")
             active.ask_to_end(signal.SIGUSR1)
 
     def _replenish(self) -> None:

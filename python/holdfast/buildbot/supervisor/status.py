@@ -77,7 +77,7 @@ def text(status: dict[str, Any]) -> Iterator[str]:
     if status["is_stopping"]:
         yield "The site is stopping."
     elif status["restart"] == "queued":
-        yield "A restart is queued: the role moves when a standby is ready and no master drains."
+        yield "A restart is queued: it continues when a standby is ready and no master drains."
     elif status["restart"]:
         yield "A new master is starting."
     yield from (f"warning: {warning}" for warning in status["warnings"])

@@ -122,7 +122,7 @@ class Heartbeat:
         self._latest = None
         if isinstance(result, Exception):
             if not self._has_failed:
-                self._tell(note, f"no beat in the database, retrying: {cause_of(result)}")
+                self._tell(note, f"cannot write its heartbeat, retrying: {cause_of(result)}")
             self._has_failed = True
             self._tell(self._listener.sighted, None, 0.0)
             return

@@ -98,7 +98,7 @@ class Bus:
             self._unpack(sender, value)
         for sender in strangers:
             note(
-                f"ignoring messages of master {sender!r}, which does not beat in this database. "
+                f"ignoring messages of master {sender!r}, which has no heartbeat in this database. "
                 "If a site runs on a copy of this database, give it another namespace"
             )
 

@@ -99,7 +99,7 @@ class Leftovers:
         is_late = view.now >= one.until + (REMOVAL_S if is_removing else 0)
         if one.instance and (is_late or self._removals.get(key) is False):
             return "its removal is not confirmed. If it still runs, remove it by hand"
-        return "the grace is over" if is_late else None
+        return "build_grace has passed" if is_late else None
 
     def _begin_removal(self, one: Leftover, is_active: bool) -> None:
         key, worker = (one.epoch, one.worker), self._master.workers.workers.get(one.worker)

@@ -105,7 +105,7 @@ class Role:
         patches.wrap(master, adapter.master.APPLY, self._configure)
         patches.wrap(master.botmaster, adapter.distributor.CLEAN_SHUTDOWN, self._shut_down)
         claims.rest()
-        self.loop = Loop(master.reactor, "following the role", self._round, BUSY_PERIOD_S)
+        self.loop = Loop(master.reactor, "checking who is active", self._round, BUSY_PERIOD_S)
 
     async def stop(self) -> None:
         """Hands the role to a ready heir, before Buildbot begins to stop."""
@@ -235,7 +235,7 @@ class Role:
             return
         note("this master is the active one")
         if self._is_standing_in and self._is_leaving:
-            note("its heir is lost, so the clean stop waits for a standby. Stop again not to wait")
+            note("the new active master is gone; waiting for a standby. Stop again not to wait")
         self._state = State.ACTIVE
         self._claims.resume()
         self._ports.open()
@@ -256,7 +256,7 @@ class Role:
         await self._services.close()
         await self._drain.begin()
         master.mq.produce(RELEASED, {})
-        note(f"handed the role over; builds that still run here: {len(running_builds(master))}")
+        note(f"no longer active; builds that still run here: {len(running_builds(master))}")
         await self._read()
 
     async def _as_active(self) -> None:

@@ -9,7 +9,7 @@ import pytest
 from .farm import CANCELLED, SUCCESS
 from .test_messages import force
 
-STRANGER = "which does not beat in this database"
+STRANGER = "which has no heartbeat in this database"
 LISTEN = """
 master.got = []
 await master.mq.startConsuming(lambda _, got: master.got.append(got), ("ping",))
