@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from checks import runs
+from checks import comparison, runs, sentences
 from checks.sources import check_names, fingerprint
 
 FILE = Path(".config/proofs.toml")
@@ -24,6 +24,11 @@ FIGURES = Path("docs/figures.json")
 PAGE = Path("docs/proofs.md")
 MINUTES_MAX = 40
 """The longest that a part should take on two cores, without the build."""
+_RATIOS = """\
+The two systems take turns, and each round gives one ratio of Holdfast's figure to the other's.
+Each column is a median over the rounds, so the ratio need not equal the quotient of the other two.
+Brackets and the chart's thin lines give the range of the ratios, if the run recorded it.
+"""
 _RUST_STEPS = {"cluster": "run_cluster_tests", "unit": "run_unit_tests", "sim": "run_simulation"}
 
 
@@ -112,15 +117,17 @@ class Proofs:
         return has_passed
 
     def write_page(self) -> None:
-        """Generates the page."""
-        _write(PAGE, self._page())
+        """Generates the page and its charts."""
+        for file, text in self._generated():
+            _write(file, text)
 
     def check(self) -> None:
         """Exits if the file names something that does not exist, or if the page is out of date."""
         for part in self._parts.values():
             check_names(FILE, part.tests, self._sources(part))
-        if PAGE.read_text() != self._page():
-            sys.exit(f"{PAGE} is out of date; scripts/prove --page generates it")
+        for file, text in self._generated():
+            if not file.exists() or file.read_text() != text:
+                sys.exit(f"{file} is out of date; scripts/prove --page generates it")
 
     def _sources(self, part: Part) -> list[str]:
         """The part's sources, and the folders of its tests."""
@@ -132,18 +139,23 @@ class Proofs:
                 found.append(f"python/{name.rpartition('/')[0]}")
         return found
 
+    def _generated(self) -> Iterator[tuple[Path, str]]:
+        yield PAGE, self._page()
+        for promise in self._file["promises"]:
+            if other := promise.get("beside"):
+                left_out = promise.get("not-charted", "^$")
+                rows = [row for row in self._rows(promise) if not re.search(left_out, row.what)]
+                yield PAGE.with_name(f"beside-{other}.svg"), comparison.chart(rows, other)
+
     def _page(self) -> str:
         lines, section = [self._file["introduction"].strip()], None
         for promise in self._file["promises"]:
             if promise["section"] != section:
                 section = promise["section"]
-                lines += _heading(
-                    section, "promise", "how it is tested", "figure", "measured on", "part"
-                )
-            part = self._parts[promise["part"]]
-            lines.append(
-                _row(promise["promise"], promise["how"], *self._found(promise), f"`{part.name}`")
-            )
+                lines += _heading(section, "promise", "result", "test", "part and commit")
+            result, commit = self._found(promise)
+            origin = f"`{promise['part']}` {commit}".strip()
+            lines.append(_row(promise["promise"], result, promise["how"], origin))
         for promise in self._file["promises"]:
             if "beside" in promise:
                 lines += self._comparison(promise)
@@ -157,35 +169,43 @@ class Proofs:
             lines.append(_row(f"`{part.name}`", part.about, text))
         return "\n".join(lines) + "\n"
 
-    def _found(self, promise: dict[str, str]) -> tuple[str, str]:
-        """The figure of a promise, and the commit that it is from."""
+    def _found(self, promise: dict[str, Any]) -> tuple[str, str]:
+        """The result of a promise, and the commit that it is from."""
         last = self._figures["parts"].get(promise["part"])
         if last and not last["passed"]:
-            return "**the part failed**", last["commit"]
+            return "**The part failed.**", last["commit"]
         if last and (found := _matching(promise, last["figures"])):
-            text = "in the table below" if "beside" in promise else "<br>".join(map(_escape, found))
-            return text, last["commit"]
-        return "not measured at full count", ""
+            return _result(promise, found), last["commit"]
+        return "Not measured at full count.", ""
 
-    def _comparison(self, promise: dict[str, str]) -> Iterator[str]:
-        """The table of a promise whose figures come from ``scripts/bench --beside``."""
-        last, other = self._figures["parts"].get(promise["part"]), promise["beside"]
-        if not last or not last["passed"]:
+    def _rows(self, promise: dict[str, Any]) -> list[comparison.Row]:
+        """The rows of a promise whose figures come from ``scripts/bench --beside``."""
+        last = self._figures["parts"].get(promise["part"])
+        lines = _matching(promise, last["figures"]) if last and last["passed"] else []
+        return comparison.rows(lines)
+
+    def _comparison(self, promise: dict[str, Any]) -> Iterator[str]:
+        if not (rows := self._rows(promise)):
             return
-        yield from _heading(f"Beside {other}", "what is measured", "Holdfast", other, "ratio")
-        for figure in sorted(_matching(promise, last["figures"]), key=_by_numbers):
-            cells = re.split(": | against |; ratio ", figure.partition(", ")[2])
-            yield _row(*map(_escape, cells))
+        other = promise["beside"]
+        title, *head = _heading(f"Beside {other}", "what is measured", "Holdfast", other, "ratio")
+        yield from [title, f"![Holdfast beside {other}](beside-{other}.svg)\n", _RATIOS, *head]
+        yield from (_row(*map(_escape, row.cells())) for row in rows)
 
 
 def _matching(promise: dict[str, Any], figures: dict[str, list[str]]) -> list[str]:
     names = [name for name in sorted(figures) if re.match(promise["figures"], name)]
-    return [f"{name}: {figure}" for name in names for figure in dict.fromkeys(figures[name])]
+    return [f"{name}: {figure}" for name in names for figure in figures[name]]
 
 
-def _by_numbers(text: str) -> str:
-    """A sort key that puts 64 before 256."""
-    return re.sub(r"\d+", lambda number: number[0].zfill(9), text)
+def _result(promise: dict[str, Any], lines: list[str]) -> str:
+    """The promise's sentence. If it does not fit the figures, a warning and the figures."""
+    try:
+        if "found" in promise:
+            return sentences.fill(promise["found"], promise.get("read", []), lines)
+    except sentences.MismatchError as error:
+        print(f"prove: {error}; correct it in {FILE}, then run --page", file=sys.stderr)
+    return "<br>".join(map(_escape, dict.fromkeys(lines)))
 
 
 def _escape(text: str) -> str:

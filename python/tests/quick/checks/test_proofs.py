@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -33,10 +34,10 @@ def prove(checkout, figures, verdict="passed", code=0):
 
 def test_figures_reach_the_page_and_go_stale_with_the_code(checkout, commit):
     checkout.checks("page")
-    assert "| not measured at full count |" in checkout.read("docs/proofs.md")
+    assert "| Not measured at full count. |" in checkout.read("docs/proofs.md")
     assert "never run" in checkout.checks("stale")
     page = prove(checkout, "cut\t20 | 20\nother\t1\n")
-    assert f"| cut: 20 \\| 20 | {commit} |" in page
+    assert f"| cut: 20 \\| 20 |  | `cuts` {commit} |" in page
     assert checkout.checks("stale") == checkout.checks("verify") == ""
     checkout.write({"store": "2", "docs/proofs.md": page.replace("20", "21")})
     assert f"changed since {commit}" in checkout.checks("stale")
@@ -45,17 +46,45 @@ def test_figures_reach_the_page_and_go_stale_with_the_code(checkout, commit):
 
 
 @pytest.mark.usefixtures("commit")
-def test_benchmark_gets_a_table_only_if_it_passed(checkout):
+def test_sentence_follows_the_figures_and_rounds_them(checkout):
+    read = 'read = ["{n} writes…took {t}"], found = "{n:sum} in {n:count}: {t}; {n:min}."'
+    checkout.write({".config/proofs.toml": PROOFS.replace('"cut" ', f'"cut", {read} ')})
+    figures = "cut a\t1241 writes, 2 stops, took 993.63001ms\ncut b\t90543 writes took 19.76 s\n"
+    assert "| 92,000 in 2: 990 ms to 20 s; 1,241. |" in prove(checkout, figures)
+    page = prove(checkout, "cut\t4351648 writes took 999.9ms\n")
+    assert "| 4.4 million in 1: 1 s; 4.4 million. |" in page
+    assert "| cut: 7 reads |" in prove(checkout, "cut\t7 reads\n")
+    assert "no figure fits '{n} writes…took {t}'" in checkout.checks("page")
+
+
+@pytest.mark.usefixtures("commit")
+def test_benchmark_gets_a_table_and_a_chart_only_if_it_passed(checkout):
     checkout.write({".config/proofs.toml": PROOFS.replace('"cut" ', '"beside", beside = "etcd" ')})
-    figures = "".join(f"beside etcd, put, {n}\t4/s against 2/s; ratio 2\n" for n in (256, 64))
-    table = "| put, 64 | 4/s | 2/s | 2 |\n| put, 256 | 4/s | 2/s | 2 |\n"
-    assert table in prove(checkout, figures)
-    assert "4/s" not in prove(checkout, figures, "", code=1)
+    page = prove(
+        checkout,
+        "beside etcd, put, 256\t8570/s against 4279/s; ratio 2.01 (1.52 to 2.48)\n"
+        "beside etcd, put, 64\t4 ms against 2 ms; ratio 2\n",
+    )
+    assert (
+        "| put, 64 | 4 ms | 2 ms | 2 |\n| put, 256 | 8,600/s | 4,300/s | 2 (1.5 to 2.5) |" in page
+    )
+    # The same ratio is a lead in a rate, and a lag in a time.
+    chart = checkout.read("docs/beside-etcd.svg")
+    assert re.findall(r'>(put, \d+)<|rect class="(ours|theirs)"', chart) == [
+        ("put, 256", ""),
+        ("", "ours"),
+        ("put, 64", ""),
+        ("", "theirs"),
+    ]
+    checkout.write({"docs/beside-etcd.svg": chart.replace("8,600", "9,600")})
+    assert "beside-etcd.svg is out of date" in checkout.checks("verify", code=1)
+    assert "4 ms" not in prove(checkout, "", "", code=1) + checkout.read("docs/beside-etcd.svg")
 
 
 @pytest.mark.parametrize(("figures", "verdict"), [("cut\t19\n", ""), ("renamed\t20\n", "passed")])
 def test_failure_or_missing_figure_proves_nothing(checkout, commit, figures, verdict):
-    assert f"| **the part failed** | {commit} |" in prove(checkout, figures, verdict, code=1)
+    page = prove(checkout, figures, verdict, code=1)
+    assert f"| **The part failed.** |  | `cuts` {commit} |" in page
     assert f"failed on {commit}" in checkout.checks("stale")
 
 
