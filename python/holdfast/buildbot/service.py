@@ -53,25 +53,26 @@ class Holdfast(BuildbotService, Plugin):
             namespace if it has only one, or else ``default``.
         master_name: the master's unique name in the cluster. None: Buildbot's name for the master,
             which is its host and directory.
-        lease: how long a dead master keeps its change sources, in seconds: 0.5 to 86,400.
-        watchdog: the master gives up its change sources when its reactor or its database has not
-            responded for this many seconds. 0: never.
+        lease: how long a silent master stays active, and keeps its schedulers and change sources,
+            in seconds: 0.5 to 86,400.
+        watchdog: the master ends its lease when its reactor has not responded for this many
+            seconds; with a database for each master, also when that has not. 0: never.
         poll_limit: a change source moves to another master when a poll has run for this many
-            seconds. None: it does not move, and the poll is reported after 600 seconds.
+            seconds; allow for a first clone. None: it stays, and is reported after 600 seconds.
         database: ``'separate'`` if each master has its own database; the masters then share their
             change sources. ``'shared'`` if all use one database; schedulers and builds then fail
             over, too.
         build_grace: how long a silent master keeps its locks, and on a shared database its builds,
-            after its lease has ended, in seconds: 0 to 86,400. With a standby: the longest wait for
-            the commands of a dead master.
+            after its lease has ended, in seconds: 0 to 86,400. None: 120. With a standby: the
+            longest wait for the commands of a dead master.
         resume: the names of the builders whose builds, after their master has died, stopped or lost
             the worker, skip the steps that had succeeded or warned. Only on a shared database.
         repeatable: the names of steps that give the same result when they run again after an
             interruption. Most plain shell steps, checkouts, transfers and tests need no entry.
         silence: the warnings of ``buildbot checkconfig`` to hide, each as ``'KIND'`` or
             ``'KIND:NAME'``.
-        standby: of the masters with this setting, one is active, and the others wait for its role.
-            It needs a shared database, and a restart to change.
+        standby: of the masters with this setting, one is active, and the others wait to take over.
+            It needs a shared database. It is the only argument that needs a restart to change.
         everywhere: the names of the services that also run on a standby.
     """
 
