@@ -22,7 +22,7 @@ systemd-analyze verify --man=no holdfast.service holdfast-backup.service holdfas
 bash -ec '. /usr/share/bash-completion/completions/holdfast; complete -p holdfast'
 zgrep -q '^.SS "holdfast state create"' /usr/share/man/man1/holdfast.1.gz || fail "the man page"
 
-echo "== main job"
+echo "== the demo"
 holdfast demo
 
 echo "== service and backup"
