@@ -23,7 +23,7 @@ import sqlalchemy as sa
 from tests.support.buildbot.masters import BUILDBOT, PYTHON
 from tests.support.cluster import wait_until
 from tests.support.ports import reserved
-from tests.support.scale import HANG
+from tests.support.scale import HANG, is_timed
 
 from ..shared.farm import WORKER
 
@@ -172,18 +172,22 @@ class Rig(contextlib.ExitStack):
         self.hook(branch)
         return int(wait_until(lambda: told.exists() and told.read_text(), "the command runs"))
 
+    def buildsets(self):
+        """The number of buildsets of each revision that a test has named."""
+        join = "changes c JOIN buildset_sourcestamps s ON s.sourcestampid = c.sourcestampid"
+        found = self.query(f"SELECT revision FROM {join} WHERE revision <> 'r'")
+        return collections.Counter(one for (one,) in found)
+
     def assert_scheduled_once(self, revisions, *, is_built=True):
         """Waits until each of these changes has a buildset. No change has two."""
 
-        def counts():
-            join = "changes c JOIN buildset_sourcestamps s ON s.sourcestampid = c.sourcestampid"
-            found = self.query(f"SELECT revision FROM {join} WHERE revision <> 'r'")
-            return collections.Counter(one for (one,) in found)
+        def missing():
+            return set(revisions) - set(self.buildsets())
 
-        wait_until(lambda: set(counts()) >= set(revisions), lambda: f"{revisions} in {counts()}")
+        wait_until(lambda: not missing(), lambda: f"of {len(revisions)}, {missing()} are scheduled")
         waiting = "SELECT id FROM buildrequests WHERE complete = 0"
         wait_until(lambda: not (is_built and self.query(waiting)), "all requests are built")
-        assert set(counts().values()) == {1}
+        assert set(self.buildsets().values()) == {1}
 
     def log(self, name="twistd.log"):
         file = self.directory / name
@@ -228,7 +232,13 @@ class Rig(contextlib.ExitStack):
 
 
 class Hooks(threading.Thread):
-    """Sends a hook a second during a ``with`` statement, without waiting for the answers."""
+    """Sends a hook a second during a ``with`` statement, without waiting for the answers.
+
+    On SQLite and a busy disk, stock Buildbot needs seconds for each change. So unless the run is
+    timed, the sender pauses while ``BACKLOG_MAX`` changes wait for the scheduler.
+    """
+
+    BACKLOG_MAX = 4
 
     def __init__(self, rig, period=1.0, branch="quick"):
         super().__init__()
@@ -248,6 +258,8 @@ class Hooks(threading.Thread):
     def run(self):
         senders = []
         while not (senders and self._over.wait(self._period)):
+            if self._is_ahead():
+                continue
             senders.append(threading.Thread(target=self._send, args=[os.urandom(8).hex()]))
             senders[-1].start()
             self.sent += 1
@@ -257,6 +269,12 @@ class Hooks(threading.Thread):
     def wait_for_next(self):
         count = len(self.accepted)
         wait_until(lambda: len(self.accepted) > count, lambda: f"no hook passes: {self.failed}")
+
+    def _is_ahead(self):
+        if is_timed() or self._branch != "quick":
+            return False
+        scheduled = set(self.accepted) & set(self._rig.buildsets())
+        return self.sent - len(self.failed) - len(scheduled) >= self.BACKLOG_MAX
 
     def _send(self, revision):
         began = time.monotonic()
