@@ -470,7 +470,7 @@ class Shared:
             await self._supervision.finish_requests()
         if self._handing_over is None:
             self._transactions.hurry(STOP_S)
-            self._handing_over = spawn(self._claims.hand_over(), "handing over")
+            self._handing_over = spawn(self._claims.hand_over(self._peers.is_alone), "handing over")
             distributor = self._master.botmaster.brd
             self._patches.wrap(distributor, adapter.distributor.STOP, self._stop_starting_builds)
             if self._role is not None:

@@ -100,6 +100,10 @@ class Peers:
         peer = self.by_id.get(masterid)
         return peer is not None and not peer.is_excused and peer.still_s < DEAD_S
 
+    def is_alone(self) -> bool:
+        """Whether no other member has just beaten."""
+        return not any(map(self.is_lively, self.by_id))
+
     def is_foreign(self, member: Member) -> bool:
         """Whether another member has just beaten, and is no twin."""
         return self.is_lively(member.masterid) and not self._is_twin(self.by_id[member.masterid])

@@ -80,7 +80,7 @@ class Claims:
         found = [holder for holder in map(keep, running(manager)) if holder is not None]
         await _all(found, lambda holder: holder.adopt_running(), "adopting")
 
-    async def hand_over(self) -> None:
+    async def hand_over(self, is_last: Callable[[], bool]) -> None:
         """Releases each service as soon as it is idle, and stops claiming.
 
         Schedulers go last, after the changes of the last polls: the next master to run them may be
@@ -90,7 +90,7 @@ class Claims:
         for holder in self._holders:
             holder.is_resting = True
         await _all(self._in(self.sources, self.ones), lambda one: one.hand_over(), "handing over")
-        await _all(self._in(self.schedulers), lambda one: one.leave(), "handing over")
+        await _all(self._in(self.schedulers), lambda one: one.leave(is_last), "handing over")
 
     def rest(self) -> None:
         """Releases each service as soon as it is idle, and claims nothing until :meth:`resume`."""

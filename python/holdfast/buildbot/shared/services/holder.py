@@ -100,8 +100,8 @@ class Holder:
         self.is_resting = True
         await self._step_down()
 
-    async def leave(self) -> None:
-        """Hands the service over because the master stops."""
+    async def leave(self, is_last: Callable[[], bool]) -> None:  # noqa: ARG002
+        """Hands the service over because the master stops, perhaps as the last with the plug-in."""
         await self.hand_over()
 
     async def hand_back(self) -> None:

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 ATTEMPTS = 3
 """How often a scheduler may fail on one change before it is skipped. Outages do not count."""
 LEAVING_S = 10.0
-"""How long a stopping master works on a backlog of changes, in seconds."""
+"""How long a stop works on a backlog of changes, in seconds. The last master's: on each change."""
 LAZY_S = 300.0
 """How often a ledger is written if the scheduler has only ignored changes, in seconds."""
 UPSTREAM = "upstream"
@@ -138,16 +138,20 @@ class Scheduler(Holder):
         if isinstance(service, Timed):
             wrap(service, adapter.schedulers.TIMER, Timers(self).timed)
 
-    async def leave(self) -> None:
-        """Handles the newest changes first, for up to :data:`LEAVING_S`."""
+    async def leave(self, is_last: Callable[[], bool]) -> None:
+        """Handles the newest changes first. The last master finishes them, as Buildbot does."""
 
         async def catch_up() -> None:
             async with self.turn:
                 await self.catch_up()
 
         working = spawn(catch_up(), f"feeding {self.service.name!r}")
-        await wait_at_most(self.master.reactor, LEAVING_S, working)
-        await super().leave()
+        while True:
+            before = self.ledger
+            await wait_at_most(self.master.reactor, LEAVING_S, working)
+            if working.called or self.ledger == before or not is_last():
+                break
+        await self.hand_over()
 
     async def hand_back(self) -> None:
         """Handles the newest changes first, because Buildbot will not look for them."""

@@ -9,6 +9,7 @@ import pytest
 import sqlalchemy as sa
 
 from holdfast.buildbot.shared.reports.delivery import IN_FLIGHT_MAX, PAGE
+from holdfast.buildbot.shared.services.scheduler import LEAVING_S
 from tests.support.scale import HANG
 
 PERIODIC = """[schedulers.Periodic(
@@ -244,6 +245,24 @@ def test_stop_during_the_start_keeps_the_ledgers(farm, master):
     farm.start()
     wanted = ["between", "after the stop"]
     farm.wait(lambda: farm.scheduled("quick")[-2:] == wanted, "both are scheduled")
+
+
+# Stock Buildbot may run next, and would not look for them.
+def test_last_master_schedules_a_long_backlog_before_it_stops(farm, master):
+    master.ask(f"""
+    from twisted.internet import task
+    scheduler = master.scheduler_manager.namedServices["quick"]
+    handle = scheduler.gotChange
+    scheduler.gotChange = lambda *args: task.deferLater(
+        master.reactor, {LEAVING_S * 0.3}, handle, *args
+    )
+    """)
+    backlog = [f"backlog-{nth}" for nth in range(5)]
+    with transaction(farm) as conn:
+        for revision in backlog:
+            insert_change(conn, revision, "quick")
+    master.stop()
+    assert farm.scheduled("quick")[-5:] == backlog
 
 
 # Python runs a signal handler in the context of the code that it interrupts.

@@ -153,7 +153,9 @@ class Rig(contextlib.ExitStack):
 
     def query(self, statement):
         url = self.url.replace("sqlite:///", f"sqlite:///{self.directory}/")
-        with sa.create_engine(url, poolclass=sa.NullPool).connect() as conn:
+        # A master that is frozen while it closes its connection keeps even readers out.
+        patience = {"timeout": HANG} if url.startswith("sqlite") else {}
+        with sa.create_engine(url, poolclass=sa.NullPool, connect_args=patience).connect() as conn:
             return [tuple(row) for row in conn.execute(sa.text(statement))]
 
     def results(self, builder):
