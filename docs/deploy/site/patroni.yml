@@ -16,6 +16,8 @@ postgresql:
   use_unix_socket_repl: true
   parameters:
     unix_socket_directories: /run/postgresql
+    # Otherwise the slot of a broken replica keeps the primary's log until the disk is full.
+    max_slot_wal_keep_size: 4GB
   # If the machines are in several subnets, replace samenet with their range.
   pg_hba:
     - local all postgres peer
