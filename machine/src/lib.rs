@@ -9,7 +9,7 @@
 //! A request carries its session id, so that a retry finds the stored result of the first attempt ([`sessions`]). Each
 //! kind of request is implemented by a module called a *connector*: [`values`] (object state) with [`creators`] (who
 //! may create a value), [`masters`] (masters and their leases), [`changesources`] (who owns a change source),
-//! [`locks`], [`objects`] (stored objects) and [`stm`] (variables that transactions share).
+//! [`locks`], [`objects`] (stored objects), [`stm`] (variables that transactions share) and [`removal`].
 //!
 //! # Invariants
 //!

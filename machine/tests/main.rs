@@ -4,6 +4,7 @@ mod claim_limits;
 mod creator_limits;
 mod lock_limits;
 mod released;
+mod removal;
 mod replay;
 mod script;
 mod scripts;

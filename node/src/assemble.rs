@@ -275,7 +275,12 @@ fn follow_members(raft: &Raft, peers: &Peers, tasks: &runtime::Tasks) {
 }
 
 fn background(node: &Arc<Node>) {
-    let ticks = ticks::run(node.raft.clone(), Arc::clone(&node.applied), node.lead.clone());
+    let ticks = ticks::run(
+        node.raft.clone(),
+        Arc::clone(&node.applied),
+        node.store.clone(),
+        node.lead.clone(),
+    );
     node.tasks.spawn(ticks);
     let transfers = node.snapshots.transfers.clone();
     let keep = node.config.log_keep_entries;

@@ -8,6 +8,8 @@ use tokio::runtime::Builder;
 
 use super::{Command, help};
 use crate::cluster::local::Places;
+use crate::commands::changesource::ChangesourceVerb;
+use crate::commands::master::MasterVerb;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
     changesource, clients, config, doctor, form, init, join, lock, master, members, namespace,
@@ -21,7 +23,7 @@ use crate::system::{container, program};
 
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
     if has_empty_namespace(matches) {
-        if matches!(command, Command::State(args) if args.overwrites()) {
+        if destroys(command) {
             let help = "name the namespace, or leave out --namespace to use the default";
             return Err(Failure::new(Code::Usage, "--namespace is empty").help(help));
         }
@@ -69,6 +71,13 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::StandIn(args) => wait(failover::stand_in(args)),
         Command::Network(args) => wait(network::process::run(args)),
     }
+}
+
+/// Whether a command removes or overwrites so much that it must not guess its namespace.
+fn destroys(command: &Command) -> bool {
+    matches!(command, Command::State(args) if args.destroys())
+        || matches!(command, Command::Master(args) if matches!(args.verb, MasterVerb::Remove { .. }))
+        || matches!(command, Command::Changesource(args) if matches!(args.verb, ChangesourceVerb::Remove { .. }))
 }
 
 /// Whether the command line has `--namespace ""`, as an unset shell variable gives. Released scripts may rely on it.

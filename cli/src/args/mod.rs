@@ -98,7 +98,7 @@ pub(crate) enum Command {
     Stm(stm::StmArgs),
     /// Save and load files as stored objects
     Object(object::ObjectArgs),
-    /// Show how much each namespace stores
+    /// Show how much each namespace stores, or remove one
     Namespace(namespace::NamespaceArgs),
     /// Print changes, one per line, until interrupted
     Watch(watch::WatchArgs),

@@ -145,6 +145,12 @@ fn refused(reason: &str, status: Status, message: &str) -> Failure {
         "LEASE_LOST" => lease_lost(message),
         "CHANGE_SOURCE_IN_USE" => Failure::new(Code::InUse, message)
             .help("release it first, or wait for that: holdfast changesource release NAME"),
+        "IN_USE" => Failure::new(Code::InUse, message)
+            .help("nothing was removed; stop that holder, or wait until its lease has ended. See holdfast help in-use"),
+        "MASTER_ALIVE" => Failure::new(Code::InUse, message)
+            .help("nothing was removed; if no master needs the object's values, add --force"),
+        "BEING_REMOVED" => Failure::new(Code::Refused, message)
+            .help("nothing was applied; holdfast namespace list shows what is left"),
         "COMPACTED" => Failure::new(Code::Compacted, message)
             .help("list what there is now, and watch without --from-revision"),
         "QUOTA_FULL" => Failure::new(Code::QuotaFull, "the state has reached its quota")

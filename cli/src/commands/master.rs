@@ -1,5 +1,5 @@
 //! `holdfast master`: shows which masters are alive and what they own. `expire` ends a master's lease and its claims,
-//! and `forget` deletes what its Buildbot plug-in has stored.
+//! `forget` deletes what its Buildbot plug-in has stored, and `remove` removes both that and the master.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use holdfast_node::schema;
 use serde_json::{Value, json};
 
 use super::changesource::claim::{claim_text, source_json};
+use super::remove;
 use crate::cluster::plugin::{self, MasterReport};
 use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::output::{Code, Exit, Failure, Outcome, Output, Table, one_line, or_dash};
@@ -59,6 +60,12 @@ pub(crate) enum MasterVerb {
         #[arg(long, conflicts_with = "name")]
         down: bool,
     },
+    /// Remove a master, and free its change sources; exit 1 if it has a live lease
+    #[command(visible_aliases = ["rm", "del", "delete"])]
+    Remove {
+        /// Name of the master
+        name: String,
+    },
 }
 
 /// Runs `holdfast master …`.
@@ -74,6 +81,7 @@ pub(crate) async fn run(args: &MasterArgs, output: Output) -> Outcome<Exit> {
         }
         MasterVerb::Expire { name } => expire(&connection, name, output).await,
         MasterVerb::Forget { name, .. } => forget(&connection, name.as_deref(), output).await,
+        MasterVerb::Remove { name } => remove(&connection, name, output).await,
     };
     connection.close().await;
     done.map(|()| Exit::Done)
@@ -203,6 +211,18 @@ async fn forget(connection: &Connection, name: Option<&str>, output: Output) -> 
         _ => format!("forgot {} masters", forgotten.len()),
     };
     output.answer(&text, || json!({ "schema": "holdfast.master.forget/v1", "masters": forgotten }));
+    Ok(())
+}
+
+/// Removes a master, and then the object with the plug-in's records of it.
+async fn remove(connection: &Connection, name: &str, output: Output) -> Outcome<()> {
+    let (id, removal) = (find(connection, name).await?.id, connection.client.removal());
+    remove::call(connection, removal.remove_master(id)).await?;
+    let state = connection.client.state();
+    if let Some(records) = connection.call(state.find_object_id(name, MASTER_CLASS)).await? {
+        connection.call(removal.force_remove_object(records)).await?;
+    }
+    remove::done(output, ("holdfast.master.remove/v1", "master"), name, id);
     Ok(())
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod members;
 pub(crate) mod namespace;
 pub(crate) mod object;
 pub(crate) mod recovery;
+mod remove;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod stm;

@@ -185,6 +185,17 @@ impl Cluster {
         self.list_namespaces(proto::ListNamespacesRequest::default()).await
     }
 
+    /// What one namespace stores; `None` if it is empty, or if this client may not read it.
+    ///
+    /// # Errors
+    /// The same errors as [`Cluster::namespaces`].
+    pub async fn namespace(&self, name: &str) -> Result<Option<proto::NamespaceUsage>, Error> {
+        let only_name = name.to_owned();
+        let all =
+            self.list_namespaces(proto::ListNamespacesRequest { only_name, ..Default::default() });
+        Ok(all.await?.into_iter().find(|namespace| namespace.name == name))
+    }
+
     /// Like [`Cluster::namespaces`], but only those that withhold locks after a restore, a recovery or a fork.
     ///
     /// # Errors
@@ -207,7 +218,7 @@ impl Cluster {
             let read = self.client.read_options();
             let page = self
                 .client
-                .read(proto::ListNamespacesRequest { read, after_name, ..first })
+                .read(proto::ListNamespacesRequest { read, after_name, ..first.clone() })
                 .await?;
             all.extend(page.namespaces);
             if !page.more {

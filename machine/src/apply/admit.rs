@@ -119,7 +119,8 @@ impl State {
             // Let apply decide: a request in flight may change the session, so that the refusal no longer holds.
             Lookup::Refused(_) => return Ok(Admission::Propose),
         }
-        if origin.resent || session.is_aging(view.clock_ms) {
+        let is_removed = request.command.check_namespace(view).is_err();
+        if origin.resent || session.is_aging(view.clock_ms) || is_removed {
             return Ok(Admission::Propose);
         }
         let reply = match request.command.known(view, self.context(origin.session)) {
@@ -131,7 +132,6 @@ impl State {
         let respond = |reply| Response { revision: self.header().revision, outcome: Ok(reply) };
         Ok(match reply {
             None => Admission::Propose,
-            Some(reply) if Command::is_final(&reply) => Admission::AnswerNow(respond(reply)),
             Some(reply) => Admission::Answer(respond(reply)),
         })
     }

@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 use crate::apply::{import, sessions};
 use crate::connectors::ownership::{changesources, locks, masters};
 use crate::connectors::values::{self, creators};
-use crate::connectors::{backups, fenced, keyed, objects, stm, trust};
+use crate::connectors::{backups, fenced, keyed, objects, removal, stm, trust};
 use crate::ground::fault::{Fault, Stop};
-use crate::ground::level;
 use crate::ground::operation::{Context, Operation};
 use crate::ground::refusal::Refusal;
 use crate::ground::rows::Change;
 use crate::ground::table::{Described, Txn, View};
+use crate::ground::{level, removing};
 
 connectors! {
     /// Sessions.
@@ -53,6 +53,56 @@ connectors! {
     12 Trust(trust), keeps rows;
     /// Sessionless writes, which can be deduplicated by an idempotency key.
     13 Keyed(keyed), keeps rows;
+    /// The removal of objects, change sources, masters and namespaces.
+    14 Removal(removal), keeps rows;
+}
+
+impl Command {
+    /// Refuses a write to a namespace that is being removed.
+    pub(crate) fn check_namespace(&self, view: View<'_>) -> Result<(), Refusal> {
+        match self.written_namespace().filter(|it| removing::has(view, it, removing::WHOLE)) {
+            Some(name) => Err(Refusal::BeingRemoved { what: format!("namespace {name}") }),
+            None => Ok(()),
+        }
+    }
+
+    /// The namespace in which the command can write without a live lease. A command that needs a lease is left out, so
+    /// that its caller learns that the lease is lost.
+    fn written_namespace(&self) -> Option<&str> {
+        use masters::Command::{FindId, OpenLease, SetState};
+        match self {
+            Command::State(command) => Some(command.namespace()),
+            Command::Masters(command) => {
+                let writes = matches!(command, FindId { .. } | SetState { .. } | OpenLease { .. });
+                writes.then(|| command.namespace())
+            }
+            Command::ChangeSources(command) => {
+                use changesources::Command::{Await, Claim};
+                (!matches!(command, Claim { .. } | Await { .. })).then(|| command.namespace())
+            }
+            Command::Creators(command) => Some(command.item().0),
+            Command::Import(command) => Some(&command.namespace),
+            Command::Objects(command) => Some(command.namespace()),
+            Command::Stm(command) => Some(&command.namespace),
+            Command::Locks(command) => {
+                matches!(command, locks::Command::OpenLease { .. }).then(|| command.namespace())
+            }
+            Command::Keyed(command) => match &command.write {
+                keyed::Write::Value(value) => Some(&value.namespace),
+                keyed::Write::Lock(lock) => {
+                    matches!(lock.write, keyed::LockWrite::Take { .. }).then_some(&lock.namespace)
+                }
+            },
+            Command::Removal(command) => {
+                (command.target != removal::Target::Namespace).then_some(&command.namespace)
+            }
+            Command::Session(_)
+            | Command::Level(_)
+            | Command::Fenced(_)
+            | Command::Backups(_)
+            | Command::Trust(_) => None,
+        }
+    }
 }
 
 /// A connector's functions for printing its rows and for checking their invariants.
@@ -153,10 +203,6 @@ macro_rules! connectors {
                 }
             }
 
-            fn is_final(reply: &Reply) -> bool {
-                match reply { $(Reply::$name(reply) => $module::Command::is_final(reply),)* }
-            }
-
             fn lapsed_in_the_way(&self, view: View<'_>) -> Result<Option<u64>, Fault> {
                 match self { $(Command::$name(command) => command.lapsed_in_the_way(view),)* }
             }
@@ -184,19 +230,25 @@ macro_rules! connectors {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Event {
             $($(#[doc = concat!("Of [`", stringify!($module), "`].")] $event($module::Event),)?)*
+            /// Of [`removal`], which deletes the rows of other connectors.
+            Removed(removal::Event),
         }
 
         impl Event {
             /// The event's namespace.
             pub fn namespace(&self) -> &str {
-                match self { $($(Event::$event(event) => event.namespace(),)?)* }
+                match self {
+                    $($(Event::$event(event) => event.namespace(),)?)*
+                    Event::Removed(event) => event.namespace(),
+                }
             }
         }
 
         impl Change {
-            /// Returns whether watches report this change as an event. Looks at the key only.
+            /// Returns whether watches report this change as an event. Does not decode the value.
             pub fn is_event(&self) -> bool {
                 false $($(|| connectors!($event in $module)(&self.key))?)*
+                    || removal::event(&self.key, self.value.as_deref()).is_some()
             }
 
             /// The event for this change; `None` for bookkeeping rows (sessions, indexes, counters, deadlines).
@@ -204,7 +256,8 @@ macro_rules! connectors {
                 $($(if let Some(event) = $module::event(&self.key, self.value.as_deref()) {
                     return Ok(Some(Event::$event(event?)));
                 })?)*
-                Ok(None)
+                let removed = removal::event(&self.key, self.value.as_deref()).transpose()?;
+                Ok(removed.map(Event::Removed))
             }
         }
     };

@@ -14,7 +14,7 @@ use crate::ground::limits::{DECODE_BYTES_MAX, OUTCOME_BYTES_MAX};
 use crate::ground::operation::Operation as _;
 use crate::ground::refusal::Refusal;
 use crate::ground::table::Value;
-use crate::ground::{level, limits};
+use crate::ground::{level, limits, removing};
 
 const ENTRY_VERSION: u8 = 1;
 const REQUEST_VERSION: u8 = 1;
@@ -126,7 +126,9 @@ impl Request {
     /// Returns the keys that the leader relies on if it answers this request without a log entry. The leader may do so
     /// only if no pending write touches those keys. `None` if the request must always go through the log.
     pub fn relies_on(&self) -> Option<Vec<Vec<u8>>> {
-        self.command.relies_on(self.session())
+        let mut keys = self.command.relies_on(self.session())?;
+        keys.push(removing::pending_key(self.session()));
+        Some(keys)
     }
 
     /// If this request is a compare-and-swap, the key of the row that it tries to replace.
@@ -314,13 +316,20 @@ mod tests {
         assert!(matches!(Entry::decode(&bytes), Err(CodecError::TooLong { .. })));
     }
 
+    /// The keys that a request relies on, apart from that of a pending removal.
+    fn relied_on(request: &Request) -> Option<Vec<Vec<u8>>> {
+        let mut keys = request.relies_on()?;
+        assert_eq!(keys.pop(), Some(removing::pending_key(request.session())));
+        Some(keys)
+    }
+
     #[test]
     fn only_items_and_variables_can_be_relied_on() {
         let all = all("a");
-        let keys: Vec<_> = all[..8].iter().map(Request::relies_on).collect();
+        let keys: Vec<_> = all[..8].iter().map(relied_on).collect();
         assert_eq!(keys[0], Some(vec![b"\x22a\0\0\0\0\0\0\0\0\0\0a\0\0".to_vec()]));
         assert_eq!(keys[0], keys[1]);
-        assert_eq!(keys[2..6], [None, None, None, None]);
+        assert!(keys[2..6].iter().flatten().all(Vec::is_empty));
         assert_eq!(keys[7], None);
         assert_eq!(keys[6], keys[0], "a value ends the queue to create it");
         for (request, relies_on) in all.iter().zip(keys) {
@@ -346,10 +355,10 @@ mod tests {
             let row = |key: &str| [b"\x50a\0\0", key.as_bytes(), b"\0\0", session].concat();
             (Some(vec![row("x")]), vec![row("y"), row("z")])
         };
-        assert_eq!((request.relies_on(), request.touches()), of_session(&[255; 8]));
+        assert_eq!((relied_on(&request), request.touches()), of_session(&[255; 8]));
         request.origin = request.origin.map(|origin| Origin { session: 7, ..origin });
         let another = of_session(&[0, 0, 0, 0, 0, 0, 0, 7]);
-        assert_eq!((request.relies_on(), request.touches()), another, "another session's affair");
+        assert_eq!((relied_on(&request), request.touches()), another, "another session's affair");
     }
 
     #[test]

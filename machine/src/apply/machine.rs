@@ -9,7 +9,8 @@
 //! 2. It ends expired leases (at most [`LEASES_ENDED_PER_ENTRY_MAX`]), and frees their claims.
 //! 3. It ends expired rights to create a value (about [`CREATORS_EXPIRED_PER_ENTRY_MAX`]).
 //! 4. It removes expired sessions, and the leftover rows of uploads (about [`LEFT_ROWS_PER_ENTRY_MAX`]).
-//! 5. It runs its requests in order.
+//! 5. It runs its requests in order. A tick has none, and continues removals instead (about
+//!    [`REMOVED_ROWS_PER_TICK_MAX`] rows).
 //!
 //! The limit in item 2 can leave an expired lease in the state. If a request touches such a lease, the lease is ended
 //! first. If a request touches objects of a committed upload, those objects are first *settled*: their uploaded rows
@@ -30,21 +31,21 @@ use crate::apply::sessions::Lookup;
 use crate::connectors::keyed::{self, keys};
 use crate::connectors::objects::{self, uploads};
 use crate::connectors::ownership::{leases, masters};
-use crate::connectors::trust;
 use crate::connectors::values::creators;
+use crate::connectors::{removal, trust};
 use crate::ground::chunks::BodyChange;
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::header::LogPosition;
-use crate::ground::level;
 use crate::ground::limits::{
     CREATORS_EXPIRED_PER_ENTRY_MAX, GRANTS_PER_ENTRY_MAX, LEASES_ENDED_PER_ENTRY_MAX,
-    LEFT_ROWS_PER_ENTRY_MAX,
+    LEFT_ROWS_PER_ENTRY_MAX, REMOVED_ROWS_PER_TICK_MAX,
 };
 use crate::ground::operation::{Context, Operation as _};
 #[cfg(feature = "plant")]
 use crate::ground::plant;
 use crate::ground::refusal::Refusal;
 use crate::ground::rows::{Change, Kind, Made, State};
+use crate::ground::{level, removing};
 
 /// What an entry carries.
 #[derive(Clone, Copy, Debug)]
@@ -73,10 +74,12 @@ impl State {
     /// an upload or the last invitation. The leader proposes a tick at that time.
     ///
     /// If earlier entries left work undone, returns a time that is already due. Such work is an expired item to remove,
-    /// a freed change source to grant, or a committed upload to move into place.
+    /// a freed change source to grant, a committed upload to move into place, or an unfinished removal.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         // If a row is unreadable, a tick is due immediately, so that applying the tick reports the fault.
-        if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false)) {
+        if QUEUES.iter().any(|queues| (queues.has_freed)(self.view()) != Ok(false))
+            || removal::has_work(self)
+        {
             return Some(0);
         }
         let lease = leases::first_deadline(self.view()).unwrap_or(Some((0, 0)));
@@ -150,6 +153,14 @@ impl State {
         {
             self.unrefused_step(entry.wall_ms, Kind::Write, made, |txn| {
                 uploads::clear(txn, upload, &mut left)
+            })?;
+        }
+        let mut rows = if entry.requests.is_empty() { REMOVED_ROWS_PER_TICK_MAX } else { 0 };
+        while rows > 0
+            && let Some((namespace, object)) = removing::first(self.view())?
+        {
+            self.unrefused_step(entry.wall_ms, Kind::Write, made, |txn| {
+                removal::proceed(txn, &namespace, object, &mut rows)
             })?;
         }
         let mut grants = GRANTS_PER_ENTRY_MAX;
@@ -244,7 +255,9 @@ impl State {
         request: &Request,
         made: &mut Made<'_>,
     ) -> Result<Response, Fault> {
-        if let Err(refusal) = request.validate() {
+        let checked =
+            request.validate().and_then(|()| request.command.check_namespace(self.view()));
+        if let Err(refusal) = checked {
             return Ok(self.respond(Err(refusal)));
         }
         // End the lease in a separate step, so that no single change moves a resource from one owner to the next.

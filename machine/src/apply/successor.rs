@@ -9,6 +9,7 @@
 //! - Everything with a deadline has ended: sessions, idempotency keys, rights to create, uncommitted uploads, and
 //!   leases (with their claims, locks and queues). Ordinary clock ticks end them, so no connector needs special code.
 //! - Placeholders hold what the old leases held, for their whole ttl (`ownership/withheld.rs`).
+//! - Removals that had begun are complete, by the same ticks.
 //! - The CA, the credentials and the seed are kept. Invitations are revoked.
 //! - New revisions, fences, leases and ids are above the floor. Session ids begin at a new random number.
 
@@ -50,7 +51,9 @@ impl State {
         let above = |number: u64| if number < floor { floor } else { number.saturating_add(floor) };
         let first_revision = above(self.header.revision);
         self.header.revision = first_revision;
-        let raises = (self.header.level..level::KNOWN).map(|from| Request::raise(from + 1, random));
+        // Placeholders need this level. The leader raises it further, because a fork may have members of older releases.
+        let raises =
+            (self.header.level..level::WEIGHTS).map(|from| Request::raise(from + 1, random));
         // Expire all leases in one clock jump. Otherwise a waiting lease could be granted what an expired lease held.
         let clock_ms = self.header.clock_ms.saturating_add(LEASE_TTL_MS_MAX);
         self.apply_next(Payload::Batch(&Entry { clock_ms, wall_ms, requests: raises.collect() }))?;

@@ -146,6 +146,7 @@ fn kind_of(key: &[u8]) -> Option<(Content, Start, u64)> {
         STORED_OBJECT => (Content::StoredObjects, Start::Namespace, 1),
         0x70 => (Content::Locks, Start::Namespace, 1),
         0x71 | 0x73 | 0x75..=0x77 => (Content::Locks, Start::Namespace, 0),
+        0x90 => (Content::Objects, Start::Namespace, 0),
         0x32 | 0x72 | 0x74 | 0x78 => (Content::Locks, Start::Lease, 0),
         _ => return None,
     })

@@ -6,6 +6,7 @@ pub mod fenced;
 pub mod keyed;
 pub mod objects;
 pub(crate) mod ownership;
+pub mod removal;
 pub mod stm;
 pub mod trust;
 pub mod values;

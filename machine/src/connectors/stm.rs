@@ -337,6 +337,11 @@ impl Comparison {
     }
 }
 
+/// Removes variables of a namespace until the budget `rows` is spent.
+pub(crate) fn remove_within(txn: &mut Txn<'_>, namespace: &str, rows: &mut u64) {
+    VARIABLES.delete_within(txn, namespace, rows);
+}
+
 /// A variable as returned by a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found<'a> {

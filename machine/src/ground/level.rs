@@ -16,6 +16,7 @@
 //! | 2 | session ids that no other cluster has ([`sessions`](crate::sessions)), and [`Edit`](crate::Edit) |
 //! | 3 | [`locks`](crate::locks), [`trust`](crate::trust), and the time of the last [backup](crate::backups) |
 //! | 4 | capacities and weights of locks, and who holds or awaits them ([`Ask`](crate::locks::Command::Ask)); the [`Seed`](crate::trust::Seed); [`keyed`](crate::keyed) writes |
+//! | 5 | the [`removal`](crate::removal) of objects, change sources, masters and namespaces |
 //!
 //! # Invariants
 //!
@@ -49,8 +50,10 @@ pub const WEIGHTS: u32 = 4;
 pub const KEYS: u32 = 4;
 /// The first level at which a cluster can have a seed: a shared secret with which nodes join.
 pub const SEEDS: u32 = 4;
+/// The first level at which objects, change sources, masters and namespaces can be removed.
+pub const REMOVAL: u32 = 5;
 /// The highest level that this build can read and apply.
-pub const KNOWN: u32 = 4;
+pub const KNOWN: u32 = 5;
 
 /// A command that changes the level. Nodes send it without a session, because repeating it changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -84,6 +84,14 @@ pub const UPLOAD_IDLE_MS_MAX: u64 = 86_400_000;
 /// reaches the limit still finishes the current object.
 pub const LEFT_ROWS_PER_ENTRY_MAX: u64 = 2048;
 
+/// Number of rows after which a request to remove an object or a namespace leaves the rest to ticks. An entry can have
+/// [`REQUESTS_PER_ENTRY_MAX`] such requests.
+pub const REMOVED_ROWS_PER_REQUEST_MAX: u64 = 64;
+/// Number of rows after which a tick stops removing. This is half of an import, so a removal delays other writes less.
+pub const REMOVED_ROWS_PER_TICK_MAX: u64 = 512;
+/// A removed row counts as one more row for each this many bytes, because the digest reads all of them.
+pub const REMOVED_ROW_BYTES: u64 = 2048;
+
 /// Default time after which an unused session expires, in milliseconds (10 min).
 pub const SESSION_IDLE_MS_DEFAULT: u64 = 600_000;
 /// Shortest idle timeout of a session, in milliseconds. A call may last at most half of its session's idle timeout.

@@ -13,6 +13,7 @@ pub mod owners;
 #[cfg(feature = "plant")]
 pub mod plant;
 pub(crate) mod refusal;
+pub(crate) mod removing;
 pub(crate) mod rows;
 pub(crate) mod spell;
 pub(crate) mod table;

@@ -68,12 +68,6 @@ pub(crate) trait Operation {
         Ok(None)
     }
 
-    /// Whether a reply stays true in all later states. For example, a reply that gives an id stays true, because ids
-    /// are never reused or removed.
-    fn is_final(_reply: &Self::Reply) -> bool {
-        false
-    }
-
     /// If the command would touch a lapsed lease that has not been removed yet, returns that lease.
     fn lapsed_in_the_way(&self, _view: View<'_>) -> Result<Option<u64>, Fault> {
         Ok(None)

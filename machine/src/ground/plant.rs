@@ -42,6 +42,8 @@ pub enum Plant {
     LightOvertakes,
     /// A write that is guarded by a lock is accepted even if the writer does not hold the lock.
     LockNotChecked,
+    /// The name of a removed change source still leads to its id.
+    NameKept,
     /// Nodes accept every call regardless of its target, and every answer regardless of its sender.
     TargetNotChecked,
     /// A node keeps taking part in the cluster after it has lost data, even if it runs on an older copy of its disk.

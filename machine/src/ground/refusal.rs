@@ -284,6 +284,16 @@ refusals! {
     /// The caller writes without a session, using a credential that no longer exists.
     #[error("the credential was removed or renewed")]
     CredentialRemoved => CREDENTIAL_REMOVED, FailedPrecondition, Copy;
+    /// A live lease holds or awaits what the request would remove. The placeholder of a restored cluster is one too.
+    #[error("{what} is in use by {holder} (lease {lease}, {remaining_ms} ms left)")]
+    InUse { what: String, holder: String, lease: u64 as lease_id, remaining_ms: u64 }
+        => IN_USE, FailedPrecondition, Outcome;
+    /// The request would remove an object without force, while a master of its namespace has a live lease.
+    #[error("master {master} is alive and may use object {id}; stop it, or force the removal")]
+    MasterAlive { id: i64 as object_id, master: String } => MASTER_ALIVE, FailedPrecondition, Outcome;
+    /// The write is to a namespace that is being removed, or imports an object that is.
+    #[error("{what} is being removed; try again when it is gone")]
+    BeingRemoved { what: String } => BEING_REMOVED, FailedPrecondition, Outcome;
 }
 
 /// What a refusal of one attempt implies for other attempts of the same write, whose answers may have been lost.

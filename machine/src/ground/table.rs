@@ -26,7 +26,7 @@ use crate::ground::Bytes;
 use crate::ground::chunks::Hash;
 use crate::ground::encoding::{self, CodecError, DecodeKey, EncodeKey};
 use crate::ground::fault::{Fault, spell_key};
-use crate::ground::limits::ROW_BYTES_MAX;
+use crate::ground::limits::{REMOVED_ROW_BYTES, ROW_BYTES_MAX};
 
 /// The map of all rows except the header. A clone of the map shares its memory with the original.
 pub(crate) type Rows = imbl::OrdMap<Bytes, Bytes>;
@@ -213,6 +213,27 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         txn.delete(&self.bytes(&key))
     }
 
+    /// Removes rows whose keys begin with `leading`, and subtracts them from the budget `rows`. If some of the budget
+    /// is left, no such row is.
+    pub(crate) fn delete_within(&self, txn: &mut Txn<'_>, leading: impl EncodeKey, rows: &mut u64) {
+        let (leading, mut keys) = (self.bytes(&leading), Vec::new());
+        for (key, value) in between(txn.view(), Bound::Included(&leading), behind(&leading)) {
+            if *rows == 0 {
+                break;
+            }
+            *rows = rows.saturating_sub(1 + value.len() as u64 / REMOVED_ROW_BYTES);
+            keys.push(Bytes::clone(key));
+        }
+        for key in keys {
+            txn.delete(&key);
+        }
+    }
+
+    /// False if this table and all tables after it are empty. Compares no keys, so it is faster than a lookup.
+    pub(crate) fn may_have_rows(&self, view: View<'_>) -> bool {
+        view.rows.get_max().is_some_and(|(key, _)| key.first() >= Some(&self.prefix))
+    }
+
     /// Returns, in key order, the rows whose keys begin with `leading`.
     pub(crate) fn scan<'a>(
         &self,
@@ -264,6 +285,11 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
     /// Whether a key belongs to this table.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         key.first() == Some(&self.prefix)
+    }
+
+    /// Decodes a key. Returns `None` if it belongs to another table.
+    pub(crate) fn parts(&self, key: &[u8]) -> Option<Result<K, Fault>> {
+        self.has(key).then(|| decode_key(key))
     }
 
     /// Decodes a row (`value` is `None` for a removed row). Returns `None` if the key belongs to another table.
@@ -394,6 +420,8 @@ pub(crate) enum Counter {
     InvitedUntilMs = 9,
     /// The first revision after the last restore, recovery or fork.
     FirstRevision = 10,
+    /// 1 once an object, a change source, a master or a namespace has been removed.
+    HasRemoved = 11,
 }
 
 impl Counter {
@@ -435,6 +463,7 @@ impl Counter {
             Counter::BackupWallMs => "time of the last backup",
             Counter::InvitedUntilMs => "deadline of the last invitation",
             Counter::FirstRevision => "first revision",
+            Counter::HasRemoved => "first removal",
         }
     }
 }

@@ -27,8 +27,21 @@ pub(crate) fn all() -> Frozen {
         vec![(Command::Backups(holdfast_machine::backups::Command::Note), "0b00")],
         trust(),
         super::keyed::commands(),
+        removal(),
     ]
     .concat()
+}
+
+/// Since feature level 5.
+fn removal() -> Frozen {
+    use holdfast_machine::removal::{self, Target};
+    let remove = |target| Command::Removal(removal::Command { namespace: ns(), target });
+    vec![
+        (remove(Target::Object { id: 6, force: true }), "0e016e000c01"),
+        (remove(Target::ChangeSource(6)), "0e016e010c"),
+        (remove(Target::Master(6)), "0e016e020c"),
+        (remove(Target::Namespace), "0e016e03"),
+    ]
 }
 
 fn ns() -> String {

@@ -66,6 +66,9 @@ fn all() -> Vec<Refusal> {
         Refusal::KeyReused,
         Refusal::TooManyKeys { actual: 9, allowed: 8 },
         Refusal::CredentialRemoved,
+        Refusal::InUse { what: "a".to_owned(), holder: "b".to_owned(), lease: 5, remaining_ms: 9 },
+        Refusal::MasterAlive { id: 6, master: "a".to_owned() },
+        Refusal::BeingRemoved { what: "a".to_owned() },
     ]
 }
 
@@ -124,6 +127,9 @@ fn stored_bytes_never_change() {
         "01010130",
         "010101310908",
         "01010132",
+        "01010133016101620509",
+        "010101340c0161",
+        "010101350161",
     ];
     for (refusal, expected) in all().into_iter().zip(expected) {
         let response = Response { revision: 1, outcome: Err(refusal) };

@@ -28,6 +28,8 @@ pub(crate) fn all() -> Frozen {
             (Reply::Trust(Err(holdfast_machine::trust::Denial::Revoked)), "0c010b"),
         ],
         super::keyed::replies(),
+        // Since feature level 5.
+        vec![(Reply::Removal(holdfast_machine::removal::Reply { is_complete: true }), "0e01")],
     ]
     .concat()
 }

@@ -175,6 +175,7 @@ impl Generator {
             | Reply::Backups(_)
             | Reply::Trust(_)
             | Reply::Keyed(_)
+            | Reply::Removal(_)
             | Reply::Fenced(_) => {}
         }
     }

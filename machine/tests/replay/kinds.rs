@@ -172,6 +172,7 @@ pub(crate) fn kind(response: &Response) -> &'static str {
         Ok(Reply::Backups(_)) => "backup noted",
         Ok(Reply::Trust(_)) => "trust",
         Ok(Reply::Keyed(_)) => "keyed",
+        Ok(Reply::Removal(_)) => "removal",
         Ok(Reply::Fenced(_)) => "fenced",
         Ok(Reply::Level(level::Reply::Raised { level: level::FIRST, .. })) => "at level 1",
         Ok(Reply::Level(level::Reply::Raised { .. })) => "at level 2",

@@ -16,6 +16,7 @@ mod level;
 mod locks;
 mod model;
 pub(crate) mod random;
+mod removal;
 mod stored;
 mod successor;
 mod variables;
@@ -101,6 +102,7 @@ impl History {
         self.restart();
         self.audit();
         successor::check(&self.leader);
+        removal::check(&self.leader, &mut self.random);
         self.seen
     }
 

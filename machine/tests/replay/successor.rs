@@ -18,7 +18,8 @@ pub(crate) fn check(old: &State) {
     check_locks(old, &new).expect("no fault");
     check_claims(old, &new).expect("no fault");
     assert_eq!(new.first_revision(), Ok(FLOOR));
-    assert!(new.header().revision >= FLOOR && new.header().level == level::KNOWN);
+    assert!(new.header().revision >= FLOOR);
+    assert_eq!(new.header().level, old.header().level.max(level::WEIGHTS));
     let bodies: Vec<_> = objects::chunks(old).collect();
     assert!(objects::chunks(&new).all(|body| bodies.contains(&body)));
 }

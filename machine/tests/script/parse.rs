@@ -9,8 +9,8 @@ use holdfast_machine::changesources::{self, Fence};
 use holdfast_machine::locks::{self, Requester, Slots, Want};
 use holdfast_machine::objects::{self, Body, Record, Small, Staged};
 use holdfast_machine::{
-    Bytes, Command, Edit, Hash, creators, fenced, import, level, limits, masters, sessions, stm,
-    values,
+    Bytes, Command, Edit, Hash, creators, fenced, import, level, limits, masters, removal,
+    sessions, stm, values,
 };
 
 use super::Result;
@@ -114,6 +114,7 @@ pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> 
         "import" => Command::Import(import::Command { namespace, rows: rows(args)? }),
         "lease_ids" | "save" | "remove" | "upload" | "stage_chunk" | "stage" | "commit_upload"
         | "abandon_upload" => Command::Objects(stored(name, args)?),
+        "drop" => Command::Removal(removal::Command { namespace, target: target(args)? }),
         "transact" => Command::Stm(transaction(args)?),
         "ask" | "keep_creating" | "abandon" => Command::Creators(creation(name, args)?),
         "master" | "set_active" | "lease" | "keep_alive" | "keep_within_grace" | "close_lease"
@@ -122,6 +123,18 @@ pub(super) fn command(name: &str, args: &Args, session: u64) -> Result<Command> 
             Command::ChangeSources(change_source(name, args)?)
         }
         _ => return Err(format!("there is no command {name}").into()),
+    })
+}
+
+/// Parses what `drop` removes: `object ID [force=true]`, `source ID`, `master ID` or `namespace`.
+fn target(args: &Args) -> Result<removal::Target> {
+    use removal::Target;
+    Ok(match args.at(0)? {
+        "object" => Target::Object { id: args.parse(1)?, force: args.flag("force")?.is_some() },
+        "source" => Target::ChangeSource(args.parse(1)?),
+        "master" => Target::Master(args.parse(1)?),
+        "namespace" => Target::Namespace,
+        other => return Err(format!("{other} cannot be dropped").into()),
     })
 }
 

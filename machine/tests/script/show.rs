@@ -86,6 +86,7 @@ pub(super) fn response(response: &Response) -> String {
             format!("{:?}{}", reply.outcome, if reply.is_repeat { " again" } else { "" })
         }
         Ok(Reply::Backups(reply)) => format!("{reply:?}"),
+        Ok(Reply::Removal(reply)) => format!("{reply:?}"),
         Ok(Reply::Locks(reply)) => format!("{reply:?}"),
         Ok(Reply::Fenced(fenced::Reply::State(reply))) => state_reply(reply),
         Ok(Reply::Fenced(fenced::Reply::Stm(reply))) => stm_reply(reply),

@@ -34,6 +34,11 @@ impl Cluster {
     pub(crate) fn successor(&self) -> Cluster {
         let succession = Succession { floor: 1 << 50, random: 7, wall_ms: 0, members: b"" };
         let state = self.state.clone().into_successor(succession).expect("no fault");
+        Cluster::resume(state)
+    }
+
+    /// Goes on from a state, in a new session.
+    pub(crate) fn resume(state: State) -> Cluster {
         let (clock_ms, at) = (state.header().clock_ms, state.header().applied.expect("an entry"));
         let mut cluster = Cluster { state, clock_ms, index: at.index + 1, session: 0, seq: 0 };
         let command = Command::Session(sessions::Command::Open { idle_ms: 60_000 });
@@ -47,7 +52,8 @@ impl Cluster {
 
     pub(crate) fn apply(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Refusal>> {
         let entry = Entry { clock_ms: self.clock_ms, wall_ms: 0, requests };
-        let at = LogPosition { term: 1, index: self.index };
+        let term = self.state.header().applied.map_or(1, |at| at.term.max(1));
+        let at = LogPosition { term, index: self.index };
         self.index += 1;
         let applied = self.state.apply(at, Payload::Batch(&entry)).expect("no fault");
         applied.responses.into_iter().map(|response| response.outcome).collect()

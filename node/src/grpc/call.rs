@@ -1,8 +1,11 @@
 //! The context of a client's call, with the helpers that all services use for deadlines, reads and writes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use holdfast_machine::{Command, Origin, Reply, Request, Response, State, fenced, level, trust};
+use holdfast_machine::{
+    Command, Fault, Origin, Reply, Request, Response, State, fenced, level, removal, trust,
+};
 use holdfast_proto::v1;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -12,12 +15,15 @@ use super::access::link::Link;
 use super::connector::{ConnectorCommand, ConnectorReply};
 use super::header;
 use crate::request::node::Node;
-use crate::runtime::Instant;
+use crate::request::read::ReadFailed;
+use crate::runtime::{self, Instant};
 
 /// The default namespace.
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
 /// Maximum response size of a call in a `Pipeline` stream, in bytes. It allows several values of maximum length.
 const PIPED_RESPONSE_BYTES_MAX: usize = 4 << 20;
+/// How long the lookup of a known name waits for a quorum, in a cluster that has never removed anything.
+const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
 /// The first field of every response.
@@ -73,6 +79,32 @@ impl Call {
     pub(super) async fn read(&self, options: Option<v1::ReadOptions>) -> Result<State> {
         let read = self.node.read(options.unwrap_or_default().local, self.deadline()).await;
         read.map_err(|failed| self.node.read_failed(failed))
+    }
+
+    /// Looks up the id of a name that this node knows; `None` if it does not, or if the name has been removed.
+    ///
+    /// The lookup is a read, because another node may have removed the name. Releases without removal answered it
+    /// without a quorum. For their programs this node still does, as long as it has never seen a removal.
+    pub(super) async fn known_id(
+        &self,
+        options: Option<v1::ReadOptions>,
+        find: impl Fn(&State) -> Result<Option<i64>, Fault>,
+    ) -> Result<Option<(i64, Header)>> {
+        let (node, mut state) = (&self.node, self.node.applied.state());
+        if node.checked(find(&state))?.is_none() {
+            return Ok(None);
+        }
+        if node.checked(removal::has_happened(&state))? {
+            state = self.read(options).await?;
+        } else {
+            let now = runtime::now();
+            let wait = (self.deadline().saturating_duration_since(now) / 2).min(LOOKUP_WAIT_MAX);
+            state = match node.read(options.unwrap_or_default().local, now + wait).await {
+                Err(ReadFailed::NoLeader) => state,
+                read => read.map_err(|failed| node.read_failed(failed))?,
+            };
+        }
+        Ok(node.checked(find(&state))?.map(|id| (id, self.header(&state))))
     }
 
     /// Executes a command in the session given by `context`.

@@ -2,7 +2,7 @@
 
 use holdfast_machine::{
     Command, Reply, backups, changesources, creators, import, keyed, locks, masters, objects,
-    sessions, stm, trust, values,
+    removal, sessions, stm, trust, values,
 };
 use tonic::Status;
 
@@ -55,5 +55,5 @@ macro_rules! connectors {
 connectors! {
     Session(sessions), State(values), Masters(masters), ChangeSources(changesources),
     Creators(creators), Import(import), Objects(objects), Stm(stm), Locks(locks),
-    Backups(backups), Trust(trust), Keyed(keyed),
+    Backups(backups), Trust(trust), Keyed(keyed), Removal(removal),
 }

@@ -32,6 +32,7 @@ pub(crate) fn client_routes(node: &Arc<Node>) -> Routes {
         .add_service(stm.max_decoding_message_size(screen::STM_BYTES_MAX))
         .add_service(v1::pipeline_server::PipelineServer::new(services()))
         .add_service(v1::watch_server::WatchServer::new(services()))
+        .add_service(v1::removal_server::RemovalServer::new(services()))
         .add_service(v1::seeds_server::SeedsServer::new(services()))
         .add_service(v1::trust_server::TrustServer::new(services()))
         .prepare();

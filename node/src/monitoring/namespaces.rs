@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use holdfast_machine::{Content, Fault, State, Usage, locks};
+use holdfast_machine::{Content, Fault, State, Usage, locks, removal};
 use holdfast_proto::v1::{Amount, NamespaceUsage, WithheldLocks};
 
 use super::words::{counted, human};
@@ -19,7 +19,7 @@ pub(crate) fn after<'a>(
     let after = after.to_owned();
     let later = state.usage().skip_while(move |(name, _)| **name <= after);
     let seen = later.filter(move |(name, _)| may_see(name.as_str()));
-    Ok(seen.map(move |(name, usage)| describe(name, usage, withheld.get(name))))
+    Ok(seen.map(move |(name, usage)| describe(state, name, usage, withheld.get(name))))
 }
 
 /// The namespaces with withheld locks that the caller may see, by name.
@@ -29,7 +29,9 @@ pub(crate) fn withholding(
 ) -> Result<Vec<NamespaceUsage>, Fault> {
     let withheld = locks::withheld(state)?;
     let seen = withheld.iter().filter(|(name, _)| may_see(name.as_str()));
-    Ok(seen.map(|(name, locks)| describe(name, &state.usage_of(name), Some(locks))).collect())
+    Ok(seen
+        .map(|(name, locks)| describe(state, name, &state.usage_of(name), Some(locks)))
+        .collect())
 }
 
 /// The largest namespaces that the caller may see, largest first.
@@ -41,7 +43,7 @@ pub(crate) fn largest(
     let mut all: Vec<_> = state.usage().map(|(name, usage)| (usage.bytes(), name, usage)).collect();
     all.sort_by_key(|(bytes, ..)| std::cmp::Reverse(*bytes));
     let seen = all.into_iter().filter(|(_, name, _)| may_see(name.as_str()));
-    seen.take(count).map(|(_, name, usage)| describe(name, usage, None)).collect()
+    seen.take(count).map(|(_, name, usage)| describe(state, name, usage, None)).collect()
 }
 
 /// The kinds of data in a namespace, each with its name in JSON and its amount.
@@ -77,7 +79,12 @@ pub(crate) fn withheld_why(remaining_ms: u64) -> String {
     )
 }
 
-fn describe(name: &str, usage: &Usage, withheld: Option<&locks::Withholding>) -> NamespaceUsage {
+fn describe(
+    state: &State,
+    name: &str,
+    usage: &Usage,
+    withheld: Option<&locks::Withholding>,
+) -> NamespaceUsage {
     let of = |content| {
         let amount = usage.of(content);
         Some(Amount { count: amount.count, bytes: amount.bytes })
@@ -92,6 +99,7 @@ fn describe(name: &str, usage: &Usage, withheld: Option<&locks::Withholding>) ->
         masters: of(Content::Masters),
         changesources: of(Content::ChangeSources),
         locks: of(Content::Locks),
+        is_being_removed: removal::is_underway(state, name),
         withheld: withheld.map(|it| WithheldLocks {
             count: it.names.len() as u64,
             first_name: it.names.first().cloned().unwrap_or_default(),

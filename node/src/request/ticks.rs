@@ -6,17 +6,20 @@
 //! exists, the gap never exceeds a second. So ticks are frequent after an election and rare later, and deadlines expire
 //! no matter how often the leader changes. The exception are the stored outcomes of HTTP writes: keeping them longer
 //! does no harm, so they get a tick only every few minutes.
+//!
+//! Ticks also remove the rows of large objects and namespaces. One is in flight at a time, at the pace of the store.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_machine::{State, objects, sessions};
+use holdfast_machine::{State, objects, removal, sessions};
 
 use super::leadership::{Epoch, Lead, Leader};
 use super::propose::Proposer;
 use crate::raft::Raft;
 use crate::raft::storage::machine::Applied;
 use crate::runtime::{self, watch};
+use crate::store::StateStore;
 
 /// Maximum time between two log entries while any lease exists, in milliseconds.
 const UNSTAMPED_MS_MAX: u64 = 1000;
@@ -29,17 +32,25 @@ const UNSTAMPED_OUTCOMES_MS: u64 = 600_000;
 const STAMPED_PARTS: u64 = 8;
 /// Minimum pause between two ticks. Several ticks are needed if more deadlines are due than one entry can handle.
 const TICK_PAUSE: Duration = Duration::from_millis(2);
+/// The pause between two ticks of a removal while the store is behind. Otherwise the removal would fill the store's
+/// queue, and every write would wait. In an idle cluster, a lease can end this much later.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(50);
 /// The shortest pause between two searches for the next deadline, however fast entries arrive.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// Proposes ticks whenever this node is the leader. Runs until the node stops.
-pub(crate) async fn run(raft: Raft, applied: Arc<Applied>, mut lead: watch::Receiver<Lead>) {
+pub(crate) async fn run(
+    raft: Raft,
+    applied: Arc<Applied>,
+    store: StateStore,
+    mut lead: watch::Receiver<Lead>,
+) {
     loop {
         let leader = lead.borrow_and_update().leader.clone();
         match leader {
             Leader::Me(epoch) => {
                 runtime::select! {
-                    () = tick(&raft, &applied, &epoch) => {}
+                    () = tick(&raft, &applied, &store, &epoch) => {}
                     changed = lead.changed() => if changed.is_err() { return },
                 }
             }
@@ -53,7 +64,7 @@ pub(crate) async fn run(raft: Raft, applied: Arc<Applied>, mut lead: watch::Rece
 }
 
 /// Proposes ticks until this epoch ends.
-async fn tick(raft: &Raft, applied: &Applied, epoch: &Epoch) {
+async fn tick(raft: &Raft, applied: &Applied, store: &StateStore, epoch: &Epoch) {
     let mut applied_index = applied.watch();
     let began_ms = applied.state().header().clock_ms;
     loop {
@@ -66,7 +77,8 @@ async fn tick(raft: &Raft, applied: &Applied, epoch: &Epoch) {
         runtime::select! {
             () = wait_for(wait) => {
                 Proposer::tick(raft, epoch).await;
-                runtime::sleep(TICK_PAUSE).await;
+                let yields = removal::has_work(&applied.state()) && store.is_behind();
+                runtime::sleep(if yields { REMOVAL_PAUSE } else { TICK_PAUSE }).await;
             }
             // A new entry advances the clock, and may have set an earlier deadline.
             changed = next_entry => if changed.is_err() { return },

@@ -182,8 +182,11 @@ async fn hand_out(mut watch: Watch, seen: mpsc::UnboundedSender<Seen>) {
             Step::Changes(run) => {
                 let mut found = Vec::new();
                 for revision in run.revisions {
-                    let events = revision.events().expect("rows are whole").to_vec();
-                    found.push(Seen::Revision { number: revision.number, events });
+                    let mut events = revision.events().expect("rows are whole").to_vec();
+                    events.retain(|event| watch.passes(event));
+                    if !events.is_empty() {
+                        found.push(Seen::Revision { number: revision.number, events });
+                    }
                 }
                 found.push(Seen::Through(run.through));
                 found

@@ -62,6 +62,12 @@ LIST_STORED_OBJECTS = StreamCall("Objects", "ListStoredObjects", objects_pb2.Lis
 from holdfast._wire import pipeline_pb2
 EXCHANGE = ExchangeCall("Pipeline", "Exchange", pipeline_pb2.ExchangeRequest, pipeline_pb2.ExchangeResponse)
 
+from holdfast._wire import removal_pb2
+REMOVE_OBJECT = Call("Removal", "RemoveObject", removal_pb2.RemoveObjectRequest, removal_pb2.RemoveObjectResponse)
+REMOVE_CHANGE_SOURCE = Call("Removal", "RemoveChangeSource", removal_pb2.RemoveChangeSourceRequest, removal_pb2.RemoveChangeSourceResponse)
+REMOVE_MASTER = Call("Removal", "RemoveMaster", removal_pb2.RemoveMasterRequest, removal_pb2.RemoveMasterResponse)
+REMOVE_NAMESPACE = Call("Removal", "RemoveNamespace", removal_pb2.RemoveNamespaceRequest, removal_pb2.RemoveNamespaceResponse, by_itself=True)
+
 from holdfast._wire import seeds_pb2
 INIT = Call("Seeds", "Init", seeds_pb2.InitRequest, seeds_pb2.InitResponse, by_itself=True)
 GET_SEED = Call("Seeds", "GetSeed", seeds_pb2.GetSeedRequest, seeds_pb2.GetSeedResponse, by_itself=True)

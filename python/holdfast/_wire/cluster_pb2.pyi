@@ -62,14 +62,16 @@ class CloseSessionResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ...) -> None: ...
 
 class ListNamespacesRequest(_message.Message):
-    __slots__ = ("read", "after_name", "only_withheld")
+    __slots__ = ("read", "after_name", "only_withheld", "only_name")
     READ_FIELD_NUMBER: _ClassVar[int]
     AFTER_NAME_FIELD_NUMBER: _ClassVar[int]
     ONLY_WITHHELD_FIELD_NUMBER: _ClassVar[int]
+    ONLY_NAME_FIELD_NUMBER: _ClassVar[int]
     read: _common_pb2.ReadOptions
     after_name: str
     only_withheld: bool
-    def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., after_name: _Optional[str] = ..., only_withheld: bool = ...) -> None: ...
+    only_name: str
+    def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., after_name: _Optional[str] = ..., only_withheld: bool = ..., only_name: _Optional[str] = ...) -> None: ...
 
 class ListNamespacesResponse(_message.Message):
     __slots__ = ("header", "namespaces", "more")
@@ -82,7 +84,7 @@ class ListNamespacesResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., namespaces: _Optional[_Iterable[_Union[NamespaceUsage, _Mapping[str, _Any]]]] = ..., more: bool = ...) -> None: ...
 
 class NamespaceUsage(_message.Message):
-    __slots__ = ("name", "bytes", "objects", "values", "variables", "stored_objects", "masters", "changesources", "locks", "withheld")
+    __slots__ = ("name", "bytes", "objects", "values", "variables", "stored_objects", "masters", "changesources", "locks", "withheld", "is_being_removed")
     NAME_FIELD_NUMBER: _ClassVar[int]
     BYTES_FIELD_NUMBER: _ClassVar[int]
     OBJECTS_FIELD_NUMBER: _ClassVar[int]
@@ -93,6 +95,7 @@ class NamespaceUsage(_message.Message):
     CHANGESOURCES_FIELD_NUMBER: _ClassVar[int]
     LOCKS_FIELD_NUMBER: _ClassVar[int]
     WITHHELD_FIELD_NUMBER: _ClassVar[int]
+    IS_BEING_REMOVED_FIELD_NUMBER: _ClassVar[int]
     name: str
     bytes: int
     objects: Amount
@@ -103,7 +106,8 @@ class NamespaceUsage(_message.Message):
     changesources: Amount
     locks: Amount
     withheld: WithheldLocks
-    def __init__(self, name: _Optional[str] = ..., bytes: _Optional[int] = ..., objects: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., values: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., variables: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., stored_objects: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., masters: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., changesources: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., locks: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., withheld: _Optional[_Union[WithheldLocks, _Mapping[str, _Any]]] = ...) -> None: ...
+    is_being_removed: bool
+    def __init__(self, name: _Optional[str] = ..., bytes: _Optional[int] = ..., objects: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., values: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., variables: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., stored_objects: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., masters: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., changesources: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., locks: _Optional[_Union[Amount, _Mapping[str, _Any]]] = ..., withheld: _Optional[_Union[WithheldLocks, _Mapping[str, _Any]]] = ..., is_being_removed: bool = ...) -> None: ...
 
 class Amount(_message.Message):
     __slots__ = ("count", "bytes")

@@ -43,16 +43,18 @@ class GetStateRequest(_message.Message):
     def __init__(self, read: _Optional[_Union[_common_pb2.ReadOptions, _Mapping[str, _Any]]] = ..., namespace: _Optional[str] = ..., object_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class GetStateResponse(_message.Message):
-    __slots__ = ("header", "found", "value", "mod_revision")
+    __slots__ = ("header", "found", "value", "mod_revision", "is_object_gone")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    IS_OBJECT_GONE_FIELD_NUMBER: _ClassVar[int]
     header: _common_pb2.ResponseHeader
     found: bool
     value: bytes
     mod_revision: int
-    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., found: bool = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ...) -> None: ...
+    is_object_gone: bool
+    def __init__(self, header: _Optional[_Union[_common_pb2.ResponseHeader, _Mapping[str, _Any]]] = ..., found: bool = ..., value: _Optional[bytes] = ..., mod_revision: _Optional[int] = ..., is_object_gone: bool = ...) -> None: ...
 
 class GetStateManyRequest(_message.Message):
     __slots__ = ("read", "namespace", "object_id", "names")

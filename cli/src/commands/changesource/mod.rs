@@ -1,4 +1,4 @@
-//! `holdfast changesource`: lists, claims, moves and groups change sources.
+//! `holdfast changesource`: lists, claims, moves, groups and removes change sources.
 
 pub(super) mod claim;
 mod group;
@@ -12,6 +12,7 @@ use holdfast_client::ChangeSource;
 use holdfast_node::schema;
 use serde_json::{Value, json};
 
+use super::remove;
 use crate::cluster::plugin::{self, SourceReport};
 use crate::cluster::{CallArgs, Connection, ReadArgs};
 use crate::output::{Exit, Format, Outcome, Output, Table, or_dash};
@@ -77,6 +78,12 @@ pub(crate) enum ChangesourceVerb {
         /// The new owner, a live master
         master: String,
     },
+    /// Remove a change source; exit 1 if a live lease owns or awaits it
+    #[command(visible_aliases = ["rm", "del", "delete"])]
+    Remove {
+        /// The change source
+        name: String,
+    },
     /// Manage groups of change sources that are always owned together
     Group {
         #[command(subcommand)]
@@ -114,10 +121,18 @@ pub(crate) async fn run(args: &ChangesourceArgs, output: Output) -> Outcome<Exit
         ChangesourceVerb::Move { name, master } => {
             hand_over::run(&connection, name, master, output).await
         }
+        ChangesourceVerb::Remove { name } => remove(&connection, name, output).await,
         ChangesourceVerb::Group { verb } => group::run(&connection, verb, output).await,
     };
     connection.close().await;
     done.map(|()| Exit::Done)
+}
+
+async fn remove(connection: &Connection, name: &str, output: Output) -> Outcome<()> {
+    let id = claim::find(connection, name).await?.id;
+    remove::call(connection, connection.client.removal().remove_change_source(id)).await?;
+    remove::done(output, ("holdfast.changesource.remove/v1", "changesource"), name, id);
+    Ok(())
 }
 
 async fn list(connection: &Connection, filter: Filter<'_>, output: Output) -> Outcome<()> {

@@ -94,6 +94,14 @@ pub(crate) enum StateVerb {
         /// Key within the object
         key: String,
     },
+    /// Remove an object with all its values; exit 1 if it does not exist
+    Drop {
+        /// The object, as name or class/name
+        object: ObjectName,
+        /// Remove it even while a master of the namespace is alive
+        #[arg(long)]
+        force: bool,
+    },
     /// Print changes to an object until interrupted
     Watch {
         /// The object, as name or class/name
@@ -159,9 +167,9 @@ pub(crate) struct SourceArgs {
 }
 
 impl StateArgs {
-    /// Whether the command overwrites many values, and so must not guess its namespace.
-    pub(crate) fn overwrites(&self) -> bool {
-        matches!(self.verb, StateVerb::Import { overwrite: true, .. })
+    /// Whether the command overwrites or removes many values, and so must not guess its namespace.
+    pub(crate) fn destroys(&self) -> bool {
+        matches!(self.verb, StateVerb::Import { overwrite: true, .. } | StateVerb::Drop { .. })
     }
 }
 

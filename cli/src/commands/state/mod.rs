@@ -15,7 +15,7 @@ use holdfast_node::schema;
 use serde_json::{Value, json};
 
 use super::changesource::claim;
-use super::watch;
+use super::{remove, watch};
 use crate::cluster::Connection;
 use crate::output::{
     Code, Exit, Failure, Outcome, Output, Table, bytes_json, bytes_text, with_schema,
@@ -104,6 +104,16 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
             key_of(object, key).append(read_value(text, true)?).await
         }
         StateVerb::Del { object, key } => key_of(object, key).delete().await,
+        StateVerb::Drop { object, force } => {
+            let id = Source::cluster(connection, false).existing(object).await?;
+            let removal = connection.client.removal();
+            match force {
+                true => remove::call(connection, removal.force_remove_object(id)).await?,
+                false => remove::call(connection, removal.remove_object(id)).await?,
+            }
+            remove::done(output, ("holdfast.state.drop/v1", "object"), &object.to_string(), id);
+            Ok(Exit::Done)
+        }
         StateVerb::Watch { object, key, from_revision } => {
             // Watch by name instead of looking up an id, so that the object need not exist yet.
             let prefix = format!("state/{object}/{key}");

@@ -92,7 +92,7 @@ impl Client {
 
 impl State {
     /// Returns the id of an object, and creates the object if it does not exist. The same name and class
-    /// always have the same id.
+    /// have the same id until the object is [removed](crate::Removal).
     ///
     /// # Errors
     /// The common write errors (see `Client`). Refused as `NAME_EMPTY` or `NAME_TOO_LONG` if a name is not 1 to 1,024

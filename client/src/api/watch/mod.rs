@@ -118,7 +118,8 @@ impl Watch {
     /// [`Error::Unavailable`] if no node could be reached within the client's call time-out; calling again continues at
     /// the same position. [`Error::Refused`] with reason `COMPACTED` if no node still has the next changes, or if
     /// another cluster has replaced the watched one. After `COMPACTED`, read the state and start a new watch from the
-    /// revision of that read.
+    /// revision of that read. Refused as `UNKNOWN_OBJECT`, `UNKNOWN_MASTER` or `UNKNOWN_CHANGE_SOURCE` after the last
+    /// change of a [removed](crate::Removal) id that a filter names.
     pub async fn next(&mut self) -> Result<Change, Error> {
         loop {
             if let Some(change) = change(self.next_event().await?) {

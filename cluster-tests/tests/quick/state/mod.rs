@@ -1,6 +1,7 @@
-//! Object state: create-once, watches and export.
+//! Object state: create-once, watches, export and removal.
 
 mod exclusive;
 mod export;
 pub(crate) mod races;
+mod removal;
 pub(crate) mod watch;

@@ -21,7 +21,8 @@ const READS: &str = "GetState GetStateMany ListObjects ListState Export GetMaste
 const WRITES: &str = "GetObjectId SetState CreateState AskToCreate KeepCreating AbandonCreating DeleteState \
     EditState FindMasterId SetMasterState OpenLease KeepAlive CloseLease AttachLease FindChangeSourceId \
     SetChangeSourceMaster Claim Release AwaitClaim StopAwaiting SetGroup OpenLockLease Acquire ReleaseLock \
-    StopWaiting LeaseIds SaveObjects OpenUpload Upload CommitUpload AbandonUpload RemoveObjects";
+    StopWaiting LeaseIds SaveObjects OpenUpload Upload CommitUpload AbandonUpload RemoveObjects \
+    RemoveObject RemoveChangeSource RemoveMaster";
 
 /// Maps each gRPC method in the protobuf definitions to whether it is unary.
 fn calls() -> std::collections::BTreeMap<&'static str, bool> {

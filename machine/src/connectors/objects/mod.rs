@@ -328,7 +328,7 @@ impl Operation for Command {
 }
 
 impl Command {
-    fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         match self {
             Command::LeaseIds { namespace, .. }
             | Command::Save { namespace, .. }

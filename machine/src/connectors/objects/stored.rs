@@ -95,6 +95,22 @@ pub(crate) fn remove(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<bool
     take(txn, (namespace, id, SETTLED))
 }
 
+/// Removes the objects of a namespace that has no uploads, until the budget `rows` is spent.
+pub(crate) fn remove_within(
+    txn: &mut Txn<'_>,
+    namespace: &str,
+    rows: &mut u64,
+) -> Result<(), Fault> {
+    while *rows > 0 {
+        let Some(row) = OBJECTS.scan(txn.view(), namespace).next() else { break };
+        let ((_, id, upload), object) = row?;
+        take(txn, (namespace, id, upload))?;
+        // A chunk has a row and a body.
+        *rows = rows.saturating_sub(1 + 2 * object.chunks.len() as u64);
+    }
+    Ok(())
+}
+
 /// Removes a staged row. If the row's upload was committed, its content replaces the object's settled (permanent) row,
 /// unless the settled row is newer. Returns an upper bound on the number of rows touched.
 pub(crate) fn settle(

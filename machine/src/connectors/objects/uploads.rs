@@ -181,6 +181,22 @@ pub(crate) fn abandon(txn: &mut Txn<'_>, namespace: &str, id: u64) -> Result<boo
     Ok(true)
 }
 
+/// Ends the open uploads of a namespace.
+pub(crate) fn abandon_all(txn: &mut Txn<'_>, namespace: &str) -> Result<(), Stop> {
+    let all = all_in(txn.view(), namespace)?;
+    all.into_iter().try_for_each(|id| abandon(txn, namespace, id).map(drop))
+}
+
+/// The ids of a namespace's uploads, including ended ones that still have rows.
+pub(crate) fn all_in(view: View<'_>, namespace: &str) -> Result<Vec<u64>, Fault> {
+    let mut ids = Vec::new();
+    for row in UPLOADS.scan_all(view) {
+        let (id, upload) = row?;
+        ids.extend((upload.namespace == namespace).then_some(id));
+    }
+    Ok(ids)
+}
+
 /// Looks up an upload. Returns a refusal unless the upload is in this namespace and still open.
 fn open_upload(view: View<'_>, namespace: &str, id: u64) -> Result<Upload, Stop> {
     let upload = UPLOADS.get(view, id)?.filter(|upload| {

@@ -33,7 +33,7 @@ use crate::ground::spell::{self, Clash};
 use crate::ground::table::{self, Counter, Described, Table, Txn, View};
 
 /// Ids of change sources by namespace and name.
-const SOURCE_IDS: Table<(String, String), i64> = Table::new(0x41, "change source id");
+pub(crate) const SOURCE_IDS: Table<(String, String), i64> = Table::new(0x41, "change source id");
 
 /// Proof that a writer still owns a change source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -232,13 +232,13 @@ impl Operation for Command {
         }
     }
 
-    fn is_final(reply: &Reply) -> bool {
-        matches!(reply, Reply::Id(_))
+    fn relies_on(&self, _: u64) -> Option<Vec<Vec<u8>>> {
+        matches!(self, Command::FindId { .. }).then(Vec::new)
     }
 }
 
 impl Command {
-    fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         match self {
             Command::FindId { namespace, .. }
             | Command::SetMaster { namespace, .. }
@@ -343,6 +343,37 @@ pub(crate) fn import(
         groups::set(txn, namespace, id, Some(group))?;
     }
     Ok(Ok(true))
+}
+
+/// The lease that owns a change source, or else the first that waits for it. The lease may have lapsed.
+pub(crate) fn first_user(view: View<'_>, namespace: &str, id: i64) -> Result<Option<u64>, Fault> {
+    let Some(record) = SOURCES.get(view, (namespace, id))? else { return Ok(None) };
+    if let Some(Claim { master, .. }) = record.claim
+        && let Some((lease, _)) = masters::lease_of(view, namespace, master)?
+    {
+        return Ok(Some(lease));
+    }
+    let head = groups::head(view, namespace, id, record.group.as_deref())?;
+    Ok(queues::SOURCES.first(view, namespace, &head)?.map(|(_, lease)| lease))
+}
+
+/// Removes a change source that no lease owns or awaits.
+pub(crate) fn remove(txn: &mut Txn<'_>, namespace: &str, id: i64) -> Result<(), Fault> {
+    let record = claims::existing(txn.view(), namespace, id)?;
+    SOURCE_IDS.delete(txn, (namespace, record.name.as_str()));
+    #[cfg(feature = "plant")]
+    if plant::is(Plant::NameKept) {
+        SOURCE_IDS.put(txn, (namespace, record.name.as_str()), &id)?;
+    }
+    if let Some(group) = &record.group {
+        groups::leave(txn, namespace, group, id);
+    }
+    claims::remove(txn, namespace, id, record.claim)
+}
+
+/// The lowest id of a namespace's change sources.
+pub(crate) fn first(view: View<'_>, namespace: &str) -> Result<Option<i64>, Fault> {
+    Ok(SOURCES.keys(view, namespace).next().transpose()?.map(|(_, id)| id))
 }
 
 fn set_master(
@@ -554,7 +585,7 @@ pub fn is_event(key: &[u8]) -> bool {
 
 /// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
-    SOURCES.row(key, value).map(|row| {
+    SOURCES.row(key, Some(value?)).map(|row| {
         let ((namespace, id), record) = row?;
         let what = "no row for change source";
         let Record { name, claim, group } =

@@ -211,6 +211,22 @@ pub(crate) fn free_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Resul
     Ok(freed)
 }
 
+/// Removes the row of a change source, and its claim. The other members of its group keep theirs.
+pub(crate) fn remove(
+    txn: &mut Txn<'_>,
+    namespace: &str,
+    changesource: i64,
+    claim: Option<Claim>,
+) -> Result<(), Fault> {
+    SOURCES.delete(txn, (namespace, changesource));
+    let Some(Claim { master, .. }) = claim else { return Ok(()) };
+    OWNED.delete(txn, (namespace, master, changesource));
+    let owner = masters::record(txn.view(), namespace, master)?;
+    let owner = owner.ok_or_else(|| missing(changesource))?;
+    let claims = owner.claims.checked_sub(1).ok_or_else(|| missing(changesource))?;
+    masters::set_claims(txn, namespace, master, owner, claims)
+}
+
 /// The current owner of a change source.
 pub(crate) fn claimant(
     view: View<'_>,

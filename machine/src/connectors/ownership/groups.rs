@@ -10,7 +10,8 @@
 //!
 //! - A group has one row per member, and at most [`GROUP_MEMBERS_MAX`] members.
 //! - A group's members change only while the group has no owner and no waiters. So all members always have the same
-//!   claim, and the head does not change while there is a queue.
+//!   claim, and the head does not change while there is a queue. A member may also be removed from a group that a
+//!   master owns without a lease.
 //!
 //! # What it leaves out
 //!
@@ -85,13 +86,18 @@ pub(crate) fn set(
         }
     }
     if let Some(present) = present {
-        MEMBERS.delete(txn, (namespace, present, changesource));
+        leave(txn, namespace, present, changesource);
     }
     if let Some(group) = group {
         MEMBERS.put(txn, (namespace, group, changesource), &())?;
     }
     claims::store_group(txn, namespace, changesource, record, group)?;
     Ok(true)
+}
+
+/// Takes a change source out of a group that has no waiters.
+pub(crate) fn leave(txn: &mut Txn<'_>, namespace: &str, group: &str, changesource: i64) {
+    MEMBERS.delete(txn, (namespace, group, changesource));
 }
 
 /// Refuses to change an owned change source. Waiters need no check here, because a freed change source is granted to

@@ -207,6 +207,17 @@ pub(crate) fn live_count(view: View<'_>) -> Result<u64, Fault> {
     Ok(live)
 }
 
+/// The oldest live lease of a namespace. Reads the leases of all namespaces up to that one.
+pub(crate) fn first_live(view: View<'_>, namespace: &str) -> Result<Option<u64>, Fault> {
+    for row in LEASES.scan_all(view) {
+        let (id, lease) = row?;
+        if lease.lives_in(namespace, view.clock_ms) {
+            return Ok(Some(id));
+        }
+    }
+    Ok(None)
+}
+
 /// The live leases of masters with their ids, in all namespaces.
 pub(crate) fn of_masters(view: View<'_>) -> Result<Vec<(u64, Lease)>, Fault> {
     let mut all: Vec<(u64, Lease)> = LEASES.scan_all(view).collect::<Result<_, _>>()?;

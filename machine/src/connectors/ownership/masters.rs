@@ -38,9 +38,9 @@ use crate::ground::spell::{self, Clash};
 use crate::ground::table::{self, Counter, Described, Table, Txn, Value, View};
 
 /// Masters by namespace and id.
-const MASTERS: Table<(String, i64), Record> = Table::new(0x30, "master");
+pub(crate) const MASTERS: Table<(String, i64), Record> = Table::new(0x30, "master");
 /// Ids of masters by namespace and name.
-const MASTER_IDS: Table<(String, String), i64> = Table::new(0x31, "master id");
+pub(crate) const MASTER_IDS: Table<(String, String), i64> = Table::new(0x31, "master id");
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
@@ -271,13 +271,13 @@ impl Operation for Command {
         }
     }
 
-    fn is_final(reply: &Reply) -> bool {
-        matches!(reply, Reply::Id(_))
+    fn relies_on(&self, _: u64) -> Option<Vec<Vec<u8>>> {
+        matches!(self, Command::FindId { .. }).then(Vec::new)
     }
 }
 
 impl Command {
-    fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         match self {
             Command::FindId { namespace, .. }
             | Command::SetState { namespace, .. }
@@ -427,6 +427,30 @@ fn end_all(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<(Record, u
     Ok((Record { active: false, lease: None, claims: 0, last_active_ms, ..record }, freed))
 }
 
+/// Removes a master, with its lease and its claims. Returns about how many rows that changed.
+pub(crate) fn remove(txn: &mut Txn<'_>, namespace: &str, master: i64) -> Result<u64, Fault> {
+    let (record, freed) = end_all(txn, namespace, master)?;
+    MASTER_IDS.delete(txn, (namespace, record.name.as_str()));
+    MASTERS.delete(txn, (namespace, master));
+    Ok(2 + 2 * u64::from(freed))
+}
+
+/// The lowest id of a namespace's masters.
+pub(crate) fn first(view: View<'_>, namespace: &str) -> Result<Option<i64>, Fault> {
+    Ok(MASTERS.keys(view, namespace).next().transpose()?.map(|(_, id)| id))
+}
+
+/// The name of a master of this namespace that has a live lease.
+pub(crate) fn first_alive(view: View<'_>, namespace: &str) -> Result<Option<String>, Fault> {
+    for row in MASTERS.scan(view, namespace) {
+        let ((_, id), record) = row?;
+        if let Master { name, lease: Some(_), .. } = present(view, id, record)? {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
 /// Among the expired leases whose rows still exist, returns the id of the lease that expired first.
 pub(crate) fn first_lapsed(view: View<'_>) -> Result<Option<u64>, Fault> {
     let first = leases::first_deadline(view)?;
@@ -470,7 +494,11 @@ pub(crate) fn set_claims(
 }
 
 /// Returns a master's lease with its id, even if the lease has expired.
-fn lease_of(view: View<'_>, namespace: &str, master: i64) -> Result<Option<(u64, Lease)>, Fault> {
+pub(super) fn lease_of(
+    view: View<'_>,
+    namespace: &str,
+    master: i64,
+) -> Result<Option<(u64, Lease)>, Fault> {
     match record(view, namespace, master)?.and_then(|record| record.lease) {
         Some(id) => Ok(Some((id, leases::named(view, id)?))),
         None => Ok(None),
@@ -597,7 +625,7 @@ pub fn is_event(key: &[u8]) -> bool {
 
 /// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
-    MASTERS.row(key, value).map(|row| {
+    MASTERS.row(key, Some(value?)).map(|row| {
         let ((namespace, id), record) = row?;
         let removed = Fault::Contradiction { what: "no row for master", id: id.cast_unsigned() };
         let Record { name, active, lease, claims, .. } = record.ok_or(removed)?;

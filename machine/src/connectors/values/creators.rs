@@ -25,7 +25,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::connectors::values;
-use crate::ground::Bytes;
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::limits::{
     CREATE_TTL_MS_MAX, CREATE_TTL_MS_MIN, CREATE_WAIT_MS_MAX, CREATE_WAIT_MS_MIN,
@@ -36,6 +35,7 @@ use crate::ground::owners::Owned;
 use crate::ground::refusal::{Field, Refusal, check_bounds, check_id, check_name};
 use crate::ground::rows::State;
 use crate::ground::table::{self, Described, Table, Txn, Value, View};
+use crate::ground::{Bytes, removing};
 
 /// The callers that create or wait to create a value, keyed by namespace, object, item name and token.
 const QUEUES: Table<(String, i64, String, u64), Place> = Table::new(0x23, "creation place");
@@ -193,7 +193,7 @@ impl Command {
         }
     }
 
-    fn item(&self) -> Item<'_> {
+    pub(crate) fn item(&self) -> Item<'_> {
         match self {
             Command::Ask { namespace, object, name, .. }
             | Command::Keep { namespace, object, name, .. }
@@ -220,6 +220,23 @@ pub(crate) fn dismiss(txn: &mut Txn<'_>, item: Item<'_>) -> Result<(), Fault> {
     }
     while let Some((token, place)) = first(txn.view(), item)? {
         remove(txn, item, token, place);
+    }
+    Ok(())
+}
+
+/// Removes the queues of an object's items, each as a whole. Stops when the budget `rows` is spent.
+pub(super) fn dismiss_within(
+    txn: &mut Txn<'_>,
+    namespace: &str,
+    object: i64,
+    rows: &mut u64,
+) -> Result<(), Fault> {
+    while *rows > 0 {
+        let Some(key) = CREATORS.keys(txn.view(), (namespace, object)).next() else { break };
+        let (_, _, name) = key?;
+        let item = (namespace, object, name.as_str());
+        *rows = rows.saturating_sub(1 + 2 * QUEUES.keys(txn.view(), item).count() as u64);
+        dismiss(txn, item)?;
     }
     Ok(())
 }
@@ -397,7 +414,9 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
                 broken.push(format!("token {token} is first, and somebody else creates {name}"));
             }
             // This also reports a queue whose object does not exist, because `current` then fails.
-            if !matches!(values::current(view, item), Ok(None)) {
+            if !matches!(values::current(view, item), Ok(None))
+                && !removing::has(view, &namespace, object)
+            {
                 broken.push(format!("there is a queue to create {name}, which has a value"));
             }
         }

@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //!
-//! - The same (name, class) pair always has the same id. Ids are positive and never reused for another object.
+//! - A (name, class) pair keeps its id until the object is removed. Ids are positive and never issued twice.
 //! - Exactly one `Create` of an item is told that it created the item, unless the item is deleted in between.
 //! - If one `Set` was acknowledged before a second `Set` began, the second is never skipped because of the first. Nor
 //!   is a `Set` ever skipped because of a write from its own session.
@@ -20,28 +20,30 @@
 //!
 //! # What it leaves out
 //!
-//! Values are not parsed, except for additions ([`Edit`]). Objects cannot be deleted. When only one caller should
-//! create a value, [`creators`] chooses that caller.
+//! Values are not parsed, except for additions ([`Edit`]). [`removal`](crate::removal) removes objects. When only one
+//! caller should create a value, [`creators`] chooses that caller.
 
 pub mod creators;
 pub(crate) mod edit;
 mod read;
+mod remove;
 mod rows;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::read::{Found, Listed, Object, Page, get, get_many, list, list_objects, object_id};
-pub(crate) use self::rows::{audit, class_of, describe};
+pub(crate) use self::remove::{first_object, object_key, remove_name, remove_within};
+pub(crate) use self::rows::{OBJECT_IDS, audit, class_of, describe};
 use crate::connectors::ownership::changesources::{self, Fence};
 use crate::connectors::values::edit::{Edit, Edited};
-use crate::connectors::values::rows::{ITEMS, Item, Named, OBJECT_IDS, OBJECTS};
+use crate::connectors::values::rows::{ITEMS, Item, Named, OBJECTS};
 use crate::ground::encoding::raw;
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::operation::{Context, Operation};
 use crate::ground::refusal::{Field, Refusal, check_id, check_name, check_value};
 use crate::ground::spell::{self, Clash};
 use crate::ground::table::{self, Counter, Txn, View};
-use crate::ground::{Bytes, level};
+use crate::ground::{Bytes, level, removing};
 
 /// A command that creates an object or changes its values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -258,7 +260,7 @@ impl Operation for Command {
     }
 
     fn relies_on(&self, _: u64) -> Option<Vec<Vec<u8>>> {
-        self.item_key().map(|key| vec![key])
+        Some(self.item_key().into_iter().collect())
     }
 
     fn contends_for(&self) -> Option<Vec<u8>> {
@@ -277,10 +279,6 @@ impl Operation for Command {
             Verdict::Stands(reply) => Some(reply),
             Verdict::Change { .. } => None,
         })
-    }
-
-    fn is_final(reply: &Reply) -> bool {
-        matches!(reply, Reply::ObjectId(_))
     }
 }
 
@@ -329,7 +327,10 @@ pub(crate) fn import_object(
     id: i64,
     name: &str,
     class_name: &str,
-) -> Result<Result<bool, Clash>, Fault> {
+) -> Result<Result<bool, Clash>, Stop> {
+    if removing::has(txn.view(), namespace, id) {
+        return Err(Refusal::BeingRemoved { what: format!("object {id}") }.into());
+    }
     let named = Named { name: name.to_owned(), class_name: class_name.to_owned() };
     if let Some(found) = OBJECTS.get(txn.view(), (namespace, id))? {
         let is_same = (&found.name, &found.class_name) == (&named.name, &named.class_name);
@@ -459,7 +460,7 @@ fn item_to_write<'a>(
     if let Some(fence) = fence {
         changesources::check_fence(view, namespace, fence)?;
     }
-    if !OBJECTS.contains(view, (namespace, object)) {
+    if !rows::exists(view, namespace, object) {
         return Err(Refusal::UnknownObject { id: object }.into());
     }
     Ok(ITEMS.get(view, (namespace, object, name))?)
@@ -530,7 +531,7 @@ pub(crate) fn is_event(key: &[u8]) -> bool {
 
 /// Decodes a changed row into a watch event; `None` if this connector reports no event for the row.
 pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fault>> {
-    let object = OBJECTS.row(key, value).map(|row| {
+    let object = value.and_then(|_| OBJECTS.row(key, value)).map(|row| {
         let ((namespace, object), named) = row?;
         let id = object.cast_unsigned();
         let named = named.ok_or(Fault::Contradiction { what: "no row for object", id })?;

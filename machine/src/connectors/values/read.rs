@@ -1,9 +1,9 @@
 //! Reads and listings of objects and their values.
 
-use crate::connectors::values::rows::{ITEMS, Item, Named, OBJECT_IDS, OBJECTS};
+use crate::connectors::values::rows::{self, ITEMS, Item, Named, OBJECT_IDS, OBJECTS};
 use crate::ground::fault::Fault;
-use crate::ground::limits;
 use crate::ground::rows::State;
+use crate::ground::{limits, removing};
 
 /// A value as returned by a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +63,7 @@ pub fn get<'a>(
     name: &str,
 ) -> Result<Option<Found<'a>>, Fault> {
     let item = ITEMS.get(state.view(), (namespace, object, name))?;
+    let item = item.filter(|_| !removing::has(state.view(), namespace, object));
     Ok(item.map(|Item { value, mod_revision, .. }| Found { value, mod_revision }))
 }
 
@@ -73,7 +74,7 @@ pub fn get_many<'a, N: AsRef<str>>(
     object: i64,
     names: &[N],
 ) -> Result<Option<Vec<Listed<'a>>>, Fault> {
-    if !OBJECTS.contains(state.view(), (namespace, object)) {
+    if !rows::exists(state.view(), namespace, object) {
         return Ok(None);
     }
     let mut items = Vec::with_capacity(names.len());
@@ -96,11 +97,14 @@ pub fn list_objects(
 ) -> Result<Page<Object>, Fault> {
     let mut page = Page { items: Vec::new(), more: false };
     for row in OBJECTS.scan_after(state.view(), namespace, (namespace, after)) {
+        let ((_, id), Named { name, class_name }) = row?;
+        if removing::has(state.view(), namespace, id) {
+            continue;
+        }
         if page.items.len() == page_limit(limit) {
             page.more = true;
             break;
         }
-        let ((_, id), Named { name, class_name }) = row?;
         page.items.push(Object { id, name, class_name });
     }
     Ok(page)
@@ -119,7 +123,7 @@ pub fn list<'a>(
     limit: usize,
 ) -> Result<Option<Page<Listed<'a>>>, Fault> {
     let view = state.view();
-    if !OBJECTS.contains(view, (namespace, object)) {
+    if !rows::exists(view, namespace, object) {
         return Ok(None);
     }
     let mut page = Page { items: Vec::new(), more: false };

@@ -6,12 +6,12 @@ use crate::ground::encoding::raw;
 use crate::ground::fault::Fault;
 use crate::ground::spell::spell_value;
 use crate::ground::table::{Described, Table, Value, View};
-use crate::ground::{Bytes, limits};
+use crate::ground::{Bytes, limits, removing};
 
 /// Objects by namespace and id.
 pub(super) const OBJECTS: Table<(String, i64), Named> = Table::new(0x20, "object");
 /// Object ids, keyed by namespace, object name and class.
-pub(super) const OBJECT_IDS: Table<(String, String, String), i64> = Table::new(0x21, "object id");
+pub(crate) const OBJECT_IDS: Table<(String, String, String), i64> = Table::new(0x21, "object id");
 /// Items by namespace, object and name.
 pub(super) const ITEMS: Table<(String, i64, String), Item<'static>> = Table::new(0x22, "item");
 
@@ -67,7 +67,12 @@ impl Item<'_> {
     }
 }
 
-/// The class of an object, if the object exists.
+/// Whether requests find an object. One that is being removed still has its row.
+pub(super) fn exists(view: View<'_>, namespace: &str, object: i64) -> bool {
+    OBJECTS.contains(view, (namespace, object)) && !removing::has(view, namespace, object)
+}
+
+/// The class of an object, if the object has a row.
 pub(crate) fn class_of(
     view: View<'_>,
     namespace: &str,
@@ -87,6 +92,9 @@ pub(crate) fn audit(view: View<'_>, revision: u64, broken: &mut Vec<String>) -> 
     let mut objects = 0;
     for row in OBJECTS.scan_all(view) {
         let ((namespace, id), Named { name, class_name }) = row?;
+        if removing::has(view, &namespace, id) {
+            continue;
+        }
         objects += 1;
         let key = (namespace.as_str(), name.as_str(), class_name.as_str());
         if OBJECT_IDS.get(view, key)? != Some(id) {

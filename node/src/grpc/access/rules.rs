@@ -123,6 +123,17 @@ rules! { r:
         ..write(&r.namespace, r.context).audit(about(&r.name))
     };
 
+    RemoveObjectRequest => Rule {
+        audit: r.force.then(|| format!(" by force for object {}", r.object_id)),
+        ..write(&r.namespace, r.context)
+    };
+    RemoveChangeSourceRequest => write(&r.namespace, r.context)
+        .audit(format!(" for change source {}", r.changesource_id));
+    RemoveMasterRequest
+        => write(&r.namespace, r.context).audit(format!(" for master {}", r.master_id));
+    RemoveNamespaceRequest
+        => only(Admin).within(&r.namespace).in_session(r.context).audit(String::new());
+
     AttachLeaseRequest => write(&r.namespace, None).own(Lease, r.lease_id);
     UploadRequest => write(&r.namespace, None).own(Upload, r.upload_id);
 

@@ -11,11 +11,9 @@ pub(super) async fn find_change_source_id(
     request: v1::FindChangeSourceIdRequest,
 ) -> Result<v1::FindChangeSourceIdResponse> {
     let (namespace, name) = (namespace(request.namespace), request.name);
-    // The id of a change source never changes, so a locally known id can be returned without asking the leader.
-    let here = call.node.applied.state();
-    let known = call.node.checked(changesources::find(&here, &namespace, &name))?;
-    if let Some(changesource_id) = known {
-        return Ok(v1::FindChangeSourceIdResponse { header: call.header(&here), changesource_id });
+    let known = call.known_id(None, |state| changesources::find(state, &namespace, &name));
+    if let Some((changesource_id, header)) = known.await? {
+        return Ok(v1::FindChangeSourceIdResponse { header, changesource_id });
     }
     let (reply, header) = call.write(request.context, Command::FindId { namespace, name }).await?;
     let Reply::Id(changesource_id) = reply else {

@@ -143,7 +143,9 @@ pub(super) async fn list_namespaces(
     Check::of_call(&call, "ListNamespaces", &request)
         .map_or(Ok(()), |it| it.check_present(&state))?;
     let (node, after) = (&call.node, request.after_name.as_str());
-    let is_listed = |name: &str| name > after && may_see(node, call.caller.as_deref(), name);
+    let is_asked = |name: &str| request.only_name.is_empty() || request.only_name == name;
+    let is_listed =
+        |name: &str| name > after && is_asked(name) && may_see(node, call.caller.as_deref(), name);
     let mut found: Vec<_> = match request.only_withheld {
         true => node.checked(namespaces::withholding(&state, is_listed))?,
         false => node

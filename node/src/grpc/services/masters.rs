@@ -19,10 +19,9 @@ pub(super) async fn find_master_id(
     request: v1::FindMasterIdRequest,
 ) -> Result<v1::FindMasterIdResponse> {
     let (namespace, name) = (namespace(request.namespace), request.name);
-    // The id of a master never changes, so a locally known id can be returned without asking the leader.
-    let here = call.node.applied.state();
-    if let Some(master_id) = call.node.checked(masters::find(&here, &namespace, &name))? {
-        return Ok(v1::FindMasterIdResponse { header: call.header(&here), master_id });
+    let known = call.known_id(None, |state| masters::find(state, &namespace, &name));
+    if let Some((master_id, header)) = known.await? {
+        return Ok(v1::FindMasterIdResponse { header, master_id });
     }
     let (reply, header) = call.write(request.context, Command::FindId { namespace, name }).await?;
     let Reply::Id(master_id) = reply else {

@@ -26,6 +26,7 @@ mod masters;
 mod objects;
 mod pipeline;
 pub(super) mod reflection;
+mod removal;
 mod seeds;
 mod state;
 mod stm;
@@ -33,6 +34,7 @@ mod trust;
 mod upload;
 pub(crate) mod waiting;
 pub(crate) mod watch;
+mod watched_ids;
 
 use std::sync::Arc;
 
@@ -44,8 +46,8 @@ use tonic::{Request, Response};
 use self::{
     backups as backups_server, changesources as change_sources_server, cluster as cluster_server,
     locks as locks_server, masters as masters_server, objects as objects_server,
-    pipeline as pipeline_server, seeds as seeds_server, state as state_server, stm as stm_server,
-    trust as trust_server, watch as watch_server,
+    pipeline as pipeline_server, removal as removal_server, seeds as seeds_server,
+    state as state_server, stm as stm_server, trust as trust_server, watch as watch_server,
 };
 use super::access::guard::guarded;
 use super::call::{Call, Result};

@@ -2,7 +2,7 @@
 
 use holdfast_machine::changesources::Fence;
 use holdfast_machine::values::{self, Command, Reply};
-use holdfast_machine::{Bytes, Edit, Refusal, State, creators, fenced, limits};
+use holdfast_machine::{Bytes, Edit, Refusal, State, creators, fenced, limits, removal};
 use holdfast_proto::v1;
 use holdfast_proto::v1::{ask_to_create_response, keep_creating_response};
 use tonic::Status;
@@ -20,17 +20,14 @@ pub(super) async fn get_object_id(
 ) -> Result<v1::GetObjectIdResponse> {
     let v1::GetObjectIdRequest { name, class_name, .. } = request;
     let (node, namespace) = (&call.node, namespace(request.namespace));
-    let find =
-        |state: &State| node.checked(values::object_id(state, &namespace, &name, &class_name));
-    // The id of an object never changes, so a locally known id can be returned without asking the leader.
-    let here = node.applied.state();
-    if let Some(object_id) = find(&here)? {
-        return Ok(v1::GetObjectIdResponse { header: call.header(&here), object_id });
+    let find = |state: &State| values::object_id(state, &namespace, &name, &class_name);
+    if let Some((object_id, header)) = call.known_id(request.read, find).await? {
+        return Ok(v1::GetObjectIdResponse { header, object_id });
     }
     if request.only_existing {
         let state = call.read(request.read).await?;
         let unknown = || node.unknown_name(echo(&class_name), echo(&name), state.header().revision);
-        let object_id = find(&state)?.ok_or_else(unknown)?;
+        let object_id = node.checked(find(&state))?.ok_or_else(unknown)?;
         return Ok(v1::GetObjectIdResponse { header: call.header(&state), object_id });
     }
     let command = Command::GetObjectId { namespace, name, class_name };
@@ -49,10 +46,15 @@ pub(super) async fn get_state(
     let found = values::get(&state, &namespace, request.object_id, &request.name);
     let header = call.header(&state);
     Ok(match call.node.checked(found)? {
-        None => v1::GetStateResponse { header, ..Default::default() },
+        None => {
+            let is_gone = removal::Id::Object(request.object_id).is_gone(&state, &namespace);
+            let is_object_gone = call.node.checked(is_gone)?;
+            v1::GetStateResponse { header, is_object_gone, ..Default::default() }
+        }
         Some(values::Found { value, mod_revision }) => {
             call.check_response(value.len())?;
-            v1::GetStateResponse { header, found: true, value: value.to_vec(), mod_revision }
+            let value = value.to_vec();
+            v1::GetStateResponse { header, found: true, value, mod_revision, is_object_gone: false }
         }
     })
 }

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_machine::removal::Id;
 use holdfast_machine::{Event, changesources, locks, masters, objects, stm, values};
 use holdfast_proto::v1;
 
 use super::feed::{self, Feed};
+use super::watched_ids::WatchedIds;
 use crate::grpc::access::link::WATCHES_MAX;
 use crate::grpc::call::{Call, Result, namespace};
 use crate::grpc::status::WatchEnded;
@@ -31,8 +33,10 @@ pub(super) type WatchStream = feed::Responses<v1::WatchResponse>;
 
 pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<WatchStream> {
     let node = &call.node;
-    let filters = filters(&namespace(request.namespace).into(), request.filters)
-        .map_err(|message| node.bad_request(message))?;
+    let namespace = namespace(request.namespace).into();
+    let mut filters =
+        filters(&namespace, request.filters).map_err(|message| node.bad_request(message))?;
+    let ids = WatchedIds::add_to(&mut filters);
     let progress = match request.progress_ms {
         0 => PROGRESS_DEFAULT,
         ms if ms < PROGRESS_MS_MIN => {
@@ -54,9 +58,12 @@ pub(super) async fn watch(call: Call, request: v1::WatchRequest) -> Result<Watch
     // If the requested changes were already discarded, fail before responding, so that the client tries another node.
     let kept = node.applied.history().behind(cursor, 0);
     kept.map_err(|oldest| node.watch_ended(WatchEnded::Compacted { oldest }))?;
+    let from = ids.check(&call, &namespace, cursor).await?;
     Ok(feed::stream(call.node, "watch", |feed| async move {
-        let (_permit, watch) = (permit, Watch::new(&feed.node.applied, filters, cursor));
-        Watcher { feed, progress, lags_since: None }.run(watch).await
+        let (_permit, watch) = (permit, Watch::new(&feed.node.applied, filters, from));
+        Watcher { feed, progress, lags_since: None, start: cursor, ids, removed: None }
+            .run(watch)
+            .await
     }))
 }
 
@@ -66,15 +73,21 @@ struct Watcher {
     progress: Duration,
     /// When the node began to lag behind its leader, as sampled at each progress report.
     lags_since: Option<runtime::Instant>,
+    /// The client wants the changes after this revision. The watch may begin earlier, to see a removal.
+    start: u64,
+    ids: WatchedIds,
+    /// The watched id that was removed, and the revision at which the stream therefore ends.
+    removed: Option<(Id, u64)>,
 }
 
 impl Watcher {
     /// Runs until the stream ends, and returns why.
     async fn run(mut self, mut watch: Watch) -> Result<()> {
         // The first response has no events. It tells the client the revision at which the watch starts.
-        let (mut sent, mut events) = (watch.cursor(), Vec::new());
+        let (mut sent, mut events) = (self.start, Vec::new());
         loop {
-            let (node, through) = (&self.feed.node, watch.cursor());
+            let through = self.removed.map_or(watch.cursor(), |(_, revision)| revision);
+            let (node, through) = (&self.feed.node, through.max(self.start));
             let response = v1::WatchResponse { header: Some(node.header(through)), events };
             let slow = || node.watch_ended(WatchEnded::SlowReader { last: sent });
             let share = match node.share(prost::Message::encoded_len(&response)) {
@@ -86,6 +99,9 @@ impl Watcher {
                 }
             };
             self.feed.send_or(response, share, slow).await?;
+            if let Some((id, _)) = self.removed {
+                return Err(node.refused(&id.unknown(), through));
+            }
             sent = through;
             events = self.gather(&mut watch).await?;
         }
@@ -114,7 +130,17 @@ impl Watcher {
                     self.feed.node.watch_ended(WatchEnded::Stopping)
                 })?;
                 let events = events.iter().filter(|event| watch.passes(event));
-                passed.extend(events.map(|event| to_wire(revision.number, event)));
+                for event in events {
+                    if let Some(id) = self.ids.removed_by(event) {
+                        self.removed = Some((id, revision.number));
+                    }
+                    if revision.number > self.start {
+                        passed.extend(to_wire(revision.number, event));
+                    }
+                }
+                if self.removed.is_some() {
+                    return Ok(passed);
+                }
             }
             if !passed.is_empty() {
                 self.lags_since = None;
@@ -162,7 +188,8 @@ fn filters(namespace: &Arc<str>, filters: Vec<v1::WatchFilter>) -> Result<Vec<Fi
     filters.ok_or_else(|| "filters: a filter is empty".to_owned())
 }
 
-fn to_wire(revision: u64, event: &Event) -> v1::WatchEvent {
+/// `None` for a removal, which released clients could not represent.
+fn to_wire(revision: u64, event: &Event) -> Option<v1::WatchEvent> {
     use v1::watch_event::Event as Wire;
     let event = match event.clone() {
         Event::State(values::Event::ObjectCreated { object, name, class_name, .. }) => {
@@ -208,6 +235,7 @@ fn to_wire(revision: u64, event: &Event) -> v1::WatchEvent {
             let slot = u32::try_from(slot).unwrap_or(u32::MAX);
             Wire::LockChanged(v1::LockChanged { name, slot, lease_id, token })
         }
+        Event::Removed(_) => return None,
     };
-    v1::WatchEvent { revision, event: Some(event) }
+    Some(v1::WatchEvent { revision, event: Some(event) })
 }

@@ -206,6 +206,8 @@ pub(super) fn take_over(
         return Ok(None);
     };
     let found = values::list_objects(state, &namespace, object - 1, 1)?.items.pop();
+    // The same entry may have removed the object, and the list then begins with the next one.
+    let found = found.filter(|found| found.id == object);
     let Some(by) = found.filter(|found| found.class_name == MASTER_CLASS && name == STATUS_KEY)
     else {
         return Ok(None);

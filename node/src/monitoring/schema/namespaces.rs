@@ -12,6 +12,7 @@ pub fn namespace(namespace: &NamespaceUsage) -> Value {
         "namespace": namespace.name,
         "bytes": number(namespace.bytes),
         "withheld": withheld(namespace),
+        "being_removed": namespace.is_being_removed,
     });
     for (kind, amount) in kinds(namespace) {
         json[kind] = json!({ "count": amount.count, "bytes": number(amount.bytes) });

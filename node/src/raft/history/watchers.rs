@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use holdfast_machine::removal::{Gone, Id};
 use holdfast_machine::{Event, objects, values};
 use tokio::sync::Notify;
 
@@ -28,6 +29,8 @@ pub(crate) enum Kind {
     Variable,
     /// A lock. Filters match on the lock's name, and on the id of the lease that was granted the lock.
     Lock,
+    /// The removal of an object, a master or a change source. Filters match on the id, whatever its kind.
+    Removal,
 }
 
 /// Selects events. The fields are ordered so that filters that differ only in `name` sort together.
@@ -65,6 +68,7 @@ pub(crate) struct Watchers {
 pub(crate) struct Marked(Vec<Arc<Watcher>>);
 
 impl Kind {
+    /// The kinds that clients can watch.
     pub(crate) const ALL: [Kind; 6] = [
         Kind::State,
         Kind::Master,
@@ -213,6 +217,14 @@ fn subject(event: &Event) -> (Kind, u64, &[u8]) {
         Event::Lock(event) => {
             (Kind::Lock, event.holder.map_or(0, |(lease, _)| lease), event.name.as_bytes())
         }
+        Event::Removed(event) => match event.gone {
+            Gone::Id(Id::Object(id) | Id::Master(id) | Id::ChangeSource(id)) => {
+                (Kind::Removal, id.cast_unsigned(), &[])
+            }
+            Gone::Object { .. } | Gone::Master(_) | Gone::ChangeSource(_) => {
+                (Kind::Removal, 0, &[])
+            }
+        },
     }
 }
 

@@ -80,6 +80,11 @@ impl StateStore {
         false
     }
 
+    /// Always false, for the same reason.
+    pub(crate) fn is_behind(&self) -> bool {
+        false
+    }
+
     /// Returns the readers' pins. A pin keeps the object bodies of an older state from being deleted; see `store`.
     pub(crate) fn pins(&self) -> &Pins {
         &self.0.pins

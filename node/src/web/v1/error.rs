@@ -204,6 +204,7 @@ fn translate(reason: &str, code: Code) -> (StatusCode, &'static str, &'static st
         (_, Code::Unavailable) => (503, "not-ready", TRY_ELSEWHERE),
         ("QUOTA_FULL", _) => (507, "quota-full", "delete data; see holdfast help quota-full"),
         ("DISK_FULL", _) => (507, "disk-full", "free disk space; see holdfast help disk-full"),
+        ("BEING_REMOVED", _) => (409, "refused", "wait until /v1/namespaces no longer lists it"),
         ("KEY_REUSED", _) => (422, "key-reused", "use a new Idempotency-Key for each request"),
         ("TOO_MANY_KEYS", _) => (
             429,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use holdfast_machine::removal::Gone;
 use holdfast_machine::{Event, State, grouped, values};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -159,7 +160,11 @@ impl Subject<'_> {
     /// it did not, advances `cursor` past all checked revisions.
     pub(super) async fn changes(self, call: &Call, cursor: &mut u64, end: Instant) -> Result<bool> {
         let (node, mut object) = (call.node(), self.object(call)?);
-        let mut watch = Watch::new(&node.applied, vec![self.filter(call, object)], *cursor);
+        let filter = self.filter(call, object);
+        let removals =
+            (filter.kind != Kind::Lock).then(|| Filter::all(&filter.namespace, Kind::Removal));
+        let filters = removals.into_iter().chain([filter]).collect();
+        let mut watch = Watch::new(&node.applied, filters, *cursor);
         // This node's revision when the wait timed out.
         let mut last = None;
         loop {
@@ -246,6 +251,23 @@ impl Subject<'_> {
             ) => id == Some(*object) && key == name,
             (Subject::Masters(name), Event::Master(master)) => is(name, &master.name),
             (Subject::ChangeSources(name), Event::ChangeSource(source)) => is(name, &source.name),
+            (_, Event::Removed(removed)) => self.loses(&removed.gone),
+            (_, _) => false,
+        }
+    }
+
+    /// Whether a removal changes the subject. It goes by name, because a later object of that name has another id.
+    fn loses(self, gone: &Gone) -> bool {
+        match (self, gone) {
+            (Subject::Objects, Gone::Object { .. }) => true,
+            (
+                Subject::Value(object, _) | Subject::Keys(object, _),
+                Gone::Object { name, class_name },
+            ) => (&object.name, &object.class) == (name, class_name),
+            (Subject::Masters(wanted), Gone::Master(name))
+            | (Subject::ChangeSources(wanted), Gone::ChangeSource(name)) => {
+                wanted.is_none_or(|wanted| wanted == name)
+            }
             (_, _) => false,
         }
     }

@@ -56,6 +56,7 @@ use crate::ground::table::{self, Txn, View};
 pub use grants::LOCKS_PER_LEASE_MAX;
 use grants::{Asked, Outcome};
 pub(crate) use grants::{check, free_all, has_freed, serve_freed};
+pub(crate) use parties::spell_user;
 pub use queue_length::AHEAD_EXACT_MAX;
 pub use read::{Counts, Held, Holder, Waiter, counts, get, holder, is_released, list, namespaces};
 pub(crate) use read::{awaits, grant_of, lease_of};

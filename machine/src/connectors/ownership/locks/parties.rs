@@ -2,7 +2,7 @@
 //!
 //! A *party* is a holder or waiter. `Command::Ask` adds its row, which stays while the lease holds or awaits the lock.
 
-use super::rows::{CAPACITIES, Capacity, Key, PARTIES, Party};
+use super::rows::{CAPACITIES, Capacity, HELD, Key, PARTIES, Party, QUEUES};
 use super::want::Requester;
 use crate::ground::fault::Fault;
 use crate::ground::table::{Txn, View};
@@ -71,6 +71,24 @@ pub(super) fn leave(txn: &mut Txn<'_>, key: Key<'_>, lease: u64, role: Role) -> 
         }
         _ => Err(miscounted(lease)),
     }
+}
+
+/// Says which lock a lease holds or awaits, and who asked for it; `None` if the lease has no lock.
+pub(crate) fn spell_user(view: View<'_>, lease: u64) -> Result<Option<String>, Fault> {
+    let (role, name) = match HELD.keys(view, lease).next().transpose()? {
+        Some((_, name)) => ("holder of", name),
+        None => match QUEUES.awaited(view, lease)?.pop() {
+            Some(name) => ("waiter for", name),
+            None => return Ok(None),
+        },
+    };
+    let mut text = format!("a {role} lock {name}");
+    if let Some(requester) = PARTIES.get(view, (lease, &name))?.and_then(|party| party.requester) {
+        let Requester { host, pid, label } = requester;
+        let parts = [host, if pid == 0 { String::new() } else { format!("pid {pid}") }, label];
+        parts.iter().filter(|it| !it.is_empty()).for_each(|part| text += &format!(", {part}"));
+    }
+    Ok(Some(text))
 }
 
 /// Reads the lock's capacity row, which must exist because `lease` asked for the lock with a capacity.

@@ -1,0 +1,79 @@
+//! What watchers learn of a removal. // S9 W1
+
+use anyhow::{Context as _, ensure};
+use holdfast_client::{Client, Event, Row, Watch, WatchFilter, WatchOptions};
+use holdfast_cluster_tests::{Cluster, HANG, http};
+use holdfast_machine::limits::REMOVED_ROWS_PER_TICK_MAX;
+
+async fn watch(
+    client: &Client,
+    filter: &WatchFilter,
+    from: Option<u64>,
+) -> Result<Watch, holdfast_client::Error> {
+    client.watch(WatchOptions { from_revision: from, filters: vec![filter.clone()] }).await
+}
+
+/// Reads a watch until it is refused. Returns its events and the reason.
+async fn until_refused(mut watch: Watch) -> anyhow::Result<(Vec<Event>, String)> {
+    let mut events = Vec::new();
+    loop {
+        match tokio::time::timeout(HANG, watch.next()).await? {
+            Ok(change) => events.push(change.event),
+            Err(error) => return Ok((events, error.reason().context(error.clone())?.to_owned())),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_sees_each_value_deleted_and_then_ends() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let client = cluster.client();
+    let object = client.state().get_object_id("job", "Test").await?;
+    let names: Vec<String> =
+        (0..REMOVED_ROWS_PER_TICK_MAX + 100).map(|nth| format!("{nth:04}")).collect();
+    let row = |name: &String| Row::Value { object, name: name.clone(), bytes: b"1".to_vec() };
+    client.state().import(names.iter().map(row).collect()).await?;
+    let deleted = names.iter().map(|name| Event::StateDeleted { object, name: name.clone() });
+    let expected = (deleted.collect(), "UNKNOWN_OBJECT".to_owned());
+
+    let filter = WatchFilter::State { object: Some(object), name_prefix: "0".to_owned() };
+    let present = watch(&client, &filter, None).await?;
+    let from = present.revision() + 1;
+    client.removal().remove_object(object).await?;
+    ensure!(until_refused(present).await? == expected);
+    ensure!(until_refused(watch(&client, &filter, Some(from)).await?).await? == expected);
+    let late = watch(&client, &filter, None).await.err().context("the object is gone")?;
+    ensure!(late.reason() == Some("UNKNOWN_OBJECT"), "{late}");
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_removal_of_a_namespace_ends_watches_and_waits() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let (client, namespace) = (cluster.client(), cluster.namespace());
+    let master = client.masters().find_id("alpha").await?;
+    let source = client.change_sources().find_id("git").await?;
+    let object = client.state().get_object_id("job", "cli").await?;
+    let after = client.state().set(object, "key", "1").await?.revision;
+    let of_master = watch(&client, &WatchFilter::Master(Some(master)), None).await?;
+    let of_source = watch(&client, &WatchFilter::ChangeSource(Some(source)), None).await?;
+
+    let unnamed = client.removal().remove_namespace("").await.err().context("it has no name")?;
+    ensure!(unnamed.reason() == Some("NAME_EMPTY"), "{unnamed}");
+    ensure!(client.removal().remove_namespace(&namespace).await?);
+    ensure!(until_refused(of_master).await? == (vec![], "UNKNOWN_MASTER".to_owned()));
+    ensure!(until_refused(of_source).await? == (vec![], "UNKNOWN_CHANGE_SOURCE".to_owned()));
+
+    // HTTP waits by name. Each of these would outlast the test if it missed the removal.
+    ensure!(client.state().get_object_id("job", "cli").await? > object);
+    for path in ["state?object=job&key=key&", "masters?", "changesources?"] {
+        let path = format!("/v1/{path}namespace={namespace}&after={after}&wait=1h");
+        let page = http::get_whole(&cluster.endpoint(0), &path).await?;
+        ensure!(
+            page.status == if path.contains("key") { 404 } else { 200 },
+            "{path}: {}",
+            page.body
+        );
+    }
+    cluster.finish().await
+}
