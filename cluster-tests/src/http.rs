@@ -25,7 +25,10 @@ pub async fn ask(endpoint: &str, method: &str, path: &str) -> anyhow::Result<Pag
 
 /// Fetches a page like [`get`], but with HTTP/1.0. Some servers answer HTTP/1.1 with chunked encoding and keep the
 /// connection open. This client cannot read such answers, so use this function for those servers.
-pub(crate) async fn get_whole(endpoint: &str, path: &str) -> anyhow::Result<Page> {
+///
+/// # Errors
+/// As for [`ask`].
+pub async fn get_whole(endpoint: &str, path: &str) -> anyhow::Result<Page> {
     ask_in("HTTP/1.0", endpoint, "GET", path).await
 }
 

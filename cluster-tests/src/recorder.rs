@@ -6,8 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_client::{Applied, BootTime, Created, Error, State, Value, Written};
 use holdfast_history::{
-    Answer, Call, FencedWrite, Held, Op, Outcome, STEPS_MAX, Sighting, Stream, Tenure,
-    check_fences, check_keys, check_revisions, check_sightings, check_streams, check_tenures,
+    Answer, Call, FencedWrite, Held, IdCall, Op, Outcome, STEPS_MAX, Sighting, Stream, Tenure,
+    check_fences, check_ids, check_keys, check_revisions, check_sightings, check_streams,
+    check_tenures,
 };
 
 /// Everything recorded in a run.
@@ -23,6 +24,8 @@ pub struct Record {
     pub fenced: Vec<FencedWrite>,
     /// What the watchers of the recorded object saw.
     pub streams: Vec<Stream>,
+    /// The lookups, uses and removals of other objects.
+    pub ids: Vec<IdCall>,
 }
 
 /// Collects records from many tasks.
@@ -56,6 +59,7 @@ impl Record {
         check_tenures(&self.tenures)?;
         check_sightings(&self.tenures, &self.sightings)?;
         check_fences(&self.tenures, &self.fenced)?;
+        check_ids(&self.ids)?;
         Ok(steps)
     }
 
@@ -90,6 +94,11 @@ impl Recorder {
     /// Records what a watcher saw.
     pub fn stream(&self, stream: Stream) {
         self.lock().streams.push(stream);
+    }
+
+    /// Records what a call learned about an id.
+    pub fn id(&self, call: IdCall) {
+        self.lock().ids.push(call);
     }
 
     /// Inspects the record so far.

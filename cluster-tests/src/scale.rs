@@ -105,6 +105,12 @@ impl Percentiles {
         self.sorted.get(self.sorted.len() / 2).copied().unwrap_or_default()
     }
 
+    /// The 99th percentile, or zero if empty.
+    #[must_use]
+    pub fn p99(&self) -> Duration {
+        self.sorted.get(self.sorted.len() * 99 / 100).copied().unwrap_or_default()
+    }
+
     /// The longest duration, or zero if empty.
     #[must_use]
     pub fn worst(&self) -> Duration {

@@ -64,6 +64,8 @@ pub enum Rule {
     True,
     /// G2: a read agrees with the watches: replaying their changes up to the read's revision gives the value read.
     ReadsAgree,
+    /// S9: an id has one name and one life, which only a removal ends.
+    Removal,
 }
 
 impl fmt::Display for Rule {
@@ -80,6 +82,7 @@ impl fmt::Display for Rule {
             Rule::Complete => "no change missing (W1)",
             Rule::True => "no change made up (W1)",
             Rule::ReadsAgree => "reads as the changes say (G2)",
+            Rule::Removal => "one life for each id (S9)",
         })
     }
 }

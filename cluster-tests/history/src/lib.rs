@@ -17,6 +17,7 @@
 //! - `linear`: the search for a valid order of the calls on a key.
 //! - `revisions`: checks that later calls never see lower revisions.
 //! - `tenures`: leases, claims and fences.
+//! - `names`: the ids of names that are removed.
 //! - `streams`: watches.
 //! - `error`: which rule was broken.
 //!
@@ -30,6 +31,7 @@ mod call;
 mod error;
 mod key;
 mod linear;
+mod names;
 mod revisions;
 mod streams;
 mod tenures;
@@ -38,6 +40,7 @@ pub use call::{Answer, Call, Held, Op, Outcome, Value};
 pub use error::{Error, Rule};
 pub use key::Key;
 pub use linear::{STEPS_MAX, check_key, check_keys};
+pub use names::{IdCall, Saw, check_ids};
 pub use revisions::check_revisions;
 pub use streams::{Event, Stream, check_streams};
 pub use tenures::{FencedWrite, Sighting, Tenure, check_fences, check_sightings, check_tenures};

@@ -3,3 +3,4 @@
 mod brute_force;
 mod linear;
 mod make;
+mod names;

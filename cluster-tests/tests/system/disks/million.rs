@@ -141,13 +141,13 @@ async fn outgrow_log(cluster: &Cluster, index: u64) -> anyhow::Result<()> {
 }
 
 /// A client that starts a write every few milliseconds and records each latency.
-struct Probe {
+pub(crate) struct Probe {
     stop: Arc<AtomicBool>,
     task: tokio::task::JoinHandle<anyhow::Result<Vec<Duration>>>,
 }
 
 impl Probe {
-    async fn start(cluster: &Cluster, name: &str) -> anyhow::Result<Probe> {
+    pub(crate) async fn start(cluster: &Cluster, name: &str) -> anyhow::Result<Probe> {
         let state = cluster.client().state();
         let object = state.get_object_id(name, "Probe").await?;
         // Open the session and the connections first.
@@ -181,7 +181,7 @@ impl Probe {
         Ok(Probe { stop, task })
     }
 
-    async fn stop(self) -> anyhow::Result<Percentiles> {
+    pub(crate) async fn stop(self) -> anyhow::Result<Percentiles> {
         self.stop.store(true, Ordering::Relaxed);
         Ok(Percentiles::of(self.task.await??))
     }

@@ -1,5 +1,6 @@
-//! Object state: racing writes and watches, under faults.
+//! Object state: racing writes, watches and removal, under faults.
 
 pub(crate) mod counter;
 mod late_copies;
+mod removal;
 pub(crate) mod watch;

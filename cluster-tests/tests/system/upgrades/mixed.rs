@@ -48,3 +48,33 @@ async fn a_node_of_aafc371_withholds_what_the_founder_of_a_fork_withholds() -> a
     cluster.same_state().await?;
     cluster.finish().await
 }
+
+// S9
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_removed_while_a_node_runs_170ce3f() -> anyhow::Result<()> {
+    let program @ Some(_) = released("170ce3f")? else { return Ok(()) };
+    let cluster = Cluster::start(2, Options { program, ..Options::electing() }).await?;
+    cluster.ok("state set job key 1")?;
+    cluster.ok("changesource claim git --as alpha")?;
+    let upgrade = async |index| {
+        cluster.kill(index);
+        cluster.set_program(index, holdfast()?);
+        cluster.start_node(index)?;
+        cluster.settled().await
+    };
+    upgrade(1).await?;
+    let removals = [
+        "state drop job",
+        "changesource remove git",
+        "master remove alpha",
+        "namespace remove default --yes",
+    ];
+    for (line, index) in removals.iter().flat_map(|line| [(line, 0), (line, 1)]) {
+        let line = format!("{line} --endpoints {}", cluster.endpoint(index));
+        cluster.refused(&line, 5, "refused", "upgrade all nodes first")?;
+    }
+    upgrade(0).await?;
+    cluster.wait("the level rises", async || cluster.ok("state drop job").ok()).await?;
+    cluster.ok("namespace remove default --yes")?;
+    cluster.finish().await
+}

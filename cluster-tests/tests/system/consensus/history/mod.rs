@@ -2,6 +2,7 @@
 //! given. The tests also show that violations would be detected.
 
 mod masters;
+mod removers;
 mod watchers;
 mod writers;
 
@@ -15,7 +16,7 @@ use holdfast_cluster_tests::{
     Cluster, Faults, HANG, Options, Percentiles, Record, Recorder, boot_us, bound, millis,
     recorder, report, scale, timed, wait_for,
 };
-use holdfast_history::{Answer, Op, Outcome, Rule};
+use holdfast_history::{Answer, Op, Outcome, Rule, Saw};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -26,6 +27,7 @@ use writers::Writer;
 const WRITERS: usize = 8;
 const MASTERS: usize = 4;
 const WATCHERS: usize = 3;
+const REMOVERS: usize = 4;
 const SOURCES: usize = 4;
 /// The first `GROUPED` change sources form a group.
 const GROUPED: usize = 2;
@@ -72,7 +74,7 @@ struct Run {
     over: watch::Receiver<bool>,
 }
 
-// G1 G2 G4 G5 G6 S3 S4 C4 C5 C6 M5 C7 S8 W1
+// G1 G2 G4 G5 G6 S3 S4 C4 C5 C6 M5 C7 S8 S9 W1
 #[tokio::test(flavor = "multi_thread")]
 async fn history_under_random_faults_holds() -> anyhow::Result<()> {
     // Faults are injected for a round, then the cluster gets a moment to recover.
@@ -95,8 +97,10 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
         clients.check()?;
     }
     let count = usize::try_from(rounds)?;
-    let is_enough =
-        |record: &Record| record.calls.len() > 500 * count && record.tenures.len() > 10 * count;
+    let is_enough = |record: &Record| {
+        let has_removed = record.ids.iter().any(|call| call.saw == Saw::Removed);
+        has_removed && record.calls.len() > 500 * count && record.tenures.len() > 10 * count
+    };
     // In a timed run, enough calls and claims must be recorded by now. An untimed run is allowed to wait for more.
     let within = timed(Duration::ZERO, HANG);
     wait_for("there are enough calls and tenures", within, || async {
@@ -122,6 +126,8 @@ async fn history_under_random_faults_holds() -> anyhow::Result<()> {
             (round * rounds).as_secs(),
         ),
     );
+    let removed = record.ids.iter().filter(|call| call.saw == Saw::Removed).count();
+    report("removals under random faults", format!("{removed} among {} calls", record.ids.len()));
     report("random faults: last one mended to first answered call", &first);
     report("random faults: last one mended to every client served", &all);
     ensure!(first.worst() <= bound(PROGRESS_MAX), "{first}");
@@ -226,6 +232,7 @@ impl Run {
             }
             sources.push(source);
         }
+        removers::prepare(&client.with_namespace(&removers::namespace(namespace))).await?;
         let (stop, over) = watch::channel(false);
         let (namespace, recorder) = (namespace.to_owned(), Arc::default());
         let endpoints = cluster.endpoints();
@@ -261,6 +268,9 @@ impl Run {
         }
         for number in 0..MASTERS {
             clients.workers.spawn(Master::new(self, number).go_on());
+        }
+        for number in (0..REMOVERS).filter(|_| self.lie.is_none()) {
+            clients.workers.spawn(removers::go_on(self.clone(), number));
         }
         clients.workers.spawn(Observer::new(self, 0).go_on());
         Ok(clients)
