@@ -12,7 +12,7 @@ import inspect
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
-from holdfast import changesources, cluster, lease, locks, masters, state, transfer, watch
+from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._entering import Opening, enterable
@@ -210,6 +210,15 @@ class Masters(Facade[masters.Masters]):
     close_lease = awaitable(masters.Masters.close_lease)
 
 
+class Removal(Facade[removal.Removal]):
+    """Removes objects, change sources, masters and namespaces; see ``holdfast.removal.Removal``."""
+
+    remove_object = awaitable(removal.Removal.remove_object)
+    remove_changesource = awaitable(removal.Removal.remove_changesource)
+    remove_master = awaitable(removal.Removal.remove_master)
+    remove_namespace = awaitable(removal.Removal.remove_namespace)
+
+
 class Cluster(Facade[cluster.Cluster]):
     """The cluster itself; see ``holdfast.cluster.Cluster``."""
 
@@ -385,6 +394,11 @@ class Client(ClientFacade):
     def masters(self) -> Masters:
         """Masters and the calls on their leases."""
         return Masters(masters.Masters(self.context))
+
+    @property
+    def removal(self) -> Removal:
+        """Removes objects, change sources, masters and namespaces."""
+        return Removal(removal.Removal(self.context))
 
     @property
     def cluster(self) -> Cluster:

@@ -7,7 +7,7 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
-from holdfast import changesources, cluster, lease, locks, masters, state, transfer, watch
+from holdfast import changesources, cluster, lease, locks, masters, removal, state, transfer, watch
 from holdfast._engine import loop, task, waiting
 from holdfast._flavour import (
     CLOSE_SECONDS,
@@ -157,6 +157,15 @@ class Masters(Facade[masters.Masters]):
     open_lease = blocking(masters.Masters.open_lease)
     keep_alive = blocking(masters.Masters.keep_alive)
     close_lease = blocking(masters.Masters.close_lease)
+
+
+class Removal(Facade[removal.Removal]):
+    """Removes objects, change sources, masters and namespaces; see ``holdfast.removal.Removal``."""
+
+    remove_object = blocking(removal.Removal.remove_object)
+    remove_changesource = blocking(removal.Removal.remove_changesource)
+    remove_master = blocking(removal.Removal.remove_master)
+    remove_namespace = blocking(removal.Removal.remove_namespace)
 
 
 class Cluster(Facade[cluster.Cluster]):
@@ -366,6 +375,11 @@ class Client(ClientFacade):
     def masters(self) -> Masters:
         """Masters and the calls on their leases."""
         return Masters(masters.Masters(self.context))
+
+    @property
+    def removal(self) -> Removal:
+        """Removes objects, change sources, masters and namespaces."""
+        return Removal(removal.Removal(self.context))
 
     @property
     def cluster(self) -> Cluster:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
 from twisted.internet.defer import Deferred, maybeDeferred
 
-from holdfast import changesources, cluster, lease, locks, masters, state, watch
+from holdfast import changesources, cluster, lease, locks, masters, removal, state, watch
 from holdfast._engine import task
 from holdfast._engine.task import wait
 from holdfast._entering import Entering
@@ -217,6 +217,15 @@ class Masters(Facade[masters.Masters]):
     close_lease = deferred(masters.Masters.close_lease)
 
 
+class Removal(Facade[removal.Removal]):
+    """Removes objects, change sources, masters and namespaces; see ``holdfast.removal.Removal``."""
+
+    remove_object = deferred(removal.Removal.remove_object)
+    remove_changesource = deferred(removal.Removal.remove_changesource)
+    remove_master = deferred(removal.Removal.remove_master)
+    remove_namespace = deferred(removal.Removal.remove_namespace)
+
+
 class Cluster(Facade[cluster.Cluster]):
     """The cluster itself; see ``holdfast.cluster.Cluster``."""
 
@@ -352,6 +361,11 @@ class Client(ClientFacade):
     def masters(self) -> Masters:
         """Masters and the calls on their leases."""
         return Masters(masters.Masters(self.context))
+
+    @property
+    def removal(self) -> Removal:
+        """Removes objects, change sources, masters and namespaces."""
+        return Removal(removal.Removal(self.context))
 
     @property
     def cluster(self) -> Cluster:

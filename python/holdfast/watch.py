@@ -154,6 +154,7 @@ class Watch:
                 continues at the same position.
             Compacted: no node still has the changes from there on, or another cluster has replaced
                 this one: read the state and watch from its revision.
+            NotFound: a filter names the id of a removed object, master or change source.
         """
         await self.arrived()
         return self.take()

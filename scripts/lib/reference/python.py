@@ -20,7 +20,9 @@ This is the API of the package `holdfast-cluster`.
 `holdfast` itself exports `Client` and the names of `holdfast.errors`.
 For examples, see the guides to [the client](../guides/python.md), [STM](../guides/stm.md), \
 [GC3Pie](../guides/gc3pie.md) and [Buildbot](../guides/buildbot.md)."""
-CLIENT = "Client State Locks NamedLock HeldLock LeaseHolder ChangeSources Masters Watch Cluster"
+CLIENT = (
+    "Client State Locks NamedLock HeldLock LeaseHolder ChangeSources Masters Removal Watch Cluster"
+)
 MODULES = {
     "client": CLIENT,
     "aio": f"{CLIENT} Made",

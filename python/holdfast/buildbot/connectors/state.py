@@ -3,7 +3,8 @@
 An object id is the id of the object's row in the master's own database. The connector looks up the
 object's name and class there, once, and uses the cluster's object of that name and class. So ids
 that services remember stay valid when the connector is replaced or restored, and local tables can
-refer to them. When another cluster replaces this one, the object is looked up again by its name.
+refer to them. When the object is removed, or another cluster replaces this one, the object is
+looked up again by its name.
 
 These values stay in the master's own database:
 
@@ -34,7 +35,7 @@ from holdfast._wire import calls
 from holdfast._wire import state_pb2 as wire
 from holdfast._wire.common_pb2 import Fence
 from holdfast.buildbot.connectors.calls import Calls, Res
-from holdfast.errors import OtherCluster
+from holdfast.errors import NotFound, OtherCluster
 
 if TYPE_CHECKING:
     from holdfast.client import Client
@@ -211,6 +212,10 @@ class StateConnector:
             request = self._get_request(place.object_id, key)
             return self._calls.read(calls.GET_STATE, request, place.cluster)
 
+        response = await self._at_place(found, get)
+        if not response.is_object_gone:
+            return response
+        found.place = None
         return await self._at_place(found, get)
 
     async def _write(
@@ -254,10 +259,10 @@ class StateConnector:
         return None if row is None else NamedObject(row.name, row.class_name)
 
     async def _at_place(self, found: NamedObject, call: Callable[[Place], Deferred[Res]]) -> Res:
-        """Makes a call for an object, which is looked up again if its cluster was replaced."""
+        """Makes a call for an object, which is looked up again if its id is no longer valid."""
         try:
             return await call(await self._place(found))
-        except OtherCluster:
+        except (NotFound, OtherCluster):
             found.place = None
             return await call(await self._place(found))
 

@@ -26,7 +26,15 @@ from twisted.internet import defer, task
 from holdfast.buildbot.core.claim import Claim
 from holdfast.buildbot.core.cluster import RETRY_S
 from holdfast.buildbot.core.notes import note, note_failure
-from holdfast.errors import AccessDenied, HoldfastError, LeaseHeld, LeaseLost, OtherCluster, Refused
+from holdfast.errors import (
+    AccessDenied,
+    HoldfastError,
+    LeaseHeld,
+    LeaseLost,
+    NotFound,
+    OtherCluster,
+    Refused,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -341,8 +349,8 @@ class Ownership:
                 fence = await self._cluster.await_claim(lease, wish.source_id)
             except LeaseLost:
                 return
-            except OtherCluster:
-                # The id belongs to a cluster that has been replaced.
+            except (NotFound, OtherCluster):
+                # The change source was removed, or its cluster has been replaced.
                 wish.source_id = None
             except Refused as error:
                 note(f"no place in the queue for {wish.source!r}: {error}")

@@ -31,6 +31,7 @@ from holdfast.buildbot.polling.identity import key_of
 from holdfast.errors import (
     HoldfastError,
     LeaseLost,
+    NotFound,
     OtherCluster,
     SessionExpired,
     StaleFence,
@@ -119,7 +120,7 @@ class Marks:
         while True:
             poll.check()
             try:
-                await self._cluster.set_value(self._object_id, key, value, poll.claim.fence)
+                await self._write(key, value, poll.claim)
             except (LeaseLost, OtherCluster, StaleFence) as error:
                 raise ClaimLost(self._source) from error
             except HoldfastError as error:
@@ -132,6 +133,14 @@ class Marks:
             else:
                 self._keys.add(key)
                 return
+
+    async def _write(self, key: str, value: bytes, claim: Claim) -> None:
+        try:
+            await self._cluster.set_value(self._object_id, key, value, claim.fence)
+        except NotFound:
+            # An operator has removed the object.
+            self._object_id = await self._cluster.find_object_id(self._source, MARKS_CLASS)
+            await self._cluster.set_value(self._object_id, key, value, claim.fence)
 
     async def settle(self, poll: Poll) -> None:
         """Removes the marks after a poll, unless the poll was partial or anything was refused."""
@@ -151,6 +160,8 @@ class Marks:
         for key in sorted(self._keys):
             try:
                 await self._cluster.delete_value(self._object_id, key, poll.claim.fence)
+            except NotFound:
+                pass  # The mark went with its object.
             except HoldfastError as error:
                 # The next poll removes it.
                 note(f"{self._source!r}: some marks are not removed yet: {error}")

@@ -9,6 +9,7 @@ import urllib.request
 import pytest
 from buildbot.process.results import SUCCESS
 
+from holdfast.buildbot.core.stored import MARKS_CLASS
 from tests.support.buildbot.cut import CUT
 from tests.support.buildbot.masters import Pair, git_source, holdfast, now, reconfigure
 from tests.support.cluster import wait_until
@@ -168,6 +169,18 @@ def test_marks_suppress_one_repetition_each(both):
     assert heir.changes().count("twice") == 1
     deliver(heir, change)
     assert heir.changes().count("twice") == 2
+
+
+# S9: a master looks the object of its marks up again.
+def test_marks_are_written_after_their_object_was_removed(both, cluster):
+    owner, _ = both
+    deliver(owner, {"revision": "before the removal"})
+    with cluster.client(namespace=NAMESPACE) as client:
+        old = client.state.find_object_id("inbox", MARKS_CLASS)
+        client.removal.remove_object(old, force=True)
+        deliver(owner, {"revision": "after the removal"})
+        assert client.state.find_object_id("inbox", MARKS_CLASS) > old
+    assert "not marked" not in owner.log()
 
 
 def hook(master, source):

@@ -1,0 +1,26 @@
+"""The state connector looks a removed object up again by its name (B4, S9)."""
+
+from __future__ import annotations
+
+from holdfast.buildbot.connectors import StateConnector
+from holdfast.client import Client
+from tests.quick.buildbot.connectors.databases import Master, Reactor
+
+wait = Reactor.wait
+
+
+def test_each_call_finds_the_new_object(master: Master, client: Client) -> None:
+    state, other = (StateConnector(master.db.state, client) for _ in range(2))
+    handle = wait(state.getObjectId, "o", "C")
+
+    def remove() -> None:
+        client.removal.remove_object(client.state.get_object_id("o", "C"))
+
+    wait(state.setState, handle, "key", "old")
+    remove()
+    assert wait(state.setState, handle, "key", "new") == "new"
+    remove()
+    assert wait(state.atomicCreateState, handle, "key", lambda: "made") == "made"
+    remove()
+    wait(other.setState, handle, "key", "by another master")
+    assert wait(state.getState, handle, "key") == "by another master"
