@@ -31,6 +31,12 @@ class Greeting(socketserver.BaseRequestHandler):
                 pass
 
 
+class Stranger(socketserver.BaseRequestHandler):
+    def handle(self):
+        with contextlib.suppress(OSError):
+            self.request.sendall(b"no")
+
+
 class Page(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200, self.server.name)
@@ -91,6 +97,28 @@ def test_hooks_and_logins_reach_one_master_and_prefer_the_open_port_for_workers(
         assert masters_of(proxy, WRITES) == {"a"}
 
 
+def test_workers_are_never_sent_to_a_master_that_does_not_greet(tmp_path):
+    """D13: HAProxy 3.0 freezes a call to a lost machine when it marks that machine down."""
+
+    def greetings():
+        found = set()
+        for _ in range(2):
+            with socket.create_connection(("127.0.0.1", proxy.ports[0]), HANG) as wire:
+                try:
+                    found.add(wire.recv(2))
+                except ConnectionResetError:
+                    found.add(b"")
+        return found
+
+    with contextlib.ExitStack() as owned:
+        proxy, a, b = new_proxy(owned, tmp_path)
+        owned.enter_context(serving(a, Stranger))
+        proxy.start()
+        wait_until(lambda: greetings() == {b""}, lambda: "no master is active")
+        owned.enter_context(serving(b, Greeting))
+        wait_until(lambda: greetings() == {b"pb"}, lambda: "b is active")
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("lost", ["master", "worker"])
 def test_connection_to_a_lost_machine_ends_without_any_check(tmp_path, lost):
@@ -106,6 +134,7 @@ def lose(lost, path):
     for address in machines.values():
         subprocess.run(["ip", "address", "add", address, "dev", "lo"], check=True)
     text = SHIPPED.replace("    server a ", "    source 127.0.0.1\n    server a ", 1)
+    text = text.replace("tcp-request content reject", "#")
     for usual, short in {"65s": "2s", "5m": "3s", "idle 2m": "idle 1s", "vl 30s": "vl 1s"}.items():
         text = text.replace(usual, short)
     with contextlib.ExitStack() as owned:
