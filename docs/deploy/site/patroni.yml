@@ -12,6 +12,8 @@ postgresql:
   listen: 0.0.0.0:5432
   bin_dir: /usr/lib/postgresql/15/bin
   data_dir: /var/lib/postgresql/buildbot
+  # Otherwise a new replica waits minutes before its copy begins.
+  basebackup: {checkpoint: fast}
   use_unix_socket: true
   use_unix_socket_repl: true
   parameters:

@@ -7,6 +7,8 @@ from buildbot.config.errors import ConfigErrors
 from buildbot.plugins import schedulers, util, worker
 from buildbot.worker import docker
 
+from holdfast_site import render
+from tests.quick.site import example
 from tests.support.checkout import ROOT
 
 LINES = (ROOT / "docs/deploy/site/master.cfg").read_text()
@@ -68,3 +70,16 @@ def test_container_that_would_call_the_inner_port_is_refused(monkeypatch):
     with pytest.raises(ConfigErrors, match="masterFQDN='ci:9989'"):
         appended(workers=[container("ci")])
     appended(workers=[container("ci:9989"), container(None)])
+
+
+def test_lines_of_holdfast_site_follow_its_settings():
+    def loaded(**values):
+        c = {"protocols": {"pb": {"port": 9989}}, "www": {"port": "tcp:8010:interface=127.0.0.1"}}
+        exec(render.master_lines(example.site(**values)), {"BuildmasterConfig": c, "basedir": "/m"})
+        return c
+
+    with pytest.raises(ConfigErrors, match=r"inner_ports\['www'\] in site.conf"):
+        loaded()
+    c = loaded(www=8020, database="postgresql://ci@db/ci")
+    assert ports(c) == [9990, 8020]
+    assert c["db"]["db_url"].startswith("postgresql+psycopg2://ci@db/ci?connect_timeout=2&")

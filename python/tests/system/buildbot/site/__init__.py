@@ -1,1 +1,1 @@
-"""A whole site: Patroni on the cluster, and the files of docs/deploy/site."""
+"""A whole site: Patroni on the cluster, and holdfast-site on simulated machines."""

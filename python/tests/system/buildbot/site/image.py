@@ -1,6 +1,7 @@
-"""The disk that all simulated machines start from: Debian 12 after the page's first step.
+"""The disk that all simulated machines start from: Debian with the packages that a site needs.
 
-It is kept in target/site. Each run replaces only the site's files and those of scripts/release.
+It is kept in target/site. Each run replaces only the release files in /root/release, and the
+shipped files in /root/deploy. The Python environments exist already, which saves minutes.
 """
 
 from __future__ import annotations
@@ -8,19 +9,21 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import re
 import shutil
 import subprocess
 import sys
 
 from tests.support.checkout import ROOT, binary
 
-from . import page
-
 DIRECTORY = ROOT / "target/site"
+_PYTHON = {"bookworm": "3.11", "trixie": "3.13"}
 _REQUIREMENTS = ROOT / "python/requirements/buildbot.txt"
-_BASE = ["systemd", "systemd-sysv", "dbus", "iproute2", "openssh-server"]
-_PREPARE = """
+_PACKAGES = (
+    "systemd,systemd-sysv,dbus,iproute2,openssh-server,prometheus-node-exporter,"
+    "curl,haproxy,keepalived,postgresql,procps,python3-venv"
+)
+_PROGRAMS = ["patroni[psycopg2-binary]==4.*", "buildbot[bundle]==4.3.*"]
+_PREPARE = f"""
 printf '[global]\\nno-index = true\\nfind-links = /root/wheels\\n' >/etc/pip.conf
 ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
 cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
@@ -28,25 +31,32 @@ echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >/root/.ssh/known_hosts
 echo 127.0.0.1 localhost >/etc/hosts
 rm -f /etc/hostname /etc/resolv.conf /etc/systemd/system/timers.target.wants/*
 systemctl mask console-getty
+systemctl disable prometheus-node-exporter
+mkdir /root/site
+python3 -m venv /opt/patroni
+/opt/patroni/bin/pip install '{_PROGRAMS[0]}' /root/release/*.whl
+python3 -m venv /opt/buildbot
+/opt/buildbot/bin/pip install '{_PROGRAMS[1]}' psycopg2-binary /root/release/*.whl
 """
 
 
 @contextlib.contextmanager
-def prepared():
+def prepared(suite):
     """Yields the image's directory. A second run waits, because an image in use must not change."""
-    DIRECTORY.mkdir(parents=True, exist_ok=True)
-    debian, system, release = (DIRECTORY / name for name in ("debian", "system", "release"))
-    install = dict(page.blocks("1. Install"))["each machine"]
-    packages = ",".join(_BASE + re.search(r"install -y (.*) \./", install)[1].split())
-    bootstrap = ["mmdebstrap", "--variant=apt", f"--include={packages}", "bookworm", debian]
-    with (DIRECTORY / "lock").open("a") as lock:
+    directory = DIRECTORY / suite
+    directory.mkdir(parents=True, exist_ok=True)
+    debian, system, release = (directory / name for name in ("debian", "system", "release"))
+    bootstrap = ["mmdebstrap", "--variant=apt", f"--include={_PACKAGES}", suite, debian]
+    with (directory / "lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        _keep(debian, packages, lambda: _run(*bootstrap))
+        _keep(debian, _PACKAGES, lambda: _run(*bootstrap))
         _run("rm", "-rf", release)
-        _run(ROOT / "scripts/release", release, binary())
-        recipe = packages + _PREPARE + install + _REQUIREMENTS.read_text()
-        _keep(system, recipe, lambda: _install(debian, system, release, install))
-        _refresh(system, release)
+        _run(ROOT / "scripts/package-deb", binary(), release)
+        _run_base("hatchling", "build", "--target=wheel", "--directory", release)
+        recipe = _PACKAGES + _PREPARE + _REQUIREMENTS.read_text()
+        _keep(system, recipe, lambda: _install(debian, system, release, _PYTHON[suite]))
+        _replace(system / "root/release", release)
+        _replace(system / "root/deploy", ROOT / "docs/deploy")
         yield system
 
 
@@ -59,44 +69,24 @@ def _keep(directory, recipe, make):
         stamp.write_text(recipe)
 
 
-def _install(debian, system, release, commands):
+def _install(debian, system, release, python):
     _run("cp", "-a", debian, system)
-    wheel = _copy_release(release, system)
-    wanted = [*re.findall(r"pip install '(.*?)'", commands), wheel]
+    _replace(system / "root/release", release)
     # The machines have no network, so their pip takes these files. PyPI has no wheel of this ydiff.
     wheels, pinned = system / "root/wheels", f"--constraint={_REQUIREMENTS}"
     _run_base("pip", "wheel", pinned, "--wheel-dir", wheels, "ydiff")
-    options = ["--python-version=3.11", "--only-binary=:all:", "--find-links", wheels]
+    options = [f"--python-version={python}", "--only-binary=:all:", "--find-links", wheels]
+    wanted = [*_PROGRAMS, *release.glob("*.whl")]
     _run_base("pip", "download", pinned, *options, "--dest", wheels, *wanted)
-    _run_inside(system, _PREPARE + commands)
-
-
-def _refresh(system, release):
-    shutil.copytree(ROOT / "docs/deploy/site", system / "root/site", dirs_exist_ok=True)
-    shutil.copy(ROOT / "docs/deploy/haproxy.cfg", system / "root/site")
-    _copy_release(release, system)
-    _run_inside(system, "dpkg --install ./*.deb")
-    again = "install --no-deps --force-reinstall ./*.whl"
-    _run_inside(system, f"/opt/patroni/bin/pip {again}; /opt/buildbot/bin/pip {again}")
-
-
-def _copy_release(release, system):
-    """Replaces the Debian package and the pure wheel, and returns the wheel."""
-    directory = system / "root/site"
-    directory.mkdir(exist_ok=True)
-    for pattern in ("*.deb", "*-any.whl"):
-        for old in directory.glob(pattern):
-            old.unlink()
-        shutil.copy(next(release.glob(pattern)), directory)
-    [wheel] = directory.glob("*.whl")
-    return wheel
-
-
-def _run_inside(system, commands):
-    options = ["--quiet", "--register=no", "--private-network", "--pipe", "--chdir=/root/site"]
+    options = ["--quiet", "--register=no", "--private-network", "--pipe"]
     if not os.path.isdir("/run/systemd/system"):
         options.append("--keep-unit")
-    _run("systemd-nspawn", *options, "--directory", system, "bash", "-ec", commands)
+    _run("systemd-nspawn", *options, "--directory", system, "bash", "-ec", _PREPARE)
+
+
+def _replace(directory, source):
+    _run("rm", "-rf", directory)
+    shutil.copytree(source, directory)
 
 
 def _run_base(module, *arguments):

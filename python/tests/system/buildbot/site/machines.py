@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -62,7 +63,7 @@ class Machine:
     """One machine. Its disk outlasts power cuts."""
 
     def __init__(self, name, number, image, directory):
-        self.name, self.address = name, f"10.0.0.{number}"
+        self.name = name
         self.is_reachable = False
         self._directory = directory / name
         self._directory.mkdir()
@@ -71,15 +72,19 @@ class Machine:
         self._environment = {
             "PATH": _PATH,
             "NAME": name,
-            "ADDRESS": self.address,
-            "MAC": f"02:00:00:00:00:{number:02x}",
             "IMAGE": str(image),
             "SWITCH": str(os.getpid()),
             "CGROUPS": " ".join(map(str, self._cgroups)),
         }
+        self.move_to(number)
 
     def __repr__(self):
         return self.name
+
+    def move_to(self, number):
+        """Sets the address for the next ``power_on``."""
+        self.address = f"10.0.0.{number}"
+        self._environment.update(ADDRESS=self.address, MAC=f"02:00:00:00:00:{number:02x}")
 
     def power_on(self):
         command = ["setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--net", "sh", "-ec", _BOOT]
@@ -101,7 +106,7 @@ class Machine:
     def power_off(self):
         if self._container is None:
             return
-        if init := self._init():
+        if self._container.poll() is None and (init := self._init()):
             _ip(f"link delete {self.name}")
             os.kill(init, signal.SIGKILL)
         self._container.kill()
@@ -110,6 +115,24 @@ class Machine:
         for group in self._cgroups:
             for directory, _, _ in os.walk(group, topdown=False):
                 wait(lambda one=directory: _remove_if_empty(one), f"{directory} is empty")
+
+    def reboot(self):
+        """Shuts down in order. A container does not come back by itself."""
+        self.run("systemctl --no-block poweroff")
+        wait(lambda: self._container.poll() is not None, f"{self} has shut down")
+        self.power_off()
+        link = ["ip", "link", "show", self.name]
+        wait(
+            lambda: subprocess.run(link, env={"PATH": _PATH}, capture_output=True).returncode, link
+        )
+        self.power_on()
+        self.wait_until_booted()
+
+    def destroy(self):
+        """Loses the disk. The next ``power_on`` starts a new machine in this place."""
+        self.power_off()
+        shutil.rmtree(self._directory)
+        self._directory.mkdir()
 
     def cut_off(self):
         """Drops its packets at the switch. Its own link stays up."""
@@ -122,18 +145,21 @@ class Machine:
 
     def run(self, commands, given=""):
         """Runs shell commands as root in /root/site, and returns their output. They must pass."""
+        done = self.attempt(commands, given)
+        output = done.stdout[-3000:] + done.stderr[-3000:]
+        assert done.returncode == 0, f"on {self}:\n{commands}\n{output}"
+        return done.stdout
+
+    def attempt(self, commands, given=""):
         shell = ["bash", "-ec", f"cd /root/site\n{commands}"]
-        done = subprocess.run(
+        return subprocess.run(
             ["nsenter", "--target", str(self._init()), "--all", *shell],
             env={"PATH": _PATH, "HOME": "/root", "LANG": "C.UTF-8"},
             input=given,
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=3 * PATIENCE,
         )
-        output = done.stdout[-3000:] + done.stderr[-3000:]
-        assert done.returncode == 0, f"on {self}:\n{commands}\n{output}"
-        return done.stdout
 
     def read(self, path):
         """What the machine has written to a file, also while it is off."""

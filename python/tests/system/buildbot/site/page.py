@@ -8,6 +8,8 @@ import subprocess
 from tests.support.checkout import ROOT
 
 PAGE = "docs/guides/buildbot-site.md"
+BY_HAND = "170ce3fa"
+"""The release whose page had no holdfast-site. Its commands must keep working."""
 
 
 def blocks(heading, commit=None):

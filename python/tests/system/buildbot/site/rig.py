@@ -10,6 +10,7 @@ import http.client
 import json
 import os
 import socket
+import ssl
 import urllib.parse
 from pathlib import Path
 
@@ -25,30 +26,54 @@ SUCCESS, RETRY = 0, 5
 HOOK_S = 10
 """How long the sender of a hook waits, as GitHub does."""
 _BUILDBOT = "PATH=/opt/buildbot/bin:$PATH\n"
+_CERTIFICATE = """
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days {days} \\
+  -subj /CN=buildbot.example.org -keyout key.pem -out certificate.pem
+"""
+_HTTPS = """
+sed -i 's/^#web_port.*/web_port = 443/; s/^#certificate.*/certificate = certificate.pem/
+  s/^#key.*/key = key.pem/; s/^#www/www/' site.conf
+"""
+OLD_POSTGRESQL = """
+cd /
+runuser -u postgres -- psql -c "CREATE USER ci PASSWORD 'secret'"
+runuser -u postgres -- createdb --owner ci buildbot
+"""
+_OLD_PROXY = """
+cat certificate.pem key.pem >/etc/haproxy/old.pem
+printf 'listen web\\n bind :443 ssl crt /etc/haproxy/old.pem\\n server master 127.0.0.1:8010\\n' \\
+  >>/etc/haproxy/haproxy.cfg
+systemctl restart haproxy
+"""
+_GROWN = """
+c['db'] = {'db_url': 'postgresql+psycopg2://ci:secret@localhost/buildbot'}
+c['buildbotURL'] = 'https://buildbot.example.org/'
+c['www'].update(port='tcp:8010:interface=127.0.0.1', auth=util.UserPasswordAuth({'ann': 'secret'}))
+"""
 
 
 @contextlib.contextmanager
-def running(directory, count=3):
-    """Boots machines that have followed the page's first step."""
+def running(directory, names=("ci-1", "ci-2", "ci-3"), suite="bookworm"):
+    """Boots new machines with these host names."""
     with contextlib.ExitStack() as stack:
         # The machines' users must be able to read their disks.
         stack.callback(os.umask, os.umask(0o022))
-        system = stack.enter_context(image.prepared())
+        system = stack.enter_context(image.prepared(suite))
         stack.enter_context(switch())
-        machines = [Machine(f"ci-{n}", n, system, directory) for n in range(1, count + 1)]
-        old = Machine("old", 20, system, directory)
-        for machine in (*machines, old):
+        machines = [Machine(name, n, system, directory) for n, name in enumerate(names, 1)]
+        rig = Rig(machines, Machine("old", 20, system, directory))
+        for machine in (*machines, rig.old):
             stack.callback(machine.power_off)
-            machine.power_on()
-        for machine in (*machines, old):
-            machine.wait_until_booted()
-            machine.run(f"echo {old.address} old >>/etc/hosts")
-        yield Rig(machines, old)
+        rig.boot(*machines, rig.old)
+        yield rig
 
 
 def request(address, port, path, form=None, seconds=HOOK_S):
     """Returns the body of a successful answer, or None."""
     connection = http.client.HTTPConnection(address, port, timeout=seconds)
+    if port == 443:
+        anybody = ssl._create_unverified_context()
+        connection = http.client.HTTPSConnection(address, timeout=seconds, context=anybody)
     with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
         kind = {"Content-Type": "application/x-www-form-urlencoded"}
         body = form and urllib.parse.urlencode(form)
@@ -65,38 +90,115 @@ class Rig:
         self.machines, self.old = machines, old
         self.address = None
         """Where the site's host name leads."""
+        self.web_port = 8010
+        self.typed = []
+        """The commands that were run from the page, on all the site's machines."""
 
-    def follow(self, *headings):
-        places = {"ci-1": self.machines[:1], "each machine": self.machines}
-        for place, commands in (block for one in headings for block in page.blocks(one)):
-            if place == "each worker":
-                for name in WORKERS:
-                    self.old.run(f"{_BUILDBOT}cd /srv/{name}\n{commands}")
-            else:
-                for machine in places[place]:
-                    machine.run(commands)
+    def boot(self, *machines):
+        for machine in machines:
+            machine.power_on()
+        for machine in machines:
+            machine.wait_until_booted()
+            machine.run(f"printf '{self.old.address} old\\n127.0.1.1 {machine}\\n' >>/etc/hosts")
 
-    def start_stock_master(self):
-        """Starts a master on SQLite with its workers, and gives it a history of one build."""
+    def follow(self, *headings, commit=None):
+        for heading in headings:
+            for place, commands in page.blocks(heading, commit):
+                self.type(place, commands)
+
+    def type(self, place, commands):
+        if place == "each worker":
+            for name in WORKERS:
+                self.old.run(f"{_BUILDBOT}cd /srv/{name}\n{commands}")
+            return
+        first, *others = self.machines
+        for machine in {"ci-1": [first], "ci-2 and ci-3": others, "each machine": self.machines}[
+            place
+        ]:
+            machine.run(commands)
+            self.typed += commands.splitlines()
+
+    def install_by_hand(self):
+        """The first step of 0.4.0's page, with today's files."""
+        files = "cp /root/deploy/site/* /root/deploy/haproxy.cfg /root/release/* ."
+        again = (
+            "for one in /opt/*/bin/pip; do $one install --force-reinstall --no-deps ./*.whl; done"
+        )
+        for machine in self.machines:
+            machine.run(f"sed -i /^127.0.1.1/d /etc/hosts; {files}; {again}")
+        self.type(*page.blocks("1. Install", page.BY_HAND)[1])
+
+    def start_stock_master(self, *, is_grown=False):
+        """Starts a master with its workers, and gives it a history of one build.
+
+        It has SQLite, or if it is grown, PostgreSQL, a proxy for HTTPS and a password login.
+        """
         self.point_name_at(self.old.address)
+        config = Path(__file__).with_name("stock.cfg").read_text()
+        if is_grown:
+            self.make_certificate(self.old, days=30)
+            self.old.run(_OLD_PROXY + OLD_POSTGRESQL)
+            config, self.web_port = config + _GROWN, 443
         create = "buildbot create-master /srv/master; cat >/srv/master/master.cfg"
-        self.old.run(_BUILDBOT + create, Path(__file__).with_name("stock.cfg").read_text())
+        self.old.run(_BUILDBOT + create, config)
+        if is_grown:
+            self.old.run(f"{_BUILDBOT}buildbot upgrade-master /srv/master")
         self.old.run(f"{_BUILDBOT}buildbot start --start_timeout=120 /srv/master")
+        self.start_workers()
+        self.build("history")
+
+    def start_workers(self):
         for name in WORKERS:
             create = f"buildbot-worker create-worker /srv/{name} buildbot.example.org {name} secret"
             self.old.run(f"{_BUILDBOT}{create}; buildbot-worker start /srv/{name}")
-        self.build("history")
+
+    def make_certificate(self, machine, days):
+        machine.run(_CERTIFICATE.format(days=days))
 
     def stop_stock_master(self):
         self.old.run(f"{_BUILDBOT}buildbot stop --clean /srv/master")
 
+    def begin(self, edit=""):
+        """Follows the page up to the secrets. ``edit`` changes the settings."""
+        first = self.machines[0]
+        first.run("cp /root/release/* .")
+        self.follow("1. The settings")
+        first.run(edit)
+        if self.web_port == 443:
+            first.run(f"scp old:site/*.pem .{_HTTPS}")
+        self.follow("2. The secrets")
+
     def move_to_three_machines(self):
-        self.follow("2. The cluster", "3. The database", "4. The proxy and the address")
-        self.follow("5. The workers")
+        self.begin()
+        self.follow("3. The workers")
         self.stop_stock_master()
-        self.follow("6. The history", "7. The masters")
+        self.copy_history()
+        self.add_other_machines()
+
+    def copy_history(self):
+        from_sqlite, from_postgresql = page.blocks("4. The history")
+        self.type(*(from_postgresql if self.web_port == 443 else from_sqlite))
+
+    def add_other_machines(self):
         self.point_name_at(ADDRESS)
-        self.wait_until_whole()
+        self.follow("5. The other machines")
+
+    def replace(self, machine):
+        [(_, commands)] = page.blocks("Replacing a machine")
+        machine.destroy()
+        self.boot(machine)
+        other = next(one for one in self.machines if one is not machine)
+        other.run(f"scp -rp /root/site {machine.address}:")
+        machine.run(commands)
+
+    def check(self, machine=None):
+        """The exit code and the answer of ``holdfast-site check``."""
+        done = (machine or self.machines[0]).attempt("holdfast-site check")
+        assert done.stdout, done.stderr
+        return done.returncode, done.stdout
+
+    def wait_for_yes(self):
+        self.machines[0].run("holdfast-site check --wait")
 
     def point_name_at(self, address):
         self.address = address
@@ -107,12 +209,14 @@ class Rig:
     def hook(self, revision, builder="quick"):
         """Sends a change once, and returns whether it was accepted."""
         change = {"revision": revision, "project": builder, "author": "me", "comments": "c"}
-        return request(self.address, 8010, "/change_hook/base", change) == b"1 change found"
+        return (
+            request(self.address, self.web_port, "/change_hook/base", change) == b"1 change found"
+        )
 
     def api(self, kind, query=""):
         """A list of Buildbot's REST API. Waits for an answer."""
         path = f"/api/v2/{kind}?{query}"
-        answer = json.loads(wait(lambda: request(self.address, 8010, path), path))
+        answer = json.loads(wait(lambda: request(self.address, self.web_port, path), path))
         return answer[kind.rpartition("/")[2]]
 
     def results(self, revision, builder):

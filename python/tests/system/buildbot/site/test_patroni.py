@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.scale import bound, report
 
+from . import page
 from .machines import wait
 
 pytestmark = pytest.mark.full
@@ -19,7 +20,8 @@ HOLDFAST = "HOLDFAST_CREDENTIAL=secrets/admin.credential holdfast"
 
 @pytest.fixture(scope="module")
 def _rig(machines):
-    machines.follow("2. The cluster", "3. The database")
+    machines.install_by_hand()
+    machines.follow("2. The cluster", "3. The database", commit=page.BY_HAND)
     machines.sql("CREATE TABLE marks (n serial)")
     return machines
 

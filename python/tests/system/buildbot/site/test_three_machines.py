@@ -1,4 +1,4 @@
-"""D13: a site that has followed its page survives the loss of any machine. The tests share it."""
+"""D13, D17: an aged site survives the loss of any machine. The tests share it."""
 
 from __future__ import annotations
 
@@ -22,16 +22,32 @@ FAULTS = {
     "cut off": (Machine.cut_off, Machine.reconnect, [ROLES, ["primary"], ["active master"]]),
 }
 """How a fault begins and ends, and what each machine has when its turn comes."""
+NEW_WHEEL = 'import sys, zipfile\nwith zipfile.ZipFile(sys.argv[1], "a") as it: it.comment = b"new"'
 AWAY_S = 30
 """A machine stays away for longer than any ttl or lease."""
 
 
 @pytest.fixture(scope="module")
 def rig(machines):
-    machines.start_stock_master()
+    machines.start_stock_master(is_grown=True)
     machines.move_to_three_machines()
+    age(machines)
     start_records(machines)
     return machines
+
+
+def age(rig):
+    """D17: the maintenance of some months."""
+    for machine in rig.machines:
+        # The machines have no other packages' files, so only their scripts for an upgrade run.
+        machine.run("dpkg-reconfigure -f noninteractive haproxy keepalived postgresql-common")
+        machine.run("dpkg --install ./*.deb")
+        machine.run("systemctl reload haproxy")
+    for machine in rig.machines:
+        machine.reboot()
+        rig.wait_until_whole()
+    rig.replace(rig.machines[1])
+    rig.wait_for_yes()
 
 
 def describe(seconds, load):
@@ -40,15 +56,10 @@ def describe(seconds, load):
     return f"{', '.join(phases) or 'no pause'}; {hooks}"
 
 
-def test_site_has_its_history_its_service_and_a_backup(rig):
+def test_aged_site_has_its_history_and_its_service(rig):
     rig.build("moved")
     assert rig.results("history", "quick") == [SUCCESS]
     assert "service of the site runs" in rig.active().read("/var/lib/buildbot/master/twistd.log")
-    first = rig.machines[0]
-    masters = first.run("holdfast master list --credential secrets/ci.credential")
-    assert all(f"{machine}:/var/lib/buildbot/master" in masters for machine in rig.machines)
-    rig.follow("Backups")
-    assert "history" in first.run("pg_restore --table=changes --file=- secrets/buildbot.dump")
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -81,6 +92,20 @@ def test_each_machine_fails_in_turn(rig, fault):
     assert not late
 
 
+def test_workers_of_an_old_proxy_process_leave_a_lost_machine(rig):
+    proxy = rig.addressee()
+    machine = next(one for one in rig.machines if one not in (proxy, rig.primary()))
+    rig.arrange(machine, ["active master"])
+    rig.addressee().run("systemctl reload haproxy")
+    with Load(rig) as load:
+        seconds = load.measure(machine.power_off)["new builds run"]
+        machine.power_on()
+        rig.wait_for_yes()
+    load.verify()
+    report("site, power cut behind an old proxy process", f"the workers return in {seconds:.0f} s")
+    assert seconds < bound(100)
+
+
 def test_all_machines_lose_their_power(rig):
     def blackout():
         for switch in (Machine.cut_off, Machine.power_off):
@@ -100,6 +125,7 @@ def test_all_machines_lose_their_power(rig):
 
 def test_upgrade_by_drain_retries_no_build_and_refuses_no_hook(rig):
     [(_, upgrade)] = page.blocks("Upgrading the masters")
+    upgrade = f"python3 -c '{NEW_WHEEL}' ./*.whl\n{upgrade}"
     active = rig.active()
     [(newest,)] = rig.sql("SELECT max(id) FROM builds")
     with Load(rig) as load, ThreadPoolExecutor(1) as thread:

@@ -1,0 +1,91 @@
+"""The Python environments of Patroni and Buildbot, and the Debian packages that a machine needs."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from dataclasses import dataclass
+from importlib.util import find_spec
+from pathlib import Path
+
+from . import host
+from .directory import Site
+from .errors import Mistake
+
+_PYTHON = "python{}.{}".format(*sys.version_info)
+
+
+@dataclass(frozen=True)
+class Environment:
+    """A virtual environment in ``/opt``, with Holdfast's wheel."""
+
+    name: str
+    wheel: Path
+    requirements: str
+
+    @property
+    def is_current(self) -> bool:
+        """Whether it has this wheel and these requirements."""
+        return host.read(self._stamp) == self._digest
+
+    def install(self) -> None:
+        """Makes or upgrades it. Packages that meet the requirements stay as they are."""
+        self._stamp.unlink(missing_ok=True)
+        path = self._stamp.parent
+        parts = (path / "lib" / _PYTHON, path / "bin/pip")
+        if not all(one.exists() for one in parts):
+            host.run(sys.executable, "-m", "venv", "--clear", path)
+        install = (path / "bin/pip", "install", "--disable-pip-version-check", self.wheel)
+        host.run(*install, "-r", "/dev/stdin", given=self.requirements, cwd=self.wheel.parent)
+        # pip keeps an installed wheel of the same version.
+        host.run(*install, "--force-reinstall", "--no-deps")
+        if self.name == "patroni":
+            host.run(path / "bin/python", "-m", "holdfast.patroni", "install")
+        host.run("sync", "--file-system", path)
+        host.write(self._stamp, self._digest)
+
+    @property
+    def _stamp(self) -> Path:
+        return Path("/opt", self.name, "holdfast-site.installed")
+
+    @property
+    def _digest(self) -> str:
+        return host.digest_of(_PYTHON, host.digest(self.wheel), self.requirements)
+
+
+def environments(site: Site) -> list[Environment]:
+    """The environments that this machine needs."""
+    needed = []
+    if not site.settings.database:
+        patroni = "patroni[psycopg2-binary]==4.*\n"
+        needed.append(Environment("patroni", _wheel(site), patroni))
+    if site.has_master:
+        own = host.read(site.path / "requirements.txt") or ""
+        buildbot = f"buildbot[bundle]==4.3.*\npsycopg2-binary\n{own}"
+        needed.append(Environment("buildbot", _wheel(site), buildbot))
+    return needed
+
+
+def require_packages(site: Site) -> None:
+    """Names all missing Debian packages at once."""
+    has_proxy, has_address = site.has_master, site.has_master and site.settings.address
+    has_server = any(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    lacks = {
+        "curl": has_address and not shutil.which("curl"),
+        "haproxy": has_proxy and not shutil.which("haproxy"),
+        "keepalived": has_address and not shutil.which("keepalived"),
+        "postgresql": not site.settings.database and not has_server,
+        "postgresql-client": site.settings.database and has_proxy and not shutil.which("psql"),
+        "procps": not shutil.which("kill"),
+        "python3-venv": environments(site) and not find_spec("ensurepip"),
+    }
+    if missing := " ".join(name for name, is_missing in lacks.items() if is_missing):
+        raise Mistake(f"packages are missing: {missing}", f"run apt-get install {missing}")
+
+
+def _wheel(site: Site) -> Path:
+    wheels = list(site.path.glob("holdfast_cluster-*-any.whl"))
+    if len(wheels) != 1:
+        what = f"{site.path} has {len(wheels)} files holdfast_cluster-*-any.whl"
+        raise Mistake(what, "put the release's wheel there, and no other")
+    return wheels[0]

@@ -1,0 +1,75 @@
+"""The running HAProxy of this machine."""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import re
+import socket
+import ssl
+from pathlib import Path
+
+from . import host, render
+from .errors import Failure
+
+FILE = Path("/etc/haproxy/haproxy.cfg")
+_CERTIFICATE_STAMP = host.STATE / "certificate.loaded"
+
+
+def check(text: str) -> None:
+    """Fails if HAProxy would not start with this file."""
+    draft = host.STATE / FILE.name
+    host.write(draft, text)
+    host.run("haproxy", "-c", "-f", draft)
+    draft.unlink()
+
+
+def has_certificate(text: str) -> bool:
+    """Whether ``install_certificate`` has nothing to do."""
+    is_loaded = host.read(_CERTIFICATE_STAMP) == host.digest_of(text)
+    return is_loaded and host.read(render.CERTIFICATE) == text
+
+
+def install_certificate(text: str) -> None:
+    """Gives the running process a new certificate. A reload would leave an old process behind."""
+    host.write(render.CERTIFICATE, text)
+    if certificate_end() is not None:
+        answer = _ask(f"set ssl cert {render.CERTIFICATE} <<\n{text}")
+        answer += _ask(f"commit ssl cert {render.CERTIFICATE}")
+        if "Success!" not in answer:
+            raise Failure(f"HAProxy refuses the certificate: {answer.strip()}", "check its files")
+    host.write(_CERTIFICATE_STAMP, host.digest_of(text))
+
+
+def certificate_end() -> int | None:
+    """When the certificate that the proxy serves expires, in Unix seconds."""
+    found = re.search(r"^notAfter: (.*)", _ask(f"show ssl cert {render.CERTIFICATE}"), re.M)
+    return ssl.cert_time_to_seconds(found[1]) if found else None
+
+
+def reached_masters() -> list[str]:
+    """The machines whose master passes this proxy's check."""
+    rows = csv.DictReader(_ask("show stat requests 4 -1").splitlines())
+    return [row["svname"] for row in rows if (row.get("status") or "").startswith("UP")]
+
+
+def workers(port: int) -> list[int]:
+    """For each worker that is connected here, the process that holds it."""
+    sockets = host.run("ss", "-Htnp", "state", "established", f"sport = :{port}")
+    return [int(pid) for pid in re.findall(r'\(\("haproxy",pid=(\d+)', sockets)]
+
+
+def stranded_workers(port: int) -> int:
+    """The workers that a process from before a reload holds. It checks no master."""
+    current = re.findall(r"^Pid: (\d+)", _ask("show info"), re.M)
+    return sum(str(pid) not in current for pid in workers(port))
+
+
+def _ask(command: str) -> str:
+    """The proxy's answer; empty if it does not run with our file."""
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as wire:
+        wire.settimeout(5)
+        wire.connect(render.PROXY_SOCKET)
+        wire.sendall(f"{command}\n".encode())
+        return wire.makefile(errors="replace").read()
+    return ""

@@ -1,0 +1,194 @@
+"""Judges whether a site would survive the loss of a machine (D17). Nothing here does any IO."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from .settings import REPORT_PORT, Settings
+
+CHECKS = (
+    *("machine", "cluster", "database", "address", "proxy", "master"),
+    *("workers", "builds", "backup", "certificate", "disk"),
+)
+"""The values of the metric's label ``check``."""
+BACKUP_AGE_S_MAX = 26 * 3600
+"""A day, the timer's random delay, and time for the dump."""
+CERTIFICATE_LEFT_S_MIN = 7 * 86400
+DISK_FREE_MIN = 0.1
+_UP = "run holdfast-site up there"
+_CHECK_OF_UNIT = {"keepalived": "address", "haproxy": "proxy", "buildbot@master": "master"}
+
+
+@dataclass(frozen=True)
+class Report:
+    """What a machine says of itself. Times are Unix seconds."""
+
+    settings: str
+    """A digest."""
+    is_unfinished: bool
+    units_down: list[str]
+    has_address: bool
+    reached_masters: list[str]
+    stranded_workers: int
+    certificate_end: int | None
+    backup_at: int | None
+    disk_free: float
+
+
+@dataclass(frozen=True)
+class Queue:
+    """What Buildbot's database says. Times are Unix seconds."""
+
+    workers: int
+    running: int
+    waiting_since: int | None
+    last_build_at: int | None
+
+
+@dataclass(frozen=True)
+class Facts:
+    """The site at one moment. ``None`` stands for no answer."""
+
+    now: float
+    reports: dict[str, Report | None]
+    cluster: dict[str, Any] | None
+    patroni: dict[str, dict[str, Any] | None]
+    queue: Queue | str
+    """Or why the database gave no answer."""
+
+
+@dataclass(frozen=True)
+class Problem:
+    """One reason why no machine may fail now."""
+
+    check: str
+    what: str
+    help: str
+
+
+def problems(settings: Settings, facts: Facts) -> list[Problem]:
+    """All that is wrong, in the order of ``CHECKS``."""
+    reports = {name: one for name, one in facts.reports.items() if one}
+    found = [*_machines(facts), *_cluster(facts.cluster), *_queue(settings, facts)]
+    found += [*_proxies(settings, reports, facts.now), *_backups(reports, facts.now)]
+    if not settings.database:
+        found += _replication(facts.patroni)
+    return sorted(found, key=lambda one: CHECKS.index(one.check))
+
+
+def metrics(found: list[Problem], now: float) -> str:
+    """The text file for node_exporter."""
+    counts = {check: sum(one.check == check for one in found) for check in CHECKS}
+    lines = [
+        "# HELP holdfast_site_problems What holdfast-site check has found.",
+        "# TYPE holdfast_site_problems gauge",
+        *(f'holdfast_site_problems{{check="{check}"}} {n}' for check, n in counts.items()),
+        "# HELP holdfast_site_check_timestamp_seconds When it ran.",
+        "# TYPE holdfast_site_check_timestamp_seconds gauge",
+        f"holdfast_site_check_timestamp_seconds {now:.0f}",
+    ]
+    return "\n".join([*lines, ""])
+
+
+def _machines(facts: Facts) -> Iterator[Problem]:
+    for name, report in facts.reports.items():
+        if report is None:
+            what = f"{name} gives no report on port {REPORT_PORT}"
+            yield Problem("machine", what, f"start the machine, open the port, or {_UP}")
+            continue
+        if report.is_unfinished:
+            yield Problem("machine", f"{name} is not yet as the settings say", _UP)
+        for unit in report.units_down:
+            what = f"{unit} on {name} is stopped or disabled"
+            yield Problem(_CHECK_OF_UNIT.get(unit, "machine"), what, f"see its journal, and {_UP}")
+        if report.disk_free < DISK_FREE_MIN:
+            what = f"the disk of {name} has {report.disk_free:.0%} free"
+            yield Problem("disk", what, "make room: a full disk on the primary stops the site")
+    if len({one.settings for one in facts.reports.values() if one}) > 1:
+        yield Problem("machine", "site.conf differs between the machines", f"copy it, and {_UP}")
+
+
+def _cluster(status: dict[str, Any] | None) -> Iterator[Problem]:
+    if not status or status["verdict"] != "healthy" or not status["can_lose"]:
+        yield Problem("cluster", "Holdfast cannot lose a node", "run holdfast doctor")
+    if status and status.get("buildbot"):
+        for site in status["buildbot"]["sites"]:
+            for one in site["warnings"]:
+                what = " ".join([f"holdfast status warns of {one['check']}", *one["names"]])
+                yield Problem("master", what, one["help"])
+
+
+def _replication(servers: dict[str, dict[str, Any] | None]) -> Iterator[Problem]:
+    patronictl = "/opt/patroni/bin/patronictl -c /etc/patroni"
+    reinit = f"{patronictl} reinit buildbot"
+    primaries = {name: one for name, one in servers.items() if one and one.get("role") == "primary"}
+    if len(primaries) != 1:
+        yield Problem(
+            "database", f"{len(primaries)} machines are primary", f"run {patronictl} list"
+        )
+        return
+    [(primary, status)] = primaries.items()
+    streams = [one for one in status.get("replication", ()) if one["state"] == "streaming"]
+    for name in servers:
+        if name != primary and name not in [one["application_name"] for one in streams]:
+            advice = f"see journalctl -u patroni there; if it cannot catch up, run {reinit} {name}"
+            yield Problem("database", f"the replica on {name} does not follow the primary", advice)
+    if streams and not any(one["sync_state"] == "sync" for one in streams):
+        yield Problem("database", "no replica is synchronous", f"run {patronictl} list")
+    if status.get("pause"):
+        yield Problem("database", "Patroni is paused", f"run {patronictl} resume")
+
+
+def _proxies(settings: Settings, reports: dict[str, Report], now: float) -> Iterator[Problem]:
+    holders = [name for name, one in reports.items() if one.has_address]
+    if settings.address and len(holders) != 1:
+        what = f"{settings.address.ip} is on {' and '.join(holders) or 'no machine'}"
+        yield Problem("address", what, "see journalctl -u keepalived, and let VRRP pass")
+    proxies = {
+        name: one
+        for name, one in reports.items()
+        if name in settings.masters and "haproxy" not in one.units_down
+    }
+    for name in settings.masters:
+        if blind := [one for one in proxies if name not in proxies[one].reached_masters]:
+            what = f"the master on {name} does not answer the proxy on {', '.join(blind)}"
+            yield Problem("master", what, "see its twistd.log, and open its inner ports")
+    for name, report in proxies.items():
+        if report.stranded_workers:
+            what = f"an old proxy process on {name} holds workers, and checks no master"
+            yield Problem(
+                "proxy", what, "at a quiet moment, run holdfast-site up --cut-builds there"
+            )
+        if report.certificate_end and report.certificate_end - now < CERTIFICATE_LEFT_S_MIN:
+            what = f"the certificate on {name} has expired, or will within a week"
+            yield Problem("certificate", what, f"renew its file, and {_UP}")
+
+
+def _queue(settings: Settings, facts: Facts) -> Iterator[Problem]:
+    queue = facts.queue
+    if isinstance(queue, str):
+        yield Problem("database", f"the database does not answer: {queue}", "see its log")
+        return
+    if queue.workers < settings.workers_min:
+        what = f"{queue.workers} workers are connected; workers_min is {settings.workers_min}"
+        yield Problem(
+            "workers", what, "point the workers' host name at the site, and see their logs"
+        )
+    if settings.idle_minutes_max and queue.waiting_since and not queue.running:
+        minutes = (facts.now - max(queue.waiting_since, queue.last_build_at or 0)) / 60
+        if minutes > settings.idle_minutes_max:
+            what = (
+                f"requests wait for connected workers, but no build has run for {minutes:.0f} min"
+            )
+            yield Problem("builds", what, "see holdfast status, and the active master's twistd.log")
+
+
+def _backups(reports: dict[str, Report], now: float) -> Iterator[Problem]:
+    newest = max((one.backup_at or 0 for one in reports.values()), default=0)
+    if now - newest > BACKUP_AGE_S_MAX:
+        what = f"the newest backup is {(now - newest) / 3600:.0f} hours old"
+        yield Problem(
+            "backup", what if newest else "there is no backup", "run holdfast-site backup"
+        )

@@ -1,0 +1,66 @@
+"""D17: a mistake in ``site.conf`` is named before anything changes."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+
+import pytest
+
+from holdfast_site.errors import Mistake
+
+from .example import TEXT, site
+
+
+def test_comments_show_the_defaults():
+    shown = site(re.sub(r"(?m)^#(?=\w+ =)", "", TEXT)).settings
+    assert shown.inner_ports == site().settings.inner_ports
+    assert dataclasses.replace(shown, named_inner_ports={}) == site().settings
+
+
+def test_values_at_their_limits():
+    found = site(router_id=255, web_port=65535, backups_kept=1, masters="CI-1, ci-3").settings
+    assert (found.router_id, found.web_port, found.masters) == (255, 65535, ["ci-1", "ci-3"])
+
+
+@pytest.mark.parametrize(
+    ("values", "said"),
+    [
+        ({"address": "10.0.0.10"}, "with its prefix"),
+        ({"address": "10.0.0.2/24"}, "address 10.0.0.2 is used twice"),
+        ({"ci-2": "10.0.0.256"}, "ci-2 = 10.0.0.256"),
+        ({"router_id": 256}, "from 1 to 255"),
+        ({"web_port": 65536}, "from 1 to 65535"),
+        ({"web_port": 8011}, "port 8011 is used twice"),
+        ({"pb": 8008}, "port 8008 is used twice"),
+        ({"backups_kept": 0}, "backups_kept = 0"),
+        ({"backups": "here"}, "absolute"),
+        ({"has_firewall": "maybe"}, "yes or no"),
+        ({"workers_tls": "yes"}, "need a certificate"),
+        ({"masters": "ci-1 ci-1"}, "at least 2"),
+        ({"masters": "ci-1 ci-4"}, "unknown machine 'ci-4'"),
+        ({"database": "postgresql://ci:secret@db/ci"}, "secrets/pgpass"),
+        ({"database": "postgresql://ci@db/ci?password=secret"}, "secrets/pgpass"),
+        ({"database": "postgresql://ci@db/ci?a='"}, "must look like"),
+    ],
+)
+def test_wrong_value_is_named(values, said):
+    with pytest.raises(Mistake, match=re.escape(said)) as refused:
+        site(**values)
+    assert not re.search(r"secret\b", str(refused.value))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "said"),
+    [
+        ("#web_port", "webport", "did you mean web_port?"),
+        ("[site]", "[sites]", "unknown section"),
+        ("\naddress =", "\n#", "needs address"),
+        ("ci-3 =", "#", "at least 3"),
+        ("ci-3 =", "ci-2 =", "already exists"),
+        ("ci-3 =", "ci 3 =", "not a host name"),
+    ],
+)
+def test_wrong_line_is_named(old, new, said):
+    with pytest.raises(Mistake, match=re.escape(said)):
+        site(TEXT.replace(old, new))

@@ -1,0 +1,109 @@
+"""D17: a site that could not survive the loss of a machine says so."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+import pytest
+
+from holdfast_site import verdict
+from holdfast_site.directory import SHIPPED
+from holdfast_site.verdict import Facts, Queue, Report
+
+from .example import site
+
+NOW, HOUR, WEEK = 10**9, 3600, 7 * 86400
+NAMES = ["ci-1", "ci-2", "ci-3"]
+REPORT = Report("same", False, [], False, NAMES, 0, NOW + WEEK, NOW - 26 * HOUR, 0.1)
+"""Each value is at its limit."""
+QUEUE = Queue(workers=1, running=0, waiting_since=NOW - HOUR, last_build_at=NOW - 600)
+CLUSTER = {"verdict": "healthy", "can_lose": 1, "buildbot": {"sites": [{"warnings": []}]}}
+DIFFERS = {"check": "configuration-differs", "names": ["ci-2"], "help": "reconfigure"}
+
+
+def primary(*streams, **more):
+    keys = ("application_name", "state", "sync_state")
+    return {"role": "primary", "replication": [dict(zip(keys, one)) for one in streams], **more}
+
+
+SYNC, ASYNC = ("ci-2", "streaming", "sync"), ("ci-3", "streaming", "async")
+
+
+def facts(*, last=(), each=(), queue=(), first=None, **more):
+    """A whole site, with changes to its last report, to all, to the queue, or to ci-1's Patroni."""
+    report = replace(REPORT, **dict(each))
+    reports = [replace(report, has_address=True), report]
+    reports.append(None if last is None else replace(report, **dict(last)))
+    patroni = [first or primary(SYNC, ASYNC), {"role": "replica"}, {"role": "replica"}]
+    queue = queue if isinstance(queue, str) else replace(QUEUE, **dict(queue))
+    whole = Facts(NOW, dict(zip(NAMES, reports)), CLUSTER, dict(zip(NAMES, patroni)), queue)
+    return replace(whole, **more)
+
+
+@pytest.mark.parametrize(
+    ("seen", "check", "said"),
+    [
+        (facts(last=None), "machine", "ci-3 gives no report"),
+        (facts(last={"is_unfinished": True}), "machine", "ci-3 is not yet"),
+        (facts(last={"settings": "other"}), "machine", "site.conf differs"),
+        (facts(last={"units_down": ["patroni"]}), "machine", "patroni on ci-3"),
+        (facts(last={"units_down": ["keepalived"]}), "address", "keepalived on ci-3"),
+        (facts(last={"has_address": True}), "address", "is on ci-1 and ci-3"),
+        (facts(last={"units_down": ["haproxy"], "reached_masters": []}), "proxy", "on ci-3"),
+        (facts(last={"stranded_workers": 1}), "proxy", "old proxy process on ci-3"),
+        (facts(last={"reached_masters": NAMES[1:]}), "master", "ci-1 does not answer the proxy on"),
+        (facts(last={"certificate_end": NOW + WEEK - 1}), "certificate", "on ci-3"),
+        (facts(last={"disk_free": 0.09}), "disk", "9% free"),
+        (facts(each={"backup_at": NOW - 26 * HOUR - 1}), "backup", "26 hours old"),
+        (facts(each={"backup_at": None}), "backup", "no backup"),
+        (facts(cluster=None), "cluster", "cannot lose a node"),
+        (facts(cluster={**CLUSTER, "can_lose": 0, "buildbot": None}), "cluster", "cannot lose"),
+        (
+            facts(cluster={**CLUSTER, "buildbot": {"sites": [{"warnings": [DIFFERS]}]}}),
+            "master",
+            "differs ci-2",
+        ),
+        (facts(first={"role": "replica"}), "database", "0 machines are primary"),
+        (facts(first=primary(SYNC)), "database", "replica on ci-3"),
+        (facts(first=primary(SYNC, ("ci-3", "catchup", "async"))), "database", "replica on ci-3"),
+        (facts(first=primary(("ci-2", "streaming", "async"), ASYNC)), "database", "synchronous"),
+        (facts(first=primary(SYNC, ASYNC, pause=True)), "database", "paused"),
+        (facts(queue="password refused"), "database", "password refused"),
+        (facts(queue={"workers": 0}), "workers", "0 workers"),
+        (facts(queue={"last_build_at": NOW - 601}), "builds", "for 10 min"),
+        (facts(queue={"last_build_at": None}), "builds", "for 60 min"),
+    ],
+)
+def test_each_failure_is_one_problem(seen, check, said):
+    [found] = verdict.problems(site().settings, seen)
+    assert (found.check, said in found.what) == (check, True), found
+    assert f'holdfast_site_problems{{check="{check}"}} 1\n' in verdict.metrics([found], NOW)
+
+
+@pytest.mark.parametrize(
+    ("seen", "values"),
+    [
+        (facts(), {}),
+        (facts(last={"backup_at": None}), {}),
+        (facts(queue={"last_build_at": 1, "running": 1}), {}),
+        (facts(queue={"last_build_at": 1, "waiting_since": NOW - 600}), {}),
+        (facts(queue={"last_build_at": 1, "waiting_since": None}), {}),
+        (facts(queue={"last_build_at": 1}), {"idle_minutes_max": 0}),
+        (facts(queue={"workers": 0}), {"workers_min": 0}),
+        (facts(last={"has_address": True}), {"address": "none"}),
+        (facts(last={"reached_masters": []}), {"masters": "ci-1 ci-2"}),
+        (facts(patroni={}), {"database": "postgresql://ci@db/ci"}),
+    ],
+)
+def test_healthy_site_has_no_problem(seen, values):
+    assert verdict.problems(site(**values).settings, seen) == []
+
+
+def test_alerts_name_only_checks_that_exist_and_the_page_lists_them():
+    rules = (SHIPPED / "site/site-alerts.yml").read_text()
+    named = "|".join(re.findall(r'check[=!~]+"(.*?)"', rules)).split("|")
+    assert set(named) <= set(verdict.CHECKS)
+    page = (SHIPPED.parent / "operating/monitoring-buildbot.md").read_text()
+    listed = re.findall(r"(?m)^\| `([A-Z][A-Za-z]+)` \|.*\| (\d+) (m|h)\w* \|$", page)
+    assert listed == re.findall(r"(?s)alert: HoldfastSite(\w+).*?for: (\d+)(\w)", rules)
