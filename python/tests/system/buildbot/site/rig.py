@@ -99,7 +99,7 @@ class Rig:
             machine.power_on()
         for machine in machines:
             machine.wait_until_booted()
-            machine.run(f"printf '{self.old.address} old\\n127.0.1.1 {machine}\\n' >>/etc/hosts")
+            machine.run(f"echo {self.old.address} old >>/etc/hosts")
 
     def follow(self, *headings, commit=None):
         for heading in headings:
@@ -125,7 +125,7 @@ class Rig:
             "for one in /opt/*/bin/pip; do $one install --force-reinstall --no-deps ./*.whl; done"
         )
         for machine in self.machines:
-            machine.run(f"sed -i /^127.0.1.1/d /etc/hosts; {files}; {again}")
+            machine.run(f"{files}; {again}")
         self.type(*page.blocks("1. Install", page.BY_HAND)[1])
 
     def start_stock_master(self, *, is_grown=False):

@@ -25,7 +25,8 @@ LOG = "/var/lib/buildbot/master/twistd.log"
 def rig(machines):
     machines.start_stock_master(is_grown=True)
     for machine in machines.machines:
-        machine.run("rm -r /opt/*")
+        # As Debian's installer leaves it.
+        machine.run(f"rm -r /opt/*; echo 127.0.1.1 {machine} >>/etc/hosts")
     machines.begin()
     machines.follow("3. The workers")
     machines.stop_stock_master()
