@@ -173,7 +173,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Buildbot has no spare master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
+          summary: Buildbot has no second master in namespace {{ $labels.namespace }} of {{ $labels.job }}.
           help: Run holdfast status, and start the master that is down.
 
       - alert: HoldfastBuildbotUnowned
