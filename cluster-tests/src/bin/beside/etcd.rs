@@ -45,22 +45,19 @@ pub(crate) fn version() -> anyhow::Result<String> {
 
 /// An etcd cluster. Dropping it stops the nodes.
 pub(crate) struct Etcd {
-    nodes: Vec<(Child, Port)>,
+    commands: Vec<Command>,
+    nodes: Vec<Child>,
     endpoints: Vec<Endpoint>,
     /// The client that asks the nodes for their status.
     asker: Client,
-    _peers: Vec<Port>,
+    _ports: [Vec<Port>; 2],
     /// Contains the data directories.
     pub(crate) dir: TempDir,
 }
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        for (node, _) in &mut self.nodes {
-            // The process may already have exited.
-            let _ = node.kill();
-            let _ = node.wait();
-        }
+        self.kill_all();
     }
 }
 
@@ -76,28 +73,43 @@ impl Etcd {
             .collect();
         let endpoints = clients.iter().map(|port| Endpoint::from_shared(url(port)));
         let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
-        let mut nodes = Vec::new();
-        for (index, (client, peer)) in clients.into_iter().zip(&peers).enumerate() {
+        let mut commands = Vec::new();
+        for (index, (client, peer)) in clients.iter().zip(&peers).enumerate() {
             let mut command = Command::new("etcd");
             command.arg("--name").arg(format!("n{index}"));
             command.arg("--data-dir").arg(dir.path().join(index.to_string()));
-            command.args(["--listen-client-urls", &url(&client)]);
-            command.args(["--advertise-client-urls", &url(&client)]);
+            command.args(["--listen-client-urls", &url(client)]);
+            command.args(["--advertise-client-urls", &url(client)]);
             command.args(["--listen-peer-urls", &url(peer)]);
             command.args(["--initial-advertise-peer-urls", &url(peer)]);
             command.args(["--initial-cluster", &members.join(",")]);
             command.args(["--max-txn-ops", &batch_keys.to_string()]);
             command.args(["--log-level", "error"]).stdout(Stdio::null()).stderr(Stdio::null());
-            nodes.push((command.spawn()?, client));
+            commands.push(command);
         }
         let asker = Client::new(&endpoints, 0);
-        let etcd = Etcd { nodes, endpoints, asker, _peers: peers, dir };
+        let mut etcd =
+            Etcd { commands, nodes: Vec::new(), endpoints, asker, _ports: [clients, peers], dir };
+        etcd.start_all()?;
         etcd.client(etcd.leader().await?).put("started".into(), Vec::new()).await?;
         Ok(etcd)
     }
 
+    pub(crate) fn start_all(&mut self) -> std::io::Result<()> {
+        for command in &mut self.commands {
+            self.nodes.push(command.spawn()?);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn kill_all(&mut self) {
+        // A process may already have exited.
+        self.nodes.iter_mut().for_each(|node| drop(node.kill()));
+        self.nodes.drain(..).for_each(|mut node| drop(node.wait()));
+    }
+
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().map(|(node, _)| node.id()).collect()
+        self.nodes.iter().map(Child::id).collect()
     }
 
     /// Creates a client that sends its calls to the node with index `node`.

@@ -19,6 +19,7 @@ pub(crate) enum Unit {
     MillisPerSecond,
     Mebibytes,
     Factor,
+    Count,
 }
 
 impl Unit {
@@ -32,16 +33,33 @@ impl Unit {
             Unit::Micros => format!("{value:.0} µs"),
             Unit::Millis if value < 100.0 => format!("{value:.2} ms"),
             Unit::Millis => format!("{value:.0} ms"),
+            Unit::Seconds if value < 10.0 => format!("{value:.2} s"),
             Unit::Seconds => format!("{value:.1} s"),
             Unit::MillisPerSecond => format!("{value:.1} ms/s"),
             Unit::Mebibytes => format!("{value:.0} MiB"),
             Unit::Factor => format!("{value:.2} ×"),
+            Unit::Count => format!("{value:.0}"),
         }
     }
 }
 
 pub(crate) fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
+}
+
+pub(crate) fn mebibytes(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
+/// Prints the median of the rounds' ratios, and their range if there are several.
+pub(crate) fn show_ratios(mut ratios: Vec<f64>) -> String {
+    ratios.sort_by(f64::total_cmp);
+    let (lowest, highest, rounds) = (ratios[0], ratios[ratios.len() - 1], ratios.len());
+    match median(ratios) {
+        ratio if !ratio.is_finite() => "–".to_owned(),
+        ratio if rounds == 1 || !(lowest + highest).is_finite() => format!("{ratio:.2}"),
+        ratio => format!("{ratio:.2} ({lowest:.2} to {highest:.2})"),
+    }
 }
 
 /// Returns the median. `values` must not be empty.

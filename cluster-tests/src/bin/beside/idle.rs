@@ -21,16 +21,16 @@ pub(crate) async fn cost(system: &System, duration: Duration) -> anyhow::Result<
     tokio::time::sleep(duration * LONGER).await;
     let used = millis(cpu_time(&pids)? - before) / began.elapsed().as_secs_f64();
     Ok(vec![
-        Unit::Mebibytes.figure("memory (PSS)", mebibytes(&pids, "Pss:")?),
-        Unit::Mebibytes.figure("memory (RSS)", mebibytes(&pids, "Rss:")?),
+        Unit::Mebibytes.figure("memory (PSS)", memory(system, "Pss:")?),
+        Unit::Mebibytes.figure("memory (RSS)", memory(system, "Rss:")?),
         Unit::MillisPerSecond.figure("processor time", used),
     ])
 }
 
-/// Sums `field` of `/proc/PID/smaps_rollup` over the processes `pids`, in MiB; see proc_pid_smaps(5).
-fn mebibytes(pids: &[u32], field: &str) -> anyhow::Result<f64> {
+/// Sums `field` of `/proc/PID/smaps_rollup` over the nodes, in MiB; see proc_pid_smaps(5).
+pub(crate) fn memory(system: &System, field: &str) -> anyhow::Result<f64> {
     let mut kibibytes = 0.0;
-    for pid in pids {
+    for pid in system.pids() {
         let path = format!("/proc/{pid}/smaps_rollup");
         let text = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
         let number = text.split_whitespace().skip_while(|word| *word != field).nth(1);

@@ -1,31 +1,38 @@
-//! Loads a million keys in batches, while another client goes on writing.
+//! Large states: loading them in batches, overwriting them, restarting with them, and copying them to a new node.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use holdfast_cluster_tests::cpu_time;
+use anyhow::ensure;
+use holdfast_cluster_tests::{HANG, cpu_time};
+use tokio::task::JoinSet;
 
-use crate::figure::{Figure, Unit, millis};
-use crate::system::{BATCH_KEYS, Caller, System, value};
+use crate::figure::{Figure, Unit, mebibytes, millis};
+use crate::idle::memory;
+use crate::rates::{self, Clients, Workload};
+use crate::system::{BATCH_KEYS, Caller, NODES, System, key, value};
 
-const KEYS: u64 = 1_000_000;
+pub(crate) const MILLION: u64 = 1_000_000;
 /// The other client's pause between its writes.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Time for the nodes to store what they have only logged.
 const SETTLE: Duration = Duration::from_secs(6);
+/// The callers of a parallel load, and the keys in each of their calls.
+const PARALLEL: (u64, u64) = (8, 100);
+/// How long a write after a restart waits for one node. New clients keep either system's back-off out of the figure.
+const ATTEMPT_MAX: Duration = Duration::from_millis(250);
+/// The keys that [`overwrites`] writes, and how often. That takes Holdfast through three rewrites of its state.
+const OVERWRITTEN: (u64, u64) = (100_000, 8);
 
-/// Measures the load, the delay of the other writes, and the disk space of all nodes afterwards.
+/// Measures one caller's load, the delay of the other writes, and the disk space of all nodes afterwards.
 pub(crate) async fn million(system: &System) -> anyhow::Result<Vec<Figure>> {
     let (leader, is_over) = (system.leader().await?, AtomicBool::new(false));
-    let (before, began) = (cpu_time(&system.pids())?, Instant::now());
+    let before = cpu_time(&system.pids())?;
     let load = async {
-        let mut caller = system.caller(leader);
-        for batch in 0..KEYS / BATCH_KEYS {
-            let numbers = batch * BATCH_KEYS..(batch + 1) * BATCH_KEYS;
-            caller.load(numbers.map(|key| (format!("key {key:07}"), value(0, key)))).await?;
-        }
+        let took = fill(system, MILLION, (1, BATCH_KEYS)).await;
         is_over.store(true, Ordering::Relaxed);
-        anyhow::Ok(began.elapsed())
+        took
     };
     let (took, delays) = tokio::try_join!(load, write_until(system.caller(leader), &is_over))?;
     tokio::time::sleep(SETTLE).await;
@@ -35,8 +42,116 @@ pub(crate) async fn million(system: &System) -> anyhow::Result<Vec<Figure>> {
         Unit::Seconds.figure("processor time", used.as_secs_f64()),
         Unit::Millis.figure("other writes, median", millis(delays[delays.len() / 2])),
         Unit::Millis.figure("other writes, p99", millis(delays[delays.len() * 99 / 100])),
-        Unit::Mebibytes.figure("disk space", system.disk_bytes()? as f64 / f64::from(1 << 20)),
+        Unit::Mebibytes.figure("disk space", mebibytes(system.disk_bytes()?)),
     ])
+}
+
+/// Loads `keys` keys in parallel, updates random ones for `duration` with each way of connecting, and restarts all nodes.
+pub(crate) async fn life(
+    system: &mut System,
+    keys: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    let took = fill(system, keys, PARALLEL).await?;
+    tokio::time::sleep(SETTLE).await;
+    let mut figures = vec![
+        Unit::Seconds.figure("load by 8 callers", took.as_secs_f64()),
+        Unit::Mebibytes.figure("disk space after the load", mebibytes(system.disk_bytes()?)),
+    ];
+    for (name, clients) in [
+        ("updates by 64 clients on 16 connections", Clients::sharing(64)),
+        ("updates by 64 clients", Clients::apart(64)),
+    ] {
+        let rate = rates::measure(system, Workload::Update(keys), clients, 1, duration).await?;
+        figures.push(Unit::PerSecond.figure(name, rate.per_second));
+    }
+    let began = system.restart_all()?;
+    for node in (0..NODES).cycle() {
+        let mut caller = system.caller_only(node);
+        match tokio::time::timeout(ATTEMPT_MAX, caller.put("other", value(1, 0))).await {
+            Ok(Ok(())) => break,
+            failed => ensure!(began.elapsed() < HANG, "no write after the restart: {failed:?}"),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    figures.push(Unit::Seconds.figure("writable after a restart", began.elapsed().as_secs_f64()));
+    tokio::time::sleep(SETTLE).await;
+    figures.push(Unit::Mebibytes.figure("memory after the restart", memory(system, "Rss:")?));
+    Ok(figures)
+}
+
+/// Measures how long a new node takes to join a million keys.
+pub(crate) async fn join(system: &System) -> anyhow::Result<Vec<Figure>> {
+    fill(system, MILLION, (1, BATCH_KEYS)).await?;
+    tokio::time::sleep(SETTLE).await;
+    let began = Instant::now();
+    system.join().await?;
+    Ok(vec![Unit::Seconds.figure("time", began.elapsed().as_secs_f64())])
+}
+
+/// Overwrites random keys for long, with 64 clients. Watches the disk space of all nodes meanwhile.
+pub(crate) async fn overwrites(system: &System) -> anyhow::Result<Vec<Figure>> {
+    let ((keys, times), mut writers) = (OVERWRITTEN, JoinSet::new());
+    fill(system, keys, PARALLEL).await?;
+    let (callers, next) =
+        (Clients::sharing(64).connect(system).await?, Arc::new(AtomicU64::new(0)));
+    let began = Instant::now();
+    for mut caller in callers {
+        let next = Arc::clone(&next);
+        writers.spawn(async move {
+            let mut delays = Vec::new();
+            loop {
+                let (number, began) = (next.fetch_add(1, Ordering::Relaxed), Instant::now());
+                if number >= keys * times {
+                    return anyhow::Ok(delays);
+                }
+                caller.put(&key(rand::random_range(0..keys)), value(1, number)).await?;
+                delays.push(began.elapsed());
+            }
+        });
+    }
+    let (mut delays, mut peak) = (Vec::new(), 0);
+    while !writers.is_empty() {
+        peak = peak.max(system.disk_bytes()?);
+        if let Ok(Some(ended)) = tokio::time::timeout(10 * PAUSE, writers.join_next()).await {
+            delays.extend(ended??);
+        }
+    }
+    let rate = delays.len() as f64 / began.elapsed().as_secs_f64();
+    delays.sort();
+    Ok(vec![
+        Unit::PerSecond.figure("rate", rate),
+        Unit::Millis.figure("p99", millis(delays[delays.len() * 99 / 100])),
+        Unit::Mebibytes.figure("peak of disk space", mebibytes(peak)),
+        Unit::Count.figure("rewrites of the state", system.rewrites()? as f64),
+    ])
+}
+
+/// Loads `keys` keys in their order, and returns how long that took.
+async fn fill(
+    system: &System,
+    keys: u64,
+    (callers, batch_keys): (u64, u64),
+) -> anyhow::Result<Duration> {
+    let (leader, mut loading) = (system.leader().await?, JoinSet::new());
+    let (next, began) = (Arc::new(AtomicU64::new(0)), Instant::now());
+    for _ in 0..callers {
+        let (mut caller, next) = (system.caller(leader), Arc::clone(&next));
+        loading.spawn(async move {
+            loop {
+                let first = next.fetch_add(batch_keys, Ordering::Relaxed);
+                if first >= keys {
+                    return anyhow::Ok(());
+                }
+                let numbers = first..keys.min(first + batch_keys);
+                caller.load(numbers.map(|number| (key(number), value(0, number)))).await?;
+            }
+        });
+    }
+    while let Some(ended) = loading.join_next().await {
+        ended??;
+    }
+    Ok(began.elapsed())
 }
 
 /// Returns the sorted delays of at least one write.

@@ -19,8 +19,9 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use holdfast_cluster_tests::Options;
 
-use figure::{Figure, median};
-use rates::Workload;
+use figure::{Figure, median, show_ratios};
+use load::MILLION;
+use rates::{Clients, Workload};
 use system::System;
 
 /// The benchmark behind one row of the result table.
@@ -31,38 +32,48 @@ enum Kind {
     Lock,
     Idle,
     Frozen,
-    /// A bulk load. It has one round, because it needs an empty cluster.
+    /// A bulk load. It has one round, like the next three, because it needs an empty cluster.
     Load,
+    /// Loads this many keys, updates them, and restarts all nodes.
+    Keys(u64),
+    Join,
+    Overwrites,
     /// The put rate of this many clients, while other keys are being watched.
-    Watches(u64),
+    Watches(Clients),
     /// The rate of a workload with this many clients.
-    Rate(Workload, u64),
+    Rate(Workload, Clients),
 }
 
 /// A row of the result table: its name in the `--rows` flag, its printed title, and the benchmark to run.
 type Row = (&'static str, &'static str, Kind);
 
-const ROWS: [Row; 20] = [
+const ROWS: [Row; 26] = [
     ("watch", "watch at a follower, after a pause", Kind::Watch(1)),
     ("watch", "watch at a follower, last of a burst", Kind::Watch(20)),
     ("lock", "lock hand-over", Kind::Lock),
-    ("watches", "put with 1,000 other watches", Kind::Watches(1)),
-    ("watches", "put with 1,000 other watches", Kind::Watches(16)),
+    ("watches", "put with 1,000 other watches", Kind::Watches(Clients::apart(1))),
+    ("watches", "put with 1,000 other watches", Kind::Watches(Clients::apart(16))),
     ("idle", "three idle nodes", Kind::Idle),
     ("frozen", "leader frozen", Kind::Frozen),
-    ("put", "put", Kind::Rate(Workload::Put, 1)),
-    ("put", "put", Kind::Rate(Workload::Put, 16)),
-    ("put", "put", Kind::Rate(Workload::Put, 64)),
-    ("put", "put", Kind::Rate(Workload::Put, 256)),
-    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, 1)),
-    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, 16)),
-    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, 64)),
-    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, 256)),
-    ("get", "get", Kind::Rate(Workload::Get, 1)),
-    ("get", "get", Kind::Rate(Workload::Get, 64)),
-    ("create", "create once", Kind::Rate(Workload::CreateOnce, 64)),
-    ("add", "add to one number", Kind::Rate(Workload::Add, 64)),
+    ("put", "put", Kind::Rate(Workload::Put, Clients::apart(1))),
+    ("put", "put", Kind::Rate(Workload::Put, Clients::apart(16))),
+    ("put", "put", Kind::Rate(Workload::Put, Clients::apart(64))),
+    ("put", "put", Kind::Rate(Workload::Put, Clients::apart(256))),
+    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, Clients::apart(1))),
+    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, Clients::apart(16))),
+    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, Clients::apart(64))),
+    ("put-new", "put of random keys", Kind::Rate(Workload::PutNew, Clients::apart(256))),
+    ("put-shared", "put of random keys", Kind::Rate(Workload::PutNew, Clients::sharing(64))),
+    ("put-shared", "put of random keys", Kind::Rate(Workload::PutNew, Clients::sharing(256))),
+    ("get", "get", Kind::Rate(Workload::Get, Clients::apart(1))),
+    ("get", "get", Kind::Rate(Workload::Get, Clients::apart(64))),
+    ("create", "create once", Kind::Rate(Workload::CreateOnce, Clients::apart(64))),
+    ("add", "add to one number", Kind::Rate(Workload::Add, Clients::apart(64))),
     ("load", "load of a million keys", Kind::Load),
+    ("keys", "100,000 keys", Kind::Keys(MILLION / 10)),
+    ("keys", "a million keys", Kind::Keys(MILLION)),
+    ("join", "a node joins a million keys", Kind::Join),
+    ("overwrites", "800,000 overwrites of 100,000 keys", Kind::Overwrites),
 ];
 /// The default rows when comparing with another Holdfast cluster. Every release supports these operations.
 const ROWS_OF_RELEASES: &str = "put,put-new,get";
@@ -89,13 +100,9 @@ async fn main() -> anyhow::Result<()> {
     println!("|---|---|---|---|---|");
     for &(_, title, kind) in &plan.rows {
         let title = match kind {
-            Kind::Watches(1) | Kind::Rate(_, 1) => format!("{title}, 1 client"),
-            Kind::Watches(clients) | Kind::Rate(_, clients) => {
-                format!("{title}, {clients} clients")
-            }
-            Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen | Kind::Load => {
-                title.to_owned()
-            }
+            Kind::Watches(clients) | Kind::Rate(_, clients) => format!("{title}, {clients}"),
+            Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
+            Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites => title.to_owned(),
         };
         eprintln!("bench: {title}");
         let [ours, theirs] = compare(&plan, kind).await.with_context(|| title.clone())?;
@@ -120,7 +127,9 @@ impl Plan {
                 },
             }
         }
-        let rows = names.map_or(Ok(ROWS.to_vec()), |names| rows_named(&names))?;
+        let for_etcd =
+            ROWS.into_iter().filter(|row| !matches!(row.2, Kind::Join | Kind::Overwrites));
+        let rows = names.map_or(Ok(for_etcd.collect()), |names| rows_named(&names))?;
         let duration = Duration::from_secs(numbers.first().copied().unwrap_or(5));
         Ok(Plan { other, duration, rounds: numbers.get(1).copied().unwrap_or(5), rows })
     }
@@ -149,13 +158,14 @@ fn rows_named(names: &str) -> anyhow::Result<Vec<Row>> {
 
 /// Runs one benchmark on both clusters. Returns the results per round, first Holdfast's and then the other cluster's.
 async fn compare(plan: &Plan, kind: Kind) -> anyhow::Result<[Vec<Vec<Figure>>; 2]> {
-    let systems = [System::holdfast(Options::default()).await?, plan.start_other().await?];
+    let mut systems = [System::holdfast(Options::default()).await?, plan.start_other().await?];
     let mut found = [Vec::new(), Vec::new()];
-    let rounds = if matches!(kind, Kind::Load) { 1 } else { plan.rounds };
+    let is_once = matches!(kind, Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites);
+    let rounds = if is_once { 1 } else { plan.rounds };
     for round in 0..rounds {
         for turn in 0..2 {
             let which = usize::from((round + turn) % 2 == 1);
-            found[which].push(measure(&systems[which], kind, round, plan.duration).await?);
+            found[which].push(measure(&mut systems[which], kind, round, plan.duration).await?);
         }
     }
     for system in &systems {
@@ -165,7 +175,7 @@ async fn compare(plan: &Plan, kind: Kind) -> anyhow::Result<[Vec<Vec<Figure>>; 2
 }
 
 async fn measure(
-    system: &System,
+    system: &mut System,
     kind: Kind,
     round: u64,
     duration: Duration,
@@ -176,6 +186,9 @@ async fn measure(
         Kind::Idle => idle::cost(system, duration).await,
         Kind::Frozen => delays::freeze(system).await,
         Kind::Load => load::million(system).await,
+        Kind::Keys(keys) => load::life(system, keys, duration).await,
+        Kind::Join => load::join(system).await,
+        Kind::Overwrites => load::overwrites(system).await,
         Kind::Watches(clients) => rates::with_watches(system, clients, round, duration).await,
         Kind::Rate(workload, clients) => {
             rates::rate(system, workload, clients, round, duration).await
@@ -190,8 +203,8 @@ fn print(title: &str, ours: &[Vec<Figure>], theirs: &[Vec<Figure>]) {
             rounds.iter().map(|round| round[index].value).collect()
         };
         let (ours, theirs) = (values(ours), values(theirs));
-        let ratio = median(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect());
-        let ratio = if ratio.is_finite() { format!("{ratio:.2}") } else { "–".to_owned() };
+        let ratio =
+            show_ratios(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect());
         let (ours, theirs) = (unit.show(median(ours)), unit.show(median(theirs)));
         println!("| {title} | {name} | {ours} | {theirs} | {ratio} |");
     }

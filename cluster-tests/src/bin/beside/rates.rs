@@ -1,4 +1,4 @@
-//! Throughput benchmarks. Each client has its own connection to the leader, and makes one call at a time.
+//! Throughput benchmarks. Each client calls the leader, and makes one call at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,13 +9,56 @@ use holdfast_cluster_tests::cpu_time;
 use tokio::task::JoinSet;
 
 use crate::figure::{Figure, Unit};
-use crate::system::{Caller, NODES, System, value};
+use crate::system::{Caller, NODES, System, key, value};
 
 /// Number of keys per client. Each client cycles through its keys.
 const KEYS: u64 = 10;
 /// How long clients make calls before the measurement starts.
 const WARM_UP: Duration = Duration::from_millis(500);
 const WATCHES: usize = 1_000;
+/// The connections of clients that share them, as the tasks of several programs do.
+const SHARED_CONNECTIONS: u64 = 16;
+
+/// How many clients call, and on how many connections.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Clients {
+    count: u64,
+    connections: u64,
+}
+
+impl Clients {
+    pub(crate) const fn apart(count: u64) -> Clients {
+        Clients { count, connections: count }
+    }
+
+    pub(crate) const fn sharing(count: u64) -> Clients {
+        Clients { count, connections: SHARED_CONNECTIONS }
+    }
+
+    /// Connects the clients. Each writes the key that its reads will use.
+    pub(crate) async fn connect(self, system: &System) -> anyhow::Result<Vec<Caller>> {
+        let leader = system.leader().await?;
+        let connections: Vec<_> = (0..self.connections).map(|_| system.caller(leader)).collect();
+        let mut callers = Vec::new();
+        for (client, mut caller) in (0..self.count).zip(connections.into_iter().cycle()) {
+            caller.put(&client.to_string(), value(client, 0)).await?;
+            callers.push(caller);
+        }
+        Ok(callers)
+    }
+}
+
+impl std::fmt::Display for Clients {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match *self {
+            Clients { count: 1, .. } => write!(f, "1 client"),
+            Clients { count, connections } if count == connections => write!(f, "{count} clients"),
+            Clients { count, connections } => {
+                write!(f, "{count} clients on {connections} connections")
+            }
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Workload {
@@ -23,6 +66,8 @@ pub(crate) enum Workload {
     Put,
     /// Each write has a new, random key.
     PutNew,
+    /// Each write replaces a random one of this many loaded keys.
+    Update(u64),
     /// Each client reads its own key, linearizably.
     Get,
     /// All clients try to create the same keys, in the same order.
@@ -31,8 +76,8 @@ pub(crate) enum Workload {
     Add,
 }
 
-struct Rate {
-    per_second: f64,
+pub(crate) struct Rate {
+    pub(crate) per_second: f64,
     cpu_us: f64,
 }
 
@@ -40,7 +85,7 @@ struct Rate {
 pub(crate) async fn rate(
     system: &System,
     workload: Workload,
-    clients: u64,
+    clients: Clients,
     round: u64,
     duration: Duration,
 ) -> anyhow::Result<Vec<Figure>> {
@@ -54,7 +99,7 @@ pub(crate) async fn rate(
 /// Measures the put rate while other keys are being watched, and the ratio of that rate to the rate without watches.
 pub(crate) async fn with_watches(
     system: &System,
-    clients: u64,
+    clients: Clients,
     round: u64,
     duration: Duration,
 ) -> anyhow::Result<Vec<Figure>> {
@@ -91,21 +136,14 @@ async fn open_watches(
 }
 
 /// Runs clients that make calls without a pause, and counts the calls that are answered within `duration`.
-async fn measure(
+pub(crate) async fn measure(
     system: &System,
     workload: Workload,
-    clients: u64,
+    clients: Clients,
     round: u64,
     duration: Duration,
 ) -> anyhow::Result<Rate> {
-    let leader = system.leader().await?;
-    let mut callers = Vec::new();
-    for client in 0..clients {
-        // Connect, and write the key that the reads will use.
-        let mut caller = system.caller(leader);
-        caller.put(&client.to_string(), value(client, 0)).await?;
-        callers.push(caller);
-    }
+    let callers = clients.connect(system).await?;
     let (answered, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let mut calling = JoinSet::new();
     for (client, mut caller) in (0..).zip(callers) {
@@ -146,6 +184,7 @@ async fn call(
     match workload {
         Workload::Put => caller.put(&format!("{client}/{}", number % KEYS), value()).await,
         Workload::PutNew => caller.put(&format!("{:016x}", rand::random::<u64>()), value()).await,
+        Workload::Update(keys) => caller.put(&key(rand::random_range(0..keys)), value()).await,
         Workload::Get => caller.get(&client.to_string()).await,
         Workload::CreateOnce => caller.create(&format!("once {number}"), value()).await,
         Workload::Add => caller.add_one("number").await,

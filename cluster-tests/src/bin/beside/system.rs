@@ -1,8 +1,12 @@
 //! Holdfast and etcd behind one interface, so that the same code measures both.
 
-use anyhow::{Context as _, ensure};
+use std::time::Instant;
+
+use anyhow::{Context as _, bail, ensure};
 use holdfast_client::{Client, Event, HeldLock, Role, Row, Watch, WatchFilter, WatchOptions};
 use holdfast_cluster_tests::{Cluster, Options, bytes_below};
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::etcd::{self, Etcd};
@@ -18,7 +22,8 @@ pub(crate) enum System {
     Etcd(Etcd),
 }
 
-/// A client with its own connections. The first call opens the connections.
+/// A client with its own connections. The first call opens the connections, and clones share them.
+#[derive(Clone)]
 pub(crate) enum Caller {
     Holdfast { client: Client, object: i64 },
     Etcd(etcd::Client),
@@ -34,11 +39,16 @@ pub(crate) enum Held {
     Etcd(Box<etcd::Held>),
 }
 
-/// Builds a value of `VALUE_BYTES` bytes that is unique to this combination of `client` and `number`.
+/// Builds `VALUE_BYTES` random bytes, which depend only on `client` and `number`.
 pub(crate) fn value(client: u64, number: u64) -> Vec<u8> {
-    let mut value = format!("{client:08x}{number:016x}").into_bytes();
-    value.resize(VALUE_BYTES, b'.');
+    let mut value = vec![0; VALUE_BYTES];
+    SmallRng::seed_from_u64(client << 48 ^ number).fill(&mut value[..]);
     value
+}
+
+/// The name of a loaded key.
+pub(crate) fn key(number: u64) -> String {
+    format!("key {number:07}")
 }
 
 impl System {
@@ -70,6 +80,35 @@ impl System {
             }
             System::Etcd(etcd) => bytes_below(etcd.dir.path()),
         }
+    }
+
+    /// How often the first node of Holdfast has written its state anew.
+    pub(crate) fn rewrites(&self) -> anyhow::Result<u64> {
+        let current = std::fs::read_to_string(self.cluster()?.data_dir(0).join("CURRENT"))?;
+        let generation = current.lines().find_map(|line| line.strip_prefix("state "));
+        Ok(generation.context("CURRENT names no state")?.parse::<u64>()? - 1)
+    }
+
+    /// Adds a node to Holdfast, and waits until it votes and has all data.
+    pub(crate) async fn join(&self) -> anyhow::Result<()> {
+        self.cluster()?.join()?;
+        self.cluster()?.settled().await
+    }
+
+    /// Kills all nodes and starts them again. Returns when the first one was started.
+    pub(crate) fn restart_all(&mut self) -> anyhow::Result<Instant> {
+        match self {
+            System::Holdfast { cluster, .. } => cluster.kill_all(),
+            System::Etcd(etcd) => etcd.kill_all(),
+        }
+        let began = Instant::now();
+        match self {
+            System::Holdfast { cluster, .. } => {
+                (0..NODES).try_for_each(|node| cluster.start_node(node))?;
+            }
+            System::Etcd(etcd) => etcd.start_all()?,
+        }
+        Ok(began)
     }
 
     /// Waits until there is a leader.
@@ -129,6 +168,13 @@ impl System {
         match self {
             System::Holdfast { cluster, .. } => cluster.finish().await,
             System::Etcd(etcd) => etcd.leader().await.map(drop),
+        }
+    }
+
+    fn cluster(&self) -> anyhow::Result<&Cluster> {
+        match self {
+            System::Holdfast { cluster, .. } => Ok(cluster),
+            System::Etcd(_) => bail!("this row compares releases of Holdfast, not etcd"),
         }
     }
 
@@ -238,7 +284,7 @@ impl Watcher {
         match self {
             Watcher::Holdfast(watch) => match watch.next().await?.event {
                 Event::StatePut { value, .. } => Ok(value),
-                event => anyhow::bail!("unexpected event {event:?}"),
+                event => bail!("unexpected event {event:?}"),
             },
             Watcher::Etcd(watch) => watch.next().await,
         }
