@@ -56,6 +56,8 @@ pub(crate) struct Parts {
     pub(crate) first_term: u64,
     /// If the node decides to stop itself, it sends the reason on this channel. The reason is set only once.
     pub(crate) stop_reason: watch::Sender<Option<String>>,
+    /// Spawns a task on the threads of the client port.
+    pub(crate) clients: runtime::Spawner,
 }
 
 /// Why a node could not be built.
@@ -82,7 +84,7 @@ impl From<StoreError> for Unusable {
 }
 
 pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
-    let Parts { config, budget, dir, peers, forms, first_term, stop_reason } = parts;
+    let Parts { config, budget, dir, peers, forms, first_term, stop_reason, clients } = parts;
     let Opened { log, raft_log, store, machine } = open(&dir).await?;
     let applied = machine.applied();
     applied.fit_history(config.quota_bytes);
@@ -111,8 +113,7 @@ pub(crate) async fn assemble(parts: Parts) -> Result<Arc<Node>, Unusable> {
         backpressure: Backpressure { log: log.clone(), store: store.clone() },
     };
     let lead = leadership::follow(&inbox, config.election_max_ms, &tasks);
-    let reads =
-        Reads::start(raft.clone(), Arc::clone(&applied), lead.clone(), peers.clone(), &tasks);
+    let reads = Reads::start(&raft, &applied, &lead, &peers, &tasks, clients);
     let quota = Arc::new(Quota::new(config.quota_bytes, config.disk_floor_bytes));
     let proposer = Proposer::start(&raft, &applied, &lead, &reads, &quota, &budget, &tasks);
     let forwarder = Forwarder::start(peers.clone(), &tasks);

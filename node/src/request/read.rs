@@ -5,6 +5,8 @@
 //! reads. Reads that arrive in the meantime join the next round, so a round never serves a read that arrived after the
 //! round began.
 //!
+//! The task runs on the threads of the client port. So a round crosses to the threads of consensus once, not each read.
+//!
 //! Reads do not rely on a leader lease. A restarted voter votes immediately, so such a lease would guarantee nothing.
 
 use std::sync::Arc;
@@ -62,15 +64,18 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub(crate) fn start(
-        raft: Raft,
-        applied: Arc<Applied>,
-        lead: watch::Receiver<Lead>,
-        peers: Peers,
+        raft: &Raft,
+        applied: &Arc<Applied>,
+        lead: &watch::Receiver<Lead>,
+        peers: &Peers,
         tasks: &runtime::Tasks,
+        clients: runtime::Spawner,
     ) -> Reads {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        let confirmer = Confirmer { raft, applied, roster: Arc::clone(peers.roster()) };
-        tasks.spawn(rounds(confirmer.clone(), lead, peers, waiting));
+        let (applied, roster) = (Arc::clone(applied), Arc::clone(peers.roster()));
+        let confirmer = Confirmer { raft: raft.clone(), applied, roster };
+        let rounds = rounds(confirmer.clone(), lead.clone(), peers.clone(), waiting);
+        tasks.keep(clients(Box::pin(rounds)));
         Reads { confirmer, queue }
     }
 
@@ -123,8 +128,15 @@ async fn rounds(
     peers: Peers,
     mut queue: mpsc::Receiver<Waiting>,
 ) {
-    let mut waiting = Vec::new();
+    let (mut waiting, mut is_busy) = (Vec::new(), false);
     while queue.recv_many(&mut waiting, WAITING_MAX).await > 0 {
+        if is_busy {
+            // Let the requests that have already arrived join this round.
+            runtime::yield_now().await;
+            let room = WAITING_MAX - waiting.len();
+            waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(room));
+        }
+        is_busy = waiting.len() > 1;
         let outcome = loop {
             // Drop the reads whose deadline has passed.
             waiting.retain(|done| !done.is_closed());

@@ -36,6 +36,11 @@ impl ClientThreads {
     ) -> JoinHandle<()> {
         self.0.as_ref().expect("only drop takes it").spawn(future)
     }
+
+    pub(crate) fn spawner(&self) -> super::Spawner {
+        let handle = self.0.as_ref().expect("only drop takes it").handle().clone();
+        Box::new(move |future| handle.spawn(future))
+    }
 }
 
 impl Drop for ClientThreads {

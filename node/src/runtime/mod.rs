@@ -8,6 +8,8 @@
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard};
 
+use futures::future::BoxFuture;
+
 #[cfg(not(feature = "sim"))]
 mod clients;
 #[cfg(not(feature = "sim"))]
@@ -28,6 +30,9 @@ pub(crate) use real::*;
 /// The runtime that Raft runs on.
 pub(crate) type Runtime = pace::Paced;
 
+/// Spawns a task on a given runtime.
+pub(crate) type Spawner = Box<dyn FnOnce(BoxFuture<'static, ()>) -> JoinHandle<()> + Send>;
+
 /// Locks a mutex for a short critical section. The caller must not wait or panic while it holds the guard.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no code panics while it holds this lock")
@@ -41,7 +46,11 @@ pub(crate) struct Tasks {
 
 impl Tasks {
     pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let handle = spawn(future);
+        self.keep(spawn(future));
+    }
+
+    /// Adopts a task that was spawned elsewhere.
+    pub(crate) fn keep(&self, handle: JoinHandle<()>) {
         locked(&self.handles).push(handle);
     }
 

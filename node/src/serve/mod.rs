@@ -87,8 +87,7 @@ pub fn serve_with(
 async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), ServeError> {
     config.validate().map_err(|invalid| ServeError::invalid(&invalid))?;
     sync::set_unsafe_no_sync(config.unsafe_no_sync);
-    let (stop_reason, mut stopped_for) = watch::channel(None);
-    let ready = Ready::new();
+    let (ready, (stop_reason, mut stopped_for)) = (Ready::new(), watch::channel(None));
     let dir = open(&config, stop_reason.clone())?;
     let seed = seed::load(&config, &dir)?;
     let unread_seed = config.seed.clone().filter(|_| seed.is_none());
@@ -125,8 +124,9 @@ async fn run(config: Config, access: Access, mut stop: Boxed<()>) -> Result<(), 
     } else {
         tracing::warn!("syncs are switched off: a power cut loses acknowledged writes");
     }
+    let clients = servers.threads.spawner();
     let running = tokio::select! {
-        running = Running::start(config, budget, dir, &identity, &gate, stop_reason) => running?,
+        running = Running::start(config, budget, dir, &identity, &gate, stop_reason, clients) => running?,
         () = &mut stop => return Ok(()),
     };
     let (node, Endpoints { client, peer }) = (&running.node, &endpoints);
@@ -184,6 +184,7 @@ impl Running {
         identity: &identity::Established,
         gate: &Gate,
         stop_reason: watch::Sender<Option<String>>,
+        clients: runtime::Spawner,
     ) -> Result<Running, ServeError> {
         let mut roster = Roster::new(identity.own.clone(), dir.clone());
         roster.outdated = dir.deferred_forgot();
@@ -195,8 +196,16 @@ impl Running {
         let peers = Peers::new(roster, Dialer { security, source: config.peer_source_addr });
         gate.belongs(peers.clone());
         let (forms, first_term) = (identity.forms.clone(), dir.first_term());
-        let parts =
-            Parts { config, budget, dir: dir.clone(), peers, forms, first_term, stop_reason };
+        let parts = Parts {
+            config,
+            budget,
+            dir: dir.clone(),
+            peers,
+            forms,
+            first_term,
+            stop_reason,
+            clients,
+        };
         let node =
             assemble(parts).await.map_err(|unusable| ServeError::unusable(&dir, unusable))?;
         // The roster and the applied state may not have the latest membership yet. So ask Raft for the one in its log.

@@ -49,7 +49,7 @@ pub(super) struct Servers {
     stop: watch::Sender<bool>,
     client: runtime::JoinHandle<()>,
     peer: runtime::JoinHandle<()>,
-    _threads: ClientThreads,
+    pub(super) threads: ClientThreads,
 }
 
 impl Servers {
@@ -91,7 +91,7 @@ impl Servers {
             let stop = Box::pin(async move { drop(stopping.wait_for(|stop| *stop).await) });
             serve(clients, routes, incoming, stop).await;
         });
-        Ok(Servers { links, routes: Some(routes), stop, client, peer, _threads: threads })
+        Ok(Servers { links, routes: Some(routes), stop, client, peer, threads })
     }
 
     pub(super) fn serve_clients(&mut self, node: &Arc<Node>) {

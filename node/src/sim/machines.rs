@@ -287,8 +287,16 @@ impl Boot {
         }
         let (stop_reason, mut stop) = watch::channel(None);
         let (budget, first_term) = (Budget::new(None), 0);
-        let parts =
-            Parts { config, budget, dir: dir.clone(), peers, forms, first_term, stop_reason };
+        let parts = Parts {
+            config,
+            budget,
+            dir: dir.clone(),
+            peers,
+            forms,
+            first_term,
+            stop_reason,
+            clients: Box::new(crate::runtime::spawn),
+        };
         let node = match assemble(parts).await {
             Ok(node) => node,
             Err(Unusable::Unfit(Unfit::Removed | Unfit::Replaced(_))) => {
