@@ -56,7 +56,7 @@ pub enum StoreError {
     },
     /// There is not enough disk space to migrate a directory from an older release.
     #[error(
-        "migrating {} to format 3 needs {} bytes of free disk space, and {} are free",
+        "migrating {} to format 4 needs {} bytes of free disk space, and {} are free",
         path.display(), grouped(*needed_bytes), grouped(*free_bytes)
     )]
     NoRoom {

@@ -1,7 +1,8 @@
 //! The model of disk space. Admission, checkpoints, rewrites, snapshots, migrations and `doctor` all use it.
 //!
-//! sled appends every change, and writes a whole page again when the page splits or has changed ten times. So even a
-//! delete makes its file grow. The file shrinks only when the node writes the state into a new generation.
+//! Rows are appended to pages: an overwrite takes the space of a new row, and a delete that of its key. Small bodies have
+//! keys of their own, and sled writes their neighbours again whenever they come or go. The file shrinks only when the
+//! node writes the state into a new generation.
 //!
 //! As a disk fills up, work stops in this order:
 //!
@@ -34,25 +35,42 @@ pub(crate) const LARGE_REQUEST_LEAVES: u64 = LOG_LEAVES + 4 * MIB;
 /// One more log file, for the deletes that end the shortage.
 pub(crate) const STATE_LEAVES: u64 = LOG_LEAVES + LOG_FILE_BYTES;
 
-/// sled's overhead for each row, in bytes.
-const ROW_BYTES: u64 = 16;
-/// sled grows by up to this multiple of the bytes that it is given at once.
+/// The most bytes that a page needs for the lengths of a small row.
+const ROW_BYTES: u64 = 4;
+/// sled grows by up to this multiple of the bodies that it is given at once. A checkpoint counts its rows alike, because
+/// sled may move bodies on that occasion.
 pub(crate) const WRITTEN_TIMES: u64 = 3;
-/// It also grows by up to this multiple of the bytes that they replace or remove.
-const REPLACED_TIMES: u64 = 2;
+/// It also grows by up to this multiple of the bodies that it removes.
+const REMOVED_TIMES: u64 = 2;
 /// Over several checkpoints it grows only by this multiple, because it reuses space in between.
 pub(crate) const SETTLED_TIMES: u64 = 2;
 /// The least waste that justifies a new generation.
 const WASTE_MIN: u64 = 32 * MIB;
 
-/// The space for a checkpoint that writes some bytes, and replaces or removes others.
-pub(crate) fn checkpoint(written: u64, replaced: u64) -> u64 {
-    WRITTEN_TIMES * written + REPLACED_TIMES * replaced + SEGMENT_BYTES
+/// The space for a checkpoint that writes some bytes, and removes some bytes of bodies.
+pub(crate) fn checkpoint(written: u64, removed: u64) -> u64 {
+    WRITTEN_TIMES * written + REMOVED_TIMES * removed + SEGMENT_BYTES
 }
 
-/// The space for a new database of this many rows and bytes.
-pub(crate) fn generation(bytes: u64, rows: usize) -> u64 {
-    checkpoint(bytes + rows as u64 * ROW_BYTES, 0)
+/// The space that `count` rows of `bytes` in all take in a new generation.
+pub(crate) fn rows(bytes: u64, count: usize) -> u64 {
+    let packed = bytes + count as u64 * ROW_BYTES;
+    packed + packed / 4
+}
+
+/// The space that one body takes in a new generation.
+pub(crate) fn body(bytes: u64) -> u64 {
+    if bytes > LARGE_BODY_BYTES as u64 { bytes } else { WRITTEN_TIMES * bytes }
+}
+
+/// The space for a new database of these rows and small bodies.
+pub(crate) fn generation(row_bytes: u64, count: usize, body_bytes: u64) -> u64 {
+    rows(row_bytes, count) + WRITTEN_TIMES * body_bytes + SEGMENT_BYTES
+}
+
+/// An upper limit for [`Footprint::database`] that visits no row: it takes all bodies for small ones.
+pub(crate) fn generation_max(state: &State) -> u64 {
+    generation(state.bytes() - state.body_bytes(), state.len(), state.body_bytes())
 }
 
 /// The size above which a database is written anew, given the space for its new generation.
@@ -60,12 +78,24 @@ pub(crate) fn wasteful(generation: u64) -> u64 {
     generation + generation / 3 + WASTE_MIN
 }
 
-/// The space that a node needs for a quota: a wasteful database, its new generation, the log, the ballast and the floor.
-pub(crate) fn for_quota(quota_bytes: u64, floor_bytes: u64) -> u64 {
+/// The size above which a database is written anew, given the space for its new generation and the free space above the
+/// floor. Only a new generation frees replaced rows, so on a small disk it must come while it still fits.
+pub(crate) fn rewrite_above(generation: u64, room: u64) -> u64 {
+    let is_tight = room < wasteful(generation);
+    if is_tight { generation + generation / 8 + WASTE_MIN / 4 } else { wasteful(generation) }
+}
+
+/// The space that a node needs for a quota of which `body_bytes` are bodies: a wasteful database, its new generation,
+/// the rows that are overwritten during that copy, the log, the ballast and the floor.
+pub(crate) fn for_quota(quota_bytes: u64, body_bytes: u64, floor_bytes: u64) -> u64 {
     // No disk is that large, and the sums below cannot overflow.
-    let new = generation(quota_bytes.min(u64::MAX >> 4), 0);
+    let quota_bytes = quota_bytes.min(u64::MAX >> 4);
+    let body_bytes = body_bytes.min(quota_bytes);
+    let row_bytes = quota_bytes - body_bytes;
+    let new = generation(row_bytes, 0, body_bytes);
+    let state = wasteful(new) + new + row_bytes;
     let log = 2 * (LOG_BYTES_MAX + LOG_FILE_BYTES);
-    (wasteful(new) + new + log + BALLAST_BYTES).saturating_add(floor_bytes.max(STATE_LEAVES))
+    (state + log + BALLAST_BYTES).saturating_add(floor_bytes.max(STATE_LEAVES))
 }
 
 /// The space for a new generation of a state, in bytes.
@@ -84,7 +114,7 @@ impl Footprint {
             let (_, bytes) = chunk.map_err(io::Error::other)?;
             files += if bytes > LARGE_BODY_BYTES as u64 { bytes } else { 0 };
         }
-        Ok(Footprint { database: generation(state.bytes() - files, state.len()), files })
+        Ok(Footprint { database: generation_max(state) - WRITTEN_TIMES * files, files })
     }
 }
 
@@ -136,10 +166,24 @@ mod tests {
     fn the_manual_gives_the_sizes_of_the_model() {
         let page = include_str!("../../../docs/operating/disks.md");
         for quota in [128, 512, 2048] {
-            let needed = for_quota(quota * MIB, 256 * MIB).div_ceil(MIB);
-            let row = format!("| {} MiB | {} MiB |", grouped(quota), grouped(needed));
+            let [rows, bodies] = [0, quota * MIB]
+                .map(|bodies| grouped(for_quota(quota * MIB, bodies, 256 * MIB).div_ceil(MIB)));
+            let row = format!("| {} MiB | {rows} MiB | {bodies} MiB |", grouped(quota));
             assert!(page.contains(&row), "docs/operating/disks.md lacks {row}");
         }
-        assert_eq!(for_quota(u64::MAX, u64::MAX), u64::MAX);
+        assert_eq!(for_quota(u64::MAX, u64::MAX, u64::MAX), u64::MAX);
+    }
+
+    // N14
+    #[test]
+    fn endless_overwrites_meet_a_rewrite_while_it_fits() {
+        for state in [MIB, 100 * MIB, 2048 * MIB] {
+            let new = generation(state, 0, 0);
+            for disk in [3 * state + 16 * MIB, 4 * state + 40 * MIB, 100 * state] {
+                let mut sizes = (state..).step_by(1 << 20);
+                let used = sizes.find(|used| *used > rewrite_above(new, disk - used)).unwrap();
+                assert!(used + new <= disk && used <= wasteful(new) + MIB, "{state} on {disk}");
+            }
+        }
     }
 }

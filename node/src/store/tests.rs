@@ -240,7 +240,7 @@ fn the_state_is_a_map_of_rows_at_one_applied_index() {
                 2..4 => {
                     model = (0..random.random_range(0..200))
                         .map(|_| (Arc::from(value(&mut random)), Arc::from(value(&mut random))))
-                        .filter(|(key, _): &(Arc<[u8]>, _)| key.len() < 1000)
+                        .filter(|(key, _): &(Arc<[u8]>, _)| key.len() < 1000 && **key > [0][..])
                         .collect();
                     let rows = model.clone().into_iter().map(Ok);
                     let building = state.build().expect(&at);

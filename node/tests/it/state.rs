@@ -330,7 +330,7 @@ fn a_snapshot_that_breaks_off_changes_nothing() {
     assert_eq!(error.to_string(), "broke off");
     let twice = snapshot(10).into_iter().chain(snapshot(1)).map(Ok);
     let error = install(&state, twice).expect_err("refused");
-    assert!(error.to_string().contains("was read back"), "{error}");
+    assert!(error.to_string().contains("not in the order of their keys"), "{error}");
     write(&state, &[row("more", b"row")], 6);
     drop(state);
     assert_eq!(names(temp.path()), ["CURRENT", "LOCK", "state-1"]);

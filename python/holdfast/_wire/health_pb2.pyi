@@ -71,7 +71,7 @@ class BrokenLink(_message.Message):
     def __init__(self, from_node_id: _Optional[int] = ..., to_node_id: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("node_id", "age_ms", "version", "term", "leader_id", "not_ready", "applied_index", "alarms", "links", "followers", "sync_us", "disk_free_bytes", "disk_floor_bytes", "state_bytes", "quota_bytes", "settings", "disk_used_bytes", "upgrade_pending")
+    __slots__ = ("node_id", "age_ms", "version", "term", "leader_id", "not_ready", "applied_index", "alarms", "links", "followers", "sync_us", "disk_free_bytes", "disk_floor_bytes", "state_bytes", "quota_bytes", "settings", "disk_used_bytes", "upgrade_pending", "body_bytes")
     class SettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -97,6 +97,7 @@ class NodeReport(_message.Message):
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     DISK_USED_BYTES_FIELD_NUMBER: _ClassVar[int]
     UPGRADE_PENDING_FIELD_NUMBER: _ClassVar[int]
+    BODY_BYTES_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     age_ms: int
     version: str
@@ -115,7 +116,8 @@ class NodeReport(_message.Message):
     settings: _containers.ScalarMap[str, str]
     disk_used_bytes: int
     upgrade_pending: bool
-    def __init__(self, node_id: _Optional[int] = ..., age_ms: _Optional[int] = ..., version: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., not_ready: _Optional[str] = ..., applied_index: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., links: _Optional[_Iterable[_Union[Link, _Mapping[str, _Any]]]] = ..., followers: _Optional[_Iterable[_Union[Follower, _Mapping[str, _Any]]]] = ..., sync_us: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_floor_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., disk_used_bytes: _Optional[int] = ..., upgrade_pending: bool = ...) -> None: ...
+    body_bytes: int
+    def __init__(self, node_id: _Optional[int] = ..., age_ms: _Optional[int] = ..., version: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[int] = ..., not_ready: _Optional[str] = ..., applied_index: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., links: _Optional[_Iterable[_Union[Link, _Mapping[str, _Any]]]] = ..., followers: _Optional[_Iterable[_Union[Follower, _Mapping[str, _Any]]]] = ..., sync_us: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_floor_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., settings: _Optional[_Mapping[str, str]] = ..., disk_used_bytes: _Optional[int] = ..., upgrade_pending: bool = ..., body_bytes: _Optional[int] = ...) -> None: ...
 
 class Link(_message.Message):
     __slots__ = ("node_id", "round_trip_us", "failing", "since_ms", "last_error", "round_trip_min_us")

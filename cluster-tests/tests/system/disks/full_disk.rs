@@ -155,6 +155,34 @@ async fn a_node_starts_on_a_full_disk_and_deletes() -> anyhow::Result<()> {
     cluster.finish().await
 }
 
+/// Every overwrite adds to the pages of the state, so only a rewrite limits the disk and the time to start. // N14
+#[tokio::test(flavor = "multi_thread")]
+async fn endless_overwrites_take_a_limited_space() -> anyhow::Result<()> {
+    /// The size above which the node rewrites a state of three values, rounded up.
+    const STATE_BYTES_MAX: u64 = 42 << 20;
+    let cluster = Cluster::start(1, Options::default()).await?;
+    let (values, rounds) = (Values::of(&cluster).await?, scale(300, 20));
+    for round in 0..rounds {
+        for nth in 0..3 {
+            ensure!(values.set(nth, round).await?, "there is room");
+        }
+    }
+    let is_small = async || {
+        let mut bytes = 0;
+        for entry in std::fs::read_dir(cluster.data_dir(0)).ok()?.flatten() {
+            if entry.file_name().to_string_lossy().starts_with("state-") {
+                bytes += bytes_below(&entry.path()).ok()?;
+            }
+        }
+        (bytes <= STATE_BYTES_MAX && !cluster.data_dir(0).join("state-1").exists()).then_some(())
+    };
+    cluster.wait("the state is rewritten", is_small).await?;
+    cluster.restart(0)?;
+    let found = values.client.state().get(values.object, "2").await?.context("it is lost")?;
+    ensure!(found.bytes.starts_with(&(rounds - 1).to_le_bytes()), "an older value is back");
+    cluster.finish().await
+}
+
 /// Regression: the log was never purged if the node restarted after every 100 MB of writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_keeps_its_limit_across_restarts() -> anyhow::Result<()> {

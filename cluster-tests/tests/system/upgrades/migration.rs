@@ -39,14 +39,42 @@ async fn a_migration_of_1cde42b_survives_a_kill_at_each_step() -> anyhow::Result
     killed_at_each_step("1cde42b", 17, async |node| hold_lock(node, "nightly", None).await).await
 }
 
-/// Format 3 needs no migration. The kills hit the steps of the first start, which replays the log.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_aafc371_survives_a_kill_at_each_step() -> anyhow::Result<()> {
-    killed_at_each_step("aafc371", 7, async |node| {
+async fn a_migration_of_aafc371_survives_a_kill_at_each_step() -> anyhow::Result<()> {
+    killed_at_each_step("aafc371", 11, async |node| {
         hold_lock(node, "nightly", None).await?;
         hold_lock(node, "weighted", Some(3)).await
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_survives_a_power_cut_at_each_step() -> anyhow::Result<()> {
+    let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
+    if !has_strace() {
+        return skip("strace is missing, or not allowed");
+    }
+    let mut disks = [LoopFs::create(base, 200 << 20)?];
+    for release in &["aafc371", "1cde42b", "ea948bb"][..scale(3, 1)] {
+        for (cuts, steps) in (1..).zip((scale(1, 9)..).step_by(scale(1, 13))) {
+            let dir = disks[0].path().join("node");
+            std::fs::create_dir(&dir)?;
+            tar(&["-xzf", &archive(release), "-C", &dir.to_string_lossy()])?;
+            rustix::fs::syncfs(std::fs::File::open(&dir)?)?;
+            let had_started = kill_after(steps, &dir.join("data"))?;
+            loopfs::cut(&disks)?;
+            disks[0].reboot()?;
+            check(&dir).await.with_context(|| format!("{release}, cut after {steps} steps"))?;
+            std::fs::remove_dir_all(&dir)?;
+            if had_started {
+                ensure!(cuts > 2, "the migration was not seen");
+                let name = format!("power cut between the steps of migrating {release}");
+                report(&name, format!("whole after {cuts} of {cuts} cuts"));
+                break;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Keys and certificates expire, so the data directory cannot be checked in. Instead, the old release creates the
@@ -95,10 +123,17 @@ async fn credentials_of_1cde42b_survive_a_kill_at_each_step() -> anyhow::Result<
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_room_the_directory_stays_with_its_release() -> anyhow::Result<()> {
+    without_room("1cde42b", "1cde42b", &["CURRENT", "state-1", "raft-log"]).await?;
+    // The size of format 3 is known only after sled has opened it, which changes its files.
+    without_room("aafc371", "170ce3f", &["CURRENT", "raft-log"]).await
+}
+
+/// Starts on a full disk with the archive of `writer`, and then goes back to the release `reader`.
+async fn without_room(writer: &str, reader: &str, unchanged: &[&str]) -> anyhow::Result<()> {
     let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(()) };
-    let Some(old) = released("1cde42b")? else { return Ok(()) };
+    let Some(old) = released(reader)? else { return Ok(()) };
     let disk = LoopFs::create(base, 200 << 20)?;
-    let (dir, archive) = (disk.path(), archive("1cde42b"));
+    let (dir, archive) = (disk.path(), archive(writer));
     let (root, filler) = (dir.to_string_lossy(), dir.join("filler"));
     tar(&["-xzf", &archive, "-C", &root])?;
     let all_but = free(&dir)? - (16 << 20);
@@ -111,9 +146,9 @@ async fn without_room_the_directory_stays_with_its_release() -> anyhow::Result<(
     };
     let said = serve(&holdfast()?)?;
     ensure!(said.contains("error[no-room-to-migrate]") && said.contains("needs 2"), "{said}");
-    // The refused start has changed nothing except the file modes.
+    // The refused start has changed only the modes of these files.
     tar(&["-xzf", &archive, "-C", &root, "--one-top-level=before"])?;
-    for name in ["CURRENT", "state-1", "raft-log"] {
+    for name in unchanged {
         let [before, now] = ["before/data", "data"].map(|data| dir.join(data).join(name));
         ensure!(Command::new("diff").arg("-r").args([before, now]).status()?.success(), "{name}");
     }

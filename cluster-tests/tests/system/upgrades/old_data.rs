@@ -81,6 +81,29 @@ async fn a_backup_and_a_plan_leave_an_old_directory_as_it_is() -> anyhow::Result
     Ok(())
 }
 
+/// The way back after the last node was upgraded, as in `docs/operating/upgrading.md`. // N7
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_release_restores_its_backup_after_an_upgrade() -> anyhow::Result<()> {
+    let Some(old) = released("170ce3f")? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let run_old =
+        |line: &str| Ended::of(Command::new(&old).args(line.split(' ')).current_dir(&dir), HANG);
+    let mut node = Node::start(&old, dir.path(), "--form").await?;
+    node.fill().await?;
+    let contents = node.contents().await?;
+    run_old(&format!("backup file --endpoints {}", node.endpoint))?.ok()?;
+    node.process.kill();
+    let mut node = Node::start(&holdfast()?, dir.path(), "--form").await?;
+    ensure!(node.contents().await? == contents);
+    node.process.kill();
+    run_old("serve --data-dir data --client-addr 127.0.0.1:0 --peer-addr 127.0.0.1:0")?
+        .fails(8, &["newer-format"])?;
+    std::fs::remove_dir_all(dir.path().join("data"))?;
+    run_old("restore file --data-dir data")?.ok()?;
+    ensure!(Node::start(&old, dir.path(), "--moved").await?.contents().await? == contents);
+    Ok(())
+}
+
 /// Returns the binary of release `commit`, if available, when `UPDATE_GOLDENFILES` is set and `archive` is missing.
 pub(super) fn to_record(commit: &str, archive: &Path) -> anyhow::Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("UPDATE_GOLDENFILES").is_some() && !archive.exists();

@@ -110,27 +110,26 @@ fn nodes_of_1cde42b_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
 // N7
 #[test]
 fn nodes_of_aafc371_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_within_format_3("aafc371")
+    replaced_from_format_3("aafc371")
 }
 
 // N7
 #[test]
 fn nodes_of_170ce3f_are_replaced_one_by_one_under_load() -> anyhow::Result<()> {
-    replaced_within_format_3("170ce3f")
+    replaced_from_format_3("170ce3f")
 }
 
-fn replaced_within_format_3(release: &str) -> anyhow::Result<()> {
+fn replaced_from_format_3(release: &str) -> anyhow::Result<()> {
     let Some(old) = released(release)? else { return Ok(()) };
     machines::test(3, async |site| {
         site.machines().iter().for_each(|machine| machine.install(&old));
         start(site, peer_addr).await?;
         let keys = write(&client_of(site, &[1, 2, 3]), "old", 20).await?;
         let (load, mut queue) = (Load::start(site).await?, Queue::start(site).await?);
-        // Both versions use format 3, so a node can go back while the cluster is only partly upgraded.
         let new = holdfast()?;
-        replace(site, 1, &new).await?;
+        replace(site, 3, &new).await?;
         load.go_on().await?;
-        replace(site, 1, &old).await.context("the way back")?;
+        go_back(site, &old).await.context("the way back")?;
         for number in 1..=3 {
             queue.move_up().await?;
             replace(site, number, &new).await.with_context(|| format!("machine {number}"))?;
@@ -145,6 +144,22 @@ fn replaced_within_format_3(release: &str) -> anyhow::Result<()> {
         );
         secure(site, &keys).await
     })
+}
+
+/// Follows the guide: replaces the upgraded third node by an empty one of the `old` release.
+async fn go_back(site: &Site, old: &Path) -> anyhow::Result<()> {
+    let (first, third) = (site.machine(1), site.machine(3));
+    third.stop().await?;
+    third.install(old);
+    restart(third, &[])?;
+    third.ends(HANG).await?;
+    let said = third.said()?;
+    ensure!(said.contains("error[newer-format]"), "{said}");
+    first.holdfast(&["members", "remove", "n3", "--endpoints", &first.endpoint()])?.ok()?;
+    std::fs::remove_dir_all(third.data_dir())?;
+    serve_unit(site, third, &peer_addr(third))?;
+    votes(site, 3).await?;
+    has_everything(site).await
 }
 
 #[test]

@@ -192,7 +192,9 @@ fn disk(cluster: &Cluster, report: &NodeReport) -> Option<Finding> {
     let leader = reports(cluster).find(|report| Some(report.node_id) == cluster.leader);
     let quota = leader.unwrap_or(report).quota_bytes;
     let used = report.disk_used_bytes.max(report.state_bytes);
-    let needed_for = |bytes| space::for_quota(bytes, report.disk_floor_bytes).saturating_sub(used);
+    let needed_for = |bytes| {
+        space::for_quota(bytes, report.body_bytes, report.disk_floor_bytes).saturating_sub(used)
+    };
     let needed = needed_for(quota);
     let free = report.disk_free_bytes.filter(|free| *free < needed)?;
     let what = format!(

@@ -260,7 +260,7 @@ impl Received {
         }
         // Reserve the disk space now, because a failure to write the rows during installation would stop the node.
         let bytes = self.rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        let reservation = self.store.reserve(space::generation(bytes, self.rows.len()))?;
+        let reservation = self.store.reserve(space::generation(bytes, self.rows.len(), 0))?;
         let state = State::from_rows(self.rows).map_err(damaged)?;
         let mut building = self.building.map_or_else(|| self.store.build(), Ok)?;
         building.hold(reservation);

@@ -178,7 +178,7 @@ impl DataDir {
 
     /// Whether opening the stores will migrate them. The older release that wrote them can then no longer use them.
     pub(crate) fn needs_migration(&self) -> bool {
-        self.layout().is_legacy
+        self.layout().format < layout::FORMAT
     }
 
     /// The free bytes on this directory's file system that an unprivileged user may use.

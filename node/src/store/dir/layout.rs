@@ -9,9 +9,9 @@ use super::error::{DirError, bad, unwritable};
 use super::record::{Record, RecordError};
 use crate::store::sync;
 
-/// The current format of CURRENT, dated 2026-12: rows and small bodies share one sled database.
-const FORMAT: u32 = 3;
-/// The format version of CURRENT while the directory is empty or has the legacy layout. Every release can read it.
+/// The current format of CURRENT, dated 2026-12: the rows are packed into pages.
+pub(crate) const FORMAT: u32 = 4;
+/// The format version of CURRENT while the directory is empty. Every release can read it.
 const FIRST_FORMAT: u32 = 1;
 pub(super) const CURRENT: &str = "CURRENT";
 pub(super) const LOG: &str = "raft-log";
@@ -27,8 +27,8 @@ pub(crate) struct Layout {
     pub(crate) log: LogFormat,
     /// The number of the state database in use, as in `state-<number>`; zero if no state database was created yet.
     pub(crate) generation: u64,
-    /// Whether an older release wrote the stores (see `legacy`).
-    pub(crate) is_legacy: bool,
+    /// The format of the stores. `legacy` migrates those below [`FORMAT`].
+    pub(crate) format: u32,
 }
 
 /// The storage format of the log.
@@ -67,14 +67,14 @@ pub(super) fn read(file: &Path) -> Result<Option<Layout>, DirError> {
     let Some(record) = Record::read_up_to(file, "current", FORMAT)? else { return Ok(None) };
     let parse = || -> Result<Layout, RecordError> {
         let log = LogFormat::parse(record.text("log")?).ok_or(RecordError::Field("log"))?;
-        let layout = Layout { log, generation: record.number("state")?, is_legacy: false };
-        Ok(Layout { is_legacy: record.version < FORMAT && !layout.is_empty(), ..layout })
+        let layout = Layout { log, generation: record.number("state")?, format: FORMAT };
+        Ok(if layout.is_empty() { layout } else { Layout { format: record.version, ..layout } })
     };
     parse().map(Some).map_err(bad(file))
 }
 
 pub(super) fn write(path: &Path, layout: Layout) -> io::Result<()> {
-    let format = if layout.is_empty() || layout.is_legacy { FIRST_FORMAT } else { FORMAT };
+    let format = if layout.is_empty() { FIRST_FORMAT } else { layout.format };
     let fields = [("log", layout.log.name().to_owned()), ("state", layout.generation.to_string())];
     Record::new(format, &fields).write(&path.join(CURRENT), "current")
 }
@@ -98,7 +98,7 @@ pub(super) fn create(path: &Path, has_identity: bool) -> Result<Layout, DirError
             });
         }
     }
-    let layout = Layout { log: LogFormat::None, generation: 0, is_legacy: false };
+    let layout = Layout { log: LogFormat::None, generation: 0, format: FORMAT };
     write(path, layout).map_err(unwritable(path, "write CURRENT"))?;
     Ok(layout)
 }

@@ -229,7 +229,7 @@ mod tests {
         // Simulate a crash while entry 1000 was being written: one of its parts exists, but its head row does not.
         db.insert(&entry_key(1000, 1), b"a part").expect("insert");
         db.sync().expect("sync");
-        let layout = Layout { log: LogFormat::Sled, generation: 0, is_legacy: true };
+        let layout = Layout { log: LogFormat::Sled, generation: 0, format: 1 };
         dir.set_layout(|present| *present = layout).expect("write");
     }
 

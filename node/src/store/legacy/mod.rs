@@ -1,13 +1,15 @@
-//! Reads the directories of older releases, and migrates them to format 3.
+//! Reads the directories of older releases, and migrates them to format 4.
 //!
 //! | format | release | log | rows | bodies |
 //! |---|---|---|---|---|
 //! | 1 | ea948bb | `log`, checked by `pages` | `sled_rows` | a database in `state-<n>/bodies/` |
 //! | 2 | 1cde42b | as today | `row_files` | the same |
+//! | 3 | aafc371, 170ce3f | as today | `keyed_rows` | as today |
 //!
 //! Invariant: the migration first makes the new state and the new log complete and durable. Then one atomic write of
 //! the file CURRENT switches to both. Until that write, the older release can still use the directory.
 
+mod keyed_rows;
 mod log;
 mod pages;
 mod row_files;
@@ -22,17 +24,17 @@ use std::sync::Arc;
 
 use holdfast_machine::{State, objects};
 
-use super::dir::layout::{Layout, LogFormat};
-use super::space::{SETTLED_TIMES, WRITTEN_TIMES};
+use super::dir::layout::{FORMAT, Layout, LogFormat};
+use super::space::{Footprint, SETTLED_TIMES, WRITTEN_TIMES};
 use super::state::bodies::{Bodies, Hash};
-use super::state::building::Building;
+use super::state::building::{Building, leaving};
 use super::state::damage;
 use super::{DataDir, Row, StoreError};
 
 /// Disk space that even an empty migration needs, for the initial files of the new database and log.
 const ROOM_BYTES_MIN: u64 = 24 << 20;
 
-/// The state as read from a directory in an older format.
+/// The state as read from a directory in format 1 or 2.
 #[derive(Default)]
 struct Old {
     /// A removed row has the value `None`.
@@ -42,14 +44,26 @@ struct Old {
     bodies: BTreeMap<Hash, Arc<[u8]>>,
 }
 
+/// The last checkpoint of an older format, with the store of its bodies.
+struct Source {
+    /// In key order.
+    rows: Vec<Row>,
+    applied_index: u64,
+    bodies: Bodies,
+    /// See [`Old::bodies`].
+    recent_bodies: BTreeMap<Hash, Arc<[u8]>>,
+}
+
 /// Migrates a directory, unless the directory has the current format. Blocks while reading and writing the whole state.
 pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
     if !dir.needs_migration() {
         return Ok(());
     }
-    check_room(dir)?;
-    tracing::info!("migrating the data directory to format 3, which older releases cannot open");
-    let Layout { log: log_format, generation, .. } = dir.layout();
+    let Layout { log: log_format, generation, format } = dir.layout();
+    if format < 3 {
+        check_room(dir, copies_bytes(dir)?)?;
+    }
+    tracing::info!("migrating the data directory to format 4, which older releases cannot open");
     let path = dir.state_path(generation + 1);
     let (building, applied_index) =
         damage::loading(&dir.state_path(generation), || copy_state(dir, generation))?;
@@ -58,7 +72,7 @@ pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
     }
     drop(building.finish(applied_index).map_err(StoreError::io("write", &path))?);
     let log = if log_format == LogFormat::None { log_format } else { LogFormat::Files };
-    dir.set_layout(|layout| *layout = Layout { log, generation: generation + 1, is_legacy: false })
+    dir.set_layout(|layout| *layout = Layout { log, generation: generation + 1, format: FORMAT })
         .map_err(StoreError::io("write CURRENT in", dir.path()))?;
     dir.remove_leftovers().map_err(StoreError::io("remove the old format from", dir.path()))
 }
@@ -66,43 +80,72 @@ pub(super) fn migrate(dir: &DataDir) -> Result<(), StoreError> {
 /// Verifies the digest of state database `number` and copies it to `number + 1`. Also returns the applied index.
 fn copy_state(dir: &DataDir, number: u64) -> Result<(Building, u64), StoreError> {
     let (path, to) = (dir.state_path(number), dir.state_path(number + 1));
-    let begin = || Building::begin(dir, number + 1, Box::new(|| Ok(())));
+    let begin = || Building::begin(dir, number + 1, leaving(dir.clone(), 0));
     if number == 0 {
         return Ok((begin().map_err(StoreError::io("write", &to))?, 0));
     }
-    // The rows may exist both in sled and in row files. The second release migrated the rows first, then the log. If it
-    // stopped in between, the first release may have run again and changed the rows in sled. So prefer the row files
-    // only if the log was migrated too.
-    let has_files = dir.layout().log == LogFormat::Files && row_files::are_in(&path);
-    let old = if sled_rows::are_in(&path) && !has_files {
-        sled_rows::read(&path, dir.fault().clone())?
-    } else {
-        row_files::read(&path)?
-    };
-    let bodies = Bodies::open(&path.join("bodies"), dir.fault().clone())?;
-    let rows = || old.rows.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
-    let named = named_bodies(rows())
-        .map_err(|fault| StoreError::Corrupt { path, cause: fault.to_string() })?;
+    let Source { rows, applied_index, bodies, recent_bodies } = read(dir, &path)?;
+    let (named, footprint) =
+        examine(&rows).map_err(|error| StoreError::Corrupt { path, cause: error.to_string() })?;
+    check_room(dir, footprint.database)?;
     let copy = || {
         let mut building = begin()?;
-        rows().try_for_each(|(key, value)| building.put_row(&key, &value))?;
-        named.iter().try_for_each(|hash| match old.bodies.get(hash) {
+        rows.iter().try_for_each(|(key, value)| building.put_row(key, value))?;
+        named.iter().try_for_each(|hash| match recent_bodies.get(hash) {
             Some(bytes) => building.put_body(bytes).map(drop),
             None => building.copy_body(&bodies, hash, || bodies.read(hash)),
         })?;
         building.verify().map(|()| building)
     };
-    Ok((copy().map_err(StoreError::io("write", &to))?, old.applied_index))
+    Ok((copy().map_err(StoreError::io("write", &to))?, applied_index))
 }
 
-fn named_bodies(rows: impl Iterator<Item = Row>) -> Result<Vec<Hash>, holdfast_machine::Fault> {
-    let mut rows = rows.peekable();
-    let state = if rows.peek().is_none() { State::new() } else { State::from_rows(rows)? };
-    objects::chunks(&state).map(|chunk| Ok(chunk?.0.0)).collect()
+fn read(dir: &DataDir, path: &Path) -> Result<Source, StoreError> {
+    if dir.layout().format == 3 {
+        let bodies = Bodies::open(path, dir.fault().clone())?;
+        let rows = keyed_rows::read(bodies.db()).map_err(StoreError::read(path))?;
+        let applied_index =
+            keyed_rows::applied_index(bodies.db()).map_err(StoreError::read(path))?;
+        return Ok(Source { rows, applied_index, bodies, recent_bodies: BTreeMap::new() });
+    }
+    // The rows may exist both in sled and in row files. The second release migrated the rows first, then the log. If it
+    // stopped in between, the first release may have run again and changed the rows in sled. So prefer the row files
+    // only if the log was migrated too.
+    let has_files = dir.layout().log == LogFormat::Files && row_files::are_in(path);
+    let old = if sled_rows::are_in(path) && !has_files {
+        sled_rows::read(path, dir.fault().clone())?
+    } else {
+        row_files::read(path)?
+    };
+    Ok(Source {
+        rows: old.rows.into_iter().filter_map(|(key, value)| Some((key, value?))).collect(),
+        applied_index: old.applied_index,
+        bodies: Bodies::open(&path.join("bodies"), dir.fault().clone())?,
+        recent_bodies: old.bodies,
+    })
 }
 
-/// Fails if the migrated copy may not fit on the disk. Looks only at file sizes, without opening any database.
-fn check_room(dir: &DataDir) -> Result<(), StoreError> {
+/// Verifies the digest. Returns the bodies that the rows name, and the space for the new generation.
+fn examine(rows: &[Row]) -> io::Result<(Vec<Hash>, Footprint)> {
+    let state =
+        if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows.iter().cloned()) };
+    let state = state.map_err(io::Error::other)?;
+    let named = objects::chunks(&state).map(|chunk| Ok(chunk.map_err(io::Error::other)?.0.0));
+    Ok((named.collect::<io::Result<_>>()?, Footprint::of(&state)?))
+}
+
+/// Fails unless a copy of this size fits on the disk.
+fn check_room(dir: &DataDir, bytes: u64) -> Result<(), StoreError> {
+    let needed_bytes = ROOM_BYTES_MIN + bytes;
+    let free_bytes = dir.free_bytes().map_err(StoreError::io("look at", dir.path()))?;
+    if free_bytes < needed_bytes {
+        return Err(StoreError::NoRoom { path: dir.path().to_owned(), needed_bytes, free_bytes });
+    }
+    Ok(())
+}
+
+/// The space for the copies of the state and the log of format 1 or 2, judged by file sizes alone.
+fn copies_bytes(dir: &DataDir) -> Result<u64, StoreError> {
     let (state, log) = (dir.state_path(dir.layout().generation), dir.old_log_path());
     // Large bodies are hard-linked, not copied.
     let copies = [
@@ -113,15 +156,11 @@ fn check_room(dir: &DataDir) -> Result<(), StoreError> {
         (log.join("db"), 1),
         (log.join("large"), 1),
     ];
-    let mut needed_bytes = ROOM_BYTES_MIN;
+    let mut bytes = 0;
     for (path, times) in copies {
-        needed_bytes += times * disk_bytes(&path).map_err(StoreError::io("look at", &path))?;
+        bytes += times * disk_bytes(&path).map_err(StoreError::io("look at", &path))?;
     }
-    let free_bytes = dir.free_bytes().map_err(StoreError::io("look at", dir.path()))?;
-    if free_bytes < needed_bytes {
-        return Err(StoreError::NoRoom { path: dir.path().to_owned(), needed_bytes, free_bytes });
-    }
-    Ok(())
+    Ok(bytes)
 }
 
 /// The disk space of a file, or of the files in a directory; 0 if the path does not exist.

@@ -15,8 +15,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::Old;
+use super::keyed_rows::applied_index;
 use crate::store::state::db::{Db, Sizes};
-use crate::store::state::generation::applied_index;
 use crate::store::state::rows::{Head, ReadError};
 use crate::store::{Fault, StoreError};
 

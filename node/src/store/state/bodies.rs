@@ -31,7 +31,7 @@ pub type Hash = [u8; 32];
 pub type BodyChange = (Hash, Option<Arc<[u8]>>);
 
 /// The database's segment and cache sizes. The node reads state rows from its in-memory map, so sled's cache serves
-/// only writes and occasional reads of bodies. A smaller cache makes writes of random keys dearer.
+/// only the writes and reads of small bodies.
 pub(crate) const SIZES: Sizes = Sizes { segment: 2 << 20, cache: 8 << 20 };
 const BODIES: u8 = 0x03;
 const MARKS: u8 = 0x04;

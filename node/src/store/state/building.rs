@@ -15,7 +15,6 @@ use holdfast_machine::grouped;
 use super::bodies::{Bodies, Hash};
 use super::db::Changes;
 use super::generation::{Generation, check_row, discard};
-use super::table::Table;
 use crate::store::room::Reservation;
 use crate::store::{DataDir, StoreError, space};
 
@@ -28,7 +27,7 @@ const STEP_ROOM_BYTES: u64 = 8 << 20;
 pub(crate) type Pause = Box<dyn FnMut() -> io::Result<()> + Send>;
 
 /// Returns a callback that aborts a build before it leaves less than `spare_bytes` free on the disk.
-pub(super) fn leaving(dir: DataDir, spare_bytes: u64) -> Pause {
+pub(crate) fn leaving(dir: DataDir, spare_bytes: u64) -> Pause {
     let least = spare_bytes.saturating_add(STEP_ROOM_BYTES);
     Box::new(move || {
         if dir.free_bytes()? >= least {
@@ -44,6 +43,7 @@ pub struct Building {
     /// `None` once the build is finished.
     generation: Option<Generation>,
     rows: Tally,
+    last_key: Vec<u8>,
     bodies: BTreeSet<Hash>,
     steps: Steps,
     reservation: Reservation,
@@ -62,6 +62,7 @@ impl Building {
         Ok(Building {
             generation,
             rows: Tally::default(),
+            last_key: Vec::new(),
             bodies: BTreeSet::new(),
             steps,
             reservation: Reservation::default(),
@@ -79,6 +80,7 @@ impl Building {
         if self.bodies.insert(hash) {
             check_row(&hash, bytes.len()).map_err(io::Error::other)?;
             self.generation().bodies.put(&hash, bytes)?;
+            self.reservation.spend(space::body(bytes.len() as u64));
             self.wrote(bytes.len())?;
         }
         Ok(hash)
@@ -111,28 +113,34 @@ impl Building {
         self.generation().bodies.remove_value(hash)
     }
 
-    /// Adds a row. Each key may be added only once.
+    /// Adds a row. The keys must ascend.
     pub(crate) fn put_row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         check_row(key, value.len()).map_err(io::Error::other)?;
+        if self.rows.rows > 0 && key <= self.last_key.as_slice() {
+            return Err(io::Error::other("the rows of a state are not in the order of their keys"));
+        }
+        key.clone_into(&mut self.last_key);
         self.rows.add(key, value);
         self.change_row(key, Some(value))
     }
 
     /// Replaces or removes a row. Call it only after [`Building::verify`], which expects the rows as first added.
     pub(crate) fn change_row(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
-        let (generation, mut changes) = (self.generation(), Changes::default());
-        generation.table.stage(&mut changes, key, value);
-        generation.bodies.db().write(changes)?;
-        self.wrote(key.len() + value.map_or(0, <[u8]>::len))
+        let bytes = key.len() + value.map_or(0, <[u8]>::len);
+        self.generation().table.add(key, value);
+        self.reservation.spend(space::rows(bytes as u64, 1));
+        self.wrote(bytes)
     }
 
     /// Reads back and verifies everything that was added.
     pub(crate) fn verify(&mut self) -> io::Result<()> {
-        let store = self.generation().bodies.clone();
-        store.sync()?;
+        self.generation().sync()?;
+        let Generation { table, bodies: store, .. } =
+            self.generation.as_ref().expect("only `finish` takes it");
         let mut found = Tally::default();
-        Table::read(store.db(), |(key, value)| {
-            found.add(&key, &value);
+        table.replay(store.db(), |key, value| {
+            let value = value.unwrap_or_default();
+            found.add(key, value);
             self.steps.count(key.len() + value.len(), || Ok(()))
         })?;
         if found != self.rows {
@@ -161,9 +169,8 @@ impl Building {
     }
 
     fn wrote(&mut self, bytes: usize) -> io::Result<()> {
-        self.reservation.spend(space::WRITTEN_TIMES * bytes as u64);
-        let generation = self.generation.as_ref().expect("only `finish` takes it");
-        self.steps.count(bytes, || generation.bodies.sync())
+        let generation = self.generation.as_mut().expect("only `finish` takes it");
+        self.steps.count(bytes, || generation.sync())
     }
 
     fn generation(&mut self) -> &mut Generation {

@@ -9,13 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::bodies::Bodies;
-use super::db::{Changes, Db};
+use super::db::Changes;
 use super::rows;
 use super::table::{Row, Table};
 use crate::store::{DataDir, StoreError, space};
 
-/// The key of the applied index, whose value is 8 bytes, big-endian.
-const APPLIED: &[u8] = b"\x00applied";
 /// Maximum key length in bytes, far above the length of any name.
 const KEY_BYTES_MAX: usize = 8 << 10;
 
@@ -39,14 +37,8 @@ impl Generation {
     pub(crate) fn open(dir: &DataDir, number: u64) -> Result<(Self, Vec<Row>), StoreError> {
         let path = dir.state_path(number);
         let bodies = Arc::new(Bodies::open(&path, dir.fault().clone())?);
-        let mut rows = Vec::new();
-        let each = |row| {
-            rows.push(row);
-            Ok(())
-        };
-        let table = Table::read(bodies.db(), each).map_err(StoreError::read(&path))?;
-        rows.sort_by(|(one, _), (other, _)| one.cmp(other));
-        let applied_index = applied_index(bodies.db()).map_err(StoreError::read(&path))?;
+        let (table, applied_index, rows) =
+            Table::read(bodies.db()).map_err(StoreError::read(&path))?;
         let free_bytes = dir.free_bytes().map_err(StoreError::io("look at", &path))?;
         bodies
             .remove_marked(free_bytes.saturating_sub(space::STATE_LEAVES))
@@ -54,22 +46,22 @@ impl Generation {
         Ok((Self { table, bodies, number, applied_index }, rows))
     }
 
-    /// Writes `changes` and records `applied_index` as the last applied log entry, in one atomic and durable batch.
+    /// Writes and syncs the rows that were added to the table, without a checkpoint. Only for an unfinished generation.
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        let mut changes = Changes::default();
+        self.table.stage(self.bodies.db(), &mut changes)?;
+        self.bodies.db().write(changes)?;
+        self.bodies.sync()
+    }
+
+    /// Writes the rows that were added to the table, `changes` and `applied_index` in one atomic and durable batch.
     pub(crate) fn commit(&mut self, mut changes: Changes, applied_index: u64) -> io::Result<()> {
-        changes.put(APPLIED.to_vec(), &applied_index.to_be_bytes());
+        self.table.stage_checkpoint(self.bodies.db(), &mut changes, applied_index)?;
         self.bodies.sync_files()?;
         self.bodies.db().commit(changes)?;
         self.applied_index = applied_index;
         Ok(())
     }
-}
-
-/// Reads the index of the last log entry whose changes `db` contains; 0 before the first checkpoint.
-pub(crate) fn applied_index(db: &Db) -> io::Result<u64> {
-    let Some(bytes) = db.get(APPLIED)? else { return Ok(0) };
-    let bytes =
-        bytes.as_ref().try_into().map_err(|_| db.damaged("the applied index is not 8 bytes"));
-    Ok(u64::from_be_bytes(bytes?))
 }
 
 pub(crate) fn check_row(key: &[u8], value_bytes: usize) -> Result<(), String> {

@@ -327,8 +327,8 @@ impl StateStore {
         Building::begin(&shared.dir, number, building::leaving(shared.dir.clone(), 0))
     }
 
-    /// Replaces the whole stored state with the state as of `applied_index`. The new state consists of `rows` and the
-    /// bodies already added to `building`.
+    /// Replaces the whole stored state with the state as of `applied_index`. The new state consists of the header
+    /// row, the `rows` that follow it in key order, and the bodies already added to `building`.
     ///
     /// The new state is synced, read back and compared with the input. Then one rename activates it, so a crash or an
     /// error leaves either the old state or the new one. If `rows` yields an error, the old state stays in use. Blocks
@@ -342,7 +342,7 @@ impl StateStore {
     ) -> io::Result<()> {
         let shared = &self.0.shared;
         shared.dir.fault().check()?;
-        for row in rows.chain([Ok(header_row)]) {
+        for row in [Ok(header_row)].into_iter().chain(rows) {
             let (key, value) = row?;
             building.put_row(&key, &value)?;
         }

@@ -5,8 +5,7 @@ use std::collections::btree_map::Entry;
 use std::io;
 use std::sync::Arc;
 
-use super::bodies::{Action, Hash};
-use super::generation::Generation;
+use super::bodies::{Action, Bodies, Hash};
 use super::rewrite::Since;
 use super::rows::LARGE_BYTES;
 use super::table::Row;
@@ -19,9 +18,6 @@ const CHECKPOINT_CHANGES: usize = 1 << 16;
 /// Batches must be small: while sled applies one, small bodies cannot be read and sled frees no memory.
 const CHECKPOINT_ROWS: usize = 4096;
 const CHECKPOINT_BYTES: usize = 2 << 20;
-/// New rows have a lower limit. They split sled's pages, and a batch keeps every replaced page in memory. Overwrites
-/// gain from waiting instead, because only a row's last value is written.
-const CHECKPOINT_NEW_ROWS: usize = 1000;
 /// How many bytes the removal of a body adds to a checkpoint. This is an estimate: the body's size is unknown here.
 const REMOVED_BODY_BYTES: usize = 4 << 10;
 const CONTAINER_BYTES: usize = 64;
@@ -45,8 +41,6 @@ pub(super) struct Pending {
     pub(super) bodies: BTreeMap<Hash, Body>,
     pub(super) bytes: usize,
     changes: usize,
-    /// How many of `rows` are absent from the database.
-    new_rows: usize,
     /// What the database has of the bodies that go, in bytes, as far as it was looked up.
     stored: BTreeMap<Hash, usize>,
     pub(super) applied_index: Option<u64>,
@@ -58,8 +52,6 @@ pub(super) struct NewRow {
     pub(super) value: Option<Arc<[u8]>>,
     /// Whether the row is absent from the database.
     is_new: bool,
-    /// The size of the row's value in the database, if it was looked up.
-    stored: Option<usize>,
 }
 
 /// The pending change of a body.
@@ -82,7 +74,6 @@ pub(super) enum Came {
 impl Pending {
     pub(super) fn is_large(&self) -> bool {
         self.rows.len() + self.bodies.len() >= CHECKPOINT_ROWS
-            || self.new_rows >= CHECKPOINT_NEW_ROWS
             || self.bytes >= CHECKPOINT_BYTES
             || self.changes >= CHECKPOINT_CHANGES
     }
@@ -101,34 +92,21 @@ impl Pending {
         values.chain(bodies).sum()
     }
 
-    /// The disk space for the checkpoint. Assumes the worst about all that [`Pending::look_up`] has not seen.
-    pub(super) fn disk_bytes(&self, generation: &Generation) -> u64 {
-        let (mut written, mut replaced) = (self.held_bytes(), 0);
-        for (key, row) in &self.rows {
-            written += row_weight(key, None);
-            if !row.is_new {
-                replaced += row.stored.unwrap_or_else(|| generation.table.stored_bytes_max(key));
-            }
-        }
+    /// The disk space for the checkpoint. Assumes the worst about the bodies that [`Pending::look_up`] has not seen.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        let keys: usize = self.rows.keys().map(|key| row_weight(key, None)).sum();
+        let (mut written, mut removed) = (self.held_bytes() + keys, 0);
         for (hash, body) in &self.bodies {
             written += row_weight(hash, None);
             if matches!(body, Body::Goes { .. }) {
-                replaced += self.stored.get(hash).copied().unwrap_or(LARGE_BYTES);
+                removed += self.stored.get(hash).copied().unwrap_or(LARGE_BYTES);
             }
         }
-        space::checkpoint(written as u64, replaced as u64)
+        space::checkpoint(written as u64, removed as u64)
     }
 
-    /// Reads the sizes of the rows and bodies that the checkpoint replaces or removes.
-    pub(super) fn look_up(
-        &mut self,
-        Generation { table, bodies, .. }: &Generation,
-    ) -> io::Result<()> {
-        for (key, row) in &mut self.rows {
-            if !row.is_new && row.stored.is_none() {
-                row.stored = Some(table.stored_bytes(bodies.db(), key)?);
-            }
-        }
+    /// Reads the sizes of the bodies that the checkpoint removes.
+    pub(super) fn look_up(&mut self, bodies: &Bodies) -> io::Result<()> {
         for (hash, body) in &self.bodies {
             if let (Body::Goes { .. }, Entry::Vacant(entry)) = (body, self.stored.entry(*hash)) {
                 entry.insert(bodies.stored_bytes(hash)?);
@@ -140,7 +118,6 @@ impl Pending {
     /// Notes that a new generation has the pending rows, so that their later removal must not be dropped.
     pub(super) fn note_copied(&mut self) {
         self.rows.values_mut().for_each(|row| row.is_new = false);
-        self.new_rows = 0;
     }
 
     /// Adds the changes to those that a new generation lacks.
@@ -161,7 +138,7 @@ impl Pending {
         for row in rows {
             self.add_row(row);
         }
-        self.rows.insert(header.0, NewRow { value: Some(header.1), is_new: false, stored: None });
+        self.rows.insert(header.0, NewRow { value: Some(header.1), is_new: false });
         for (hash, came) in bodies {
             self.bytes += came.as_ref().map_or(0, Came::bytes);
             let body = match came {
@@ -188,14 +165,12 @@ impl Pending {
         self.bytes += row_weight(&key, value.as_deref());
         match self.rows.entry(key) {
             Entry::Vacant(entry) => {
-                self.new_rows += usize::from(is_new);
-                entry.insert(NewRow { value, is_new, stored: None });
+                entry.insert(NewRow { value, is_new });
             }
             Entry::Occupied(mut entry) => {
                 self.bytes -= row_weight(entry.key(), entry.get().value.as_deref());
                 if value.is_none() && entry.get().is_new {
                     let (key, _) = entry.remove_entry();
-                    self.new_rows -= 1;
                     self.bytes -= row_weight(&key, None);
                 } else {
                     entry.get_mut().value = value;
@@ -225,25 +200,4 @@ impl Came {
 /// The memory cost of a queued row, including overhead for its containers.
 pub(super) fn row_weight(key: &[u8], value: Option<&[u8]>) -> usize {
     key.len() + value.map_or(0, <[u8]>::len) + CONTAINER_BYTES
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_new_rows_that_remain_bring_a_checkpoint_forward() {
-        let mut pending = Pending::default();
-        let mut is_due_after = |key: usize, value: Option<&[u8]>, is_new| {
-            let (key, value) = (Arc::from(key.to_be_bytes()), value.map(Arc::from));
-            pending.add_row(RowChange { key, value, is_new });
-            pending.is_large()
-        };
-        for key in 1..CHECKPOINT_NEW_ROWS {
-            assert!(!is_due_after(key, Some(b"new"), true));
-            assert!(!is_due_after(CHECKPOINT_NEW_ROWS + key, Some(b"overwritten"), false));
-        }
-        assert!(is_due_after(0, Some(b"new"), true));
-        assert!(!is_due_after(0, None, false));
-    }
 }

@@ -1,8 +1,8 @@
-//! Reclaims the disk space that sled has allocated but no longer needs.
+//! Reclaims the disk space of replaced and removed rows and bodies.
 //!
-//! sled reuses free parts of its file, but hardly ever shrinks the file. So a thread builds a new generation from a
-//! clone of the state, while checkpoints continue in the old generation. The thread then adds the changes from those
-//! checkpoints.
+//! The pages of a generation keep every change of a row, and sled hardly ever shrinks its file. So a thread builds a new
+//! generation from a clone of the state, while checkpoints continue in the old generation. The thread then adds the
+//! changes from those checkpoints.
 //!
 //! Invariants:
 //! - The copy starts from the state at a write. All later changes are added to it, whether or not a checkpoint of
@@ -38,7 +38,7 @@ pub type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 pub trait Contents: Send {
     /// The index of the state's last applied entry.
     fn applied_index(&self) -> u64;
-    /// Calls `each` with every row, including the header row.
+    /// Calls `each` with every row in key order, including the header row.
     fn rows(&self, each: &mut EachRow<'_>) -> io::Result<()>;
     /// Calls `each` with the hash of every body that the rows refer to.
     fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()>;

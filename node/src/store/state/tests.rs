@@ -98,6 +98,8 @@ fn a_checkpoint_waits_for_the_space_that_it_names_and_sled_keeps_to_it() {
                 bench.store.room().shortage().expect("it waits").needed_bytes - STATE_LEAVES;
             bench.leave(needed);
             bench.wait_until_stored(bench.index);
+            // A removed row costs only its key.
+            assert!(value.is_some() || needed <= space::checkpoint(u64::from(count + 1) * 68, 0));
             let grown = bench.store.disk_bytes().saturating_sub(before);
             assert!(grown <= needed, "{count} rows of {bytes} to {value:?}: {grown} of {needed}");
         }

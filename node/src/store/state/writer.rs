@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use super::bodies::{Action, Bodies, BodyChange, Hash};
 use super::db::Changes;
 use super::generation::{Generation, discard};
-use super::pending::{Body, Came, Pending, RowChange};
+use super::pending::{Body, Came, Pending};
 use super::rewrite::{Contents, Old, Rewrite};
 use super::{Job, Shared};
 use crate::store::room::Reservation;
@@ -140,14 +140,6 @@ impl Writer {
                 Job::Write { rows, bodies, header, applied_index, bytes, weight } => {
                     self.check_order(applied_index)?;
                     let bodies = self.put_files(bodies, applied_index)?;
-                    // Writing a small value may also remove the parts of the large value that it replaces.
-                    let parts = |row: &RowChange| {
-                        self.generation
-                            .table
-                            .parts_bytes(&row.key)
-                            .saturating_sub(row.value.as_ref().map_or(0, |value| value.len()))
-                    };
-                    self.pending.bytes += rows.iter().map(parts).sum::<usize>();
                     self.pending.add(rows, bodies, header, applied_index);
                     if self.pending.is_large() {
                         if self.shared.is_stopping.load(Ordering::Relaxed) {
@@ -236,10 +228,10 @@ impl Writer {
         if self.put_off.is_some_and(|at| at.elapsed() < LOOK_EVERY) {
             return Ok(None);
         }
-        let mut bytes = self.pending.disk_bytes(&self.generation);
+        let mut bytes = self.pending.disk_bytes();
         if bytes > self.shared.room.for_state()? {
-            self.pending.look_up(&self.generation)?;
-            bytes = self.pending.disk_bytes(&self.generation);
+            self.pending.look_up(&self.generation.bodies)?;
+            bytes = self.pending.disk_bytes();
         }
         let reservation = self.shared.room.reserve(Work::Checkpoint, bytes)?.ok();
         self.set_put_off(reservation.is_none().then(Instant::now));
@@ -258,7 +250,7 @@ impl Writer {
         let Some(applied_index) = pending.applied_index else { return Ok(()) };
         let (generation, mut changes) = (&mut self.generation, Changes::default());
         for (key, row) in &pending.rows {
-            generation.table.stage(&mut changes, key, row.value.as_deref());
+            generation.table.add(key, row.value.as_deref());
         }
         for (hash, body) in &pending.bodies {
             let is_unread =

@@ -75,7 +75,8 @@ async fn warn_of_small_disk(node: &Node) {
     // Ignore a disk that does not respond: the periodic disk check raises an alarm for that.
     let Ok(own) = node.look_at_disk().await else { return };
     let quota = node.quota.quota_bytes();
-    let needed = space::for_quota(quota, own.floor_bytes).saturating_sub(node.disk_used_bytes());
+    let needed = space::for_quota(quota, node.applied.state().body_bytes(), own.floor_bytes);
+    let needed = needed.saturating_sub(node.disk_used_bytes());
     if own.free_bytes < needed {
         let [free, needed, quota] = [own.free_bytes, needed, quota].map(grouped);
         tracing::warn!(

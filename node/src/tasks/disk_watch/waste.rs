@@ -14,7 +14,7 @@ use crate::store::{Contents, EachRow, Hash};
 /// Starts a rewrite if the state uses much more space than it needs, or any more while work waits for space.
 pub(super) async fn look(node: &Node, own: &Space) {
     let state = node.applied.state();
-    let mut fresh = space::generation(state.bytes(), state.len());
+    let mut fresh = space::generation_max(&state);
     // That counts large bodies, which are only linked. On a low disk, the difference is worth a look at each body.
     if own.is_low && state.body_bytes() > 0 {
         match runtime::blocking(move || Footprint::of(&state)).await {
@@ -23,12 +23,15 @@ pub(super) async fn look(node: &Node, own: &Space) {
         }
     }
     let used = node.store.disk_bytes();
-    let is_wanted = used > space::wasteful(fresh)
+    let room = own.free_bytes.saturating_sub(own.floor_bytes);
+    let is_wanted = used > space::rewrite_above(fresh, room)
         || (used > fresh && own.needed_bytes > 0)
         || node.store.keeps_removed_bodies();
-    // Only a rewrite shrinks the state's files. So on a low disk, it may use the space below the floor.
-    if is_wanted && (own.is_low || own.free_bytes > own.floor_bytes + fresh) {
-        let spare_bytes = if own.is_low { space::LOG_LEAVES } else { own.floor_bytes };
+    // Only a rewrite shrinks the state's files. So it may use the space below the floor if the disk is low, or if the
+    // copy would not fit once the disk is low.
+    let is_roomy = !own.is_low && room > fresh;
+    if is_wanted && (is_roomy || own.is_low || fresh + space::STATE_LEAVES > own.floor_bytes) {
+        let spare_bytes = if is_roomy { own.floor_bytes } else { space::LOG_LEAVES };
         node.store.rewrite_within(Box::new(node.applied.state()), fresh, spare_bytes);
     }
 }

@@ -46,6 +46,7 @@ impl Node {
             disk_floor_bytes: self.config.disk_floor_bytes,
             disk_used_bytes: self.disk_used_bytes(),
             state_bytes: self.applied.state().bytes(),
+            body_bytes: self.applied.state().body_bytes(),
             quota_bytes: self.config.quota_bytes,
             settings: shared_settings(&self.config),
             upgrade_pending: self.applied.state().header().level < level::KNOWN,

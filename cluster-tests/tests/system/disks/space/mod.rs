@@ -23,26 +23,51 @@ const SMALL: Plan = Plan {
 };
 const NEEDS: &str = "more bytes of disk space";
 
-/// Regression: one transaction of deletes stopped all nodes with ENOSPC, and again at each start.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_mass_delete_waits_for_space_and_a_further_one_ends_the_wait() -> anyhow::Result<()> {
-    let (nodes, count, free) = scale((3, 3_000, 76), (1, 1_200, 24));
-    let Some(mut site) = Site::start(Plan { nodes, ..SMALL }).await? else { return Ok(()) };
-    ensure!(site.write(0..count, 0).await?.is_none());
-    for (node, disk) in site.disks.iter().take(nodes).enumerate() {
+/// Starts a site, stores items, and then fills its disks.
+async fn on_full_disks(plan: Plan) -> anyhow::Result<Option<Site>> {
+    let (bytes, free) = scale((150_000_000, 76), (60_000_000, 24));
+    let Some(mut site) = Site::start(plan).await? else { return Ok(None) };
+    ensure!(site.write(0..usize::try_from(bytes)? / plan.item_bytes, 0).await?.is_none());
+    for (node, disk) in site.disks.iter().take(plan.nodes).enumerate() {
         let state = site.cluster.data_dir(node).join("state-1");
-        let is_stored = async || bytes_below(&state).ok().filter(|it| *it > count as u64 * 50_000);
-        site.cluster.wait("the variables are in sled", is_stored).await?;
+        let is_stored = async || bytes_below(&state).ok().filter(|it| *it > bytes);
+        site.cluster.wait("the items are in sled", is_stored).await?;
         // The log shrinks as the disk fills up, which frees space once.
         fill(&disk.path(), free * MIB)?;
         let log = site.cluster.data_dir(node).join("raft-log");
-        let is_purged =
-            async || bytes_below(&log).ok().filter(|bytes| *bytes < count as u64 * 30_000);
+        let is_purged = async || bytes_below(&log).ok().filter(|it| *it < bytes * 3 / 5);
         site.cluster.wait("the log is purged", is_purged).await?;
         std::fs::remove_file(disk.path().join("filler"))?;
         fill(&disk.path(), free * MIB)?;
     }
-    site.delete(count * 3 / 5, usize::MAX).await?;
+    Ok(Some(site))
+}
+
+/// Regression: one transaction of deletes stopped all nodes with ENOSPC, and again at each start.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mass_delete_of_rows_needs_no_space() -> anyhow::Result<()> {
+    let nodes = scale(3, 1);
+    let Some(mut site) = on_full_disks(Plan { nodes, ..SMALL }).await? else { return Ok(()) };
+    site.delete(site.count() * 3 / 5, usize::MAX).await?;
+    for node in 0..nodes {
+        let old = site.cluster.data_dir(node).join("state-1");
+        site.cluster.wait("the state is rewritten", async || (!old.exists()).then_some(())).await?;
+        let log = site.cluster.log(node)?;
+        ensure!(!log.contains("a checkpoint of the state needs"), "{log}");
+        site.cluster.restart(node)?;
+    }
+    site.check_items().await?;
+    site.delete(site.count() - 10, usize::MAX).await?;
+    site.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mass_delete_of_bodies_waits_for_space_and_a_further_one_ends_the_wait()
+-> anyhow::Result<()> {
+    let nodes = scale(3, 1);
+    let plan = Plan { nodes, kind: Kind::Objects, item_bytes: 120_000, ..SMALL };
+    let Some(mut site) = on_full_disks(plan).await? else { return Ok(()) };
+    site.delete(site.count() * 3 / 5, usize::MAX).await?;
     site.status_says(&[NEEDS]).await?;
     (0..nodes).try_for_each(|node| site.cluster.restart(node))?;
     site.status_says(&[NEEDS]).await?;
@@ -79,7 +104,7 @@ async fn a_snapshot_that_does_not_fit_is_named_on_both_nodes() -> anyhow::Result
     site.cluster.wait("the log is purged", is_purged).await?;
     std::fs::remove_file(filler)?;
 
-    let filler = fill(&site.disks[1].path(), 70 * MIB)?;
+    let filler = fill(&site.disks[1].path(), 44 * MIB)?;
     let joined = site.cluster.join()?;
     for node in [0, joined] {
         site.cluster.logged(node, "the leader's snapshot needs").await?;
@@ -94,8 +119,7 @@ async fn a_snapshot_that_does_not_fit_is_named_on_both_nodes() -> anyhow::Result
 #[ignore = "it takes minutes, so scripts/prove runs it"]
 async fn disks_of_the_documented_size_hold_their_quota() -> anyhow::Result<()> {
     let page = include_str!("../../../../../docs/operating/disks.md");
-    let size =
-        page.lines().find_map(|line| line.strip_prefix("| 128 MiB | ")?.strip_suffix(" MiB |"));
+    let size = page.lines().find_map(|line| line.strip_prefix("| 128 MiB | ")?.split(' ').next());
     let disk = size.context("a size")?.replace(',', "").parse::<u64>()? * MIB;
     let plan =
         Plan { nodes: 3, disk, floor: 256 * MIB, quota: 128 * MIB, kind: Kind::Values, ..SMALL };
