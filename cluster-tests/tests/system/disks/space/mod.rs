@@ -62,6 +62,15 @@ async fn a_mass_delete_of_rows_needs_no_space() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn removing_a_namespace_frees_a_full_disk() -> anyhow::Result<()> {
+    let plan = Plan { nodes: scale(3, 1), ..SMALL };
+    let Some(mut site) = on_full_disks(plan).await? else { return Ok(()) };
+    site.status_says(&["disk-low"]).await?;
+    site.remove_all()?;
+    site.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mass_delete_of_bodies_waits_for_space_and_a_further_one_ends_the_wait()
 -> anyhow::Result<()> {
     let nodes = scale(3, 1);

@@ -104,6 +104,12 @@ impl Site {
         Ok(())
     }
 
+    /// Removes the namespace with all its items.
+    pub(super) fn remove_all(&mut self) -> anyhow::Result<()> {
+        self.items.clear();
+        self.cluster.ok("namespace remove default --yes").map(drop)
+    }
+
     /// Checks a sample of the items against their last acknowledged write.
     pub(super) async fn check_items(&self) -> anyhow::Result<()> {
         for (&nth, &(round, id)) in self.items.iter().step_by(self.count() / 20 + 1) {
