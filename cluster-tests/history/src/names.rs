@@ -54,7 +54,8 @@ pub fn check_ids(calls: &[IdCall]) -> Result<(), Error> {
         }
         let next = replaced.get(name).copied();
         check_life(life, next)?;
-        let first = life.iter().copied().chain(next).min_by_key(|call| call.returned_us);
+        let shown = life.iter().copied().filter(|call| call.saw == Saw::Present);
+        let first = shown.chain(next).min_by_key(|call| call.returned_us);
         replaced.extend(first.map(|first| (name, first)));
     }
     Ok(())

@@ -22,6 +22,8 @@ fn overlapping_and_unanswered_calls_may_go_either_way() {
     assert_eq!(check(&overlapping), Ok(()));
     let late = [(1, 0, 1, PerhapsRemoved), (1, 2, 3, Present), (2, 4, 5, Present)];
     assert_eq!(check(&late), Ok(()));
+    // The removal of a namespace counts for every id, also for one that was issued later.
+    assert_eq!(check(&[(2, 0, 1, PerhapsRemoved), (1, 2, 3, Present)]), Ok(()));
 }
 
 #[test]
