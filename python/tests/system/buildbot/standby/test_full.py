@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import shutil
 import subprocess
+import time
 
 import pytest
 from patroni.postgresql.mpp import get_mpp
@@ -14,8 +15,9 @@ from holdfast.errors import LimitReached
 from holdfast.patroni.store import Holdfast
 from tests.support.checkout import binary
 from tests.support.cluster import run_cluster, wait_until
-from tests.support.scale import HANG, NEVER, scale
+from tests.support.scale import HANG, NEVER, report, scale
 
+from .patronis import primary_and_replica
 from .rig import Rig
 
 
@@ -86,17 +88,27 @@ def promote_a_replica(cluster):
     assert primary.get_cluster().leader.data == {"role": "primary"}
 
 
-@pytest.mark.parametrize("fill", scale([fill_quota, lower_two_disks], [fill_quota]))
-def test_full_cluster_still_coordinates(fill, site, server, tmp_path, monkeypatch):
-    monkeypatch.setenv("HOLDFAST_QUOTA_BYTES", str(1 << (20 if fill is fill_quota else 30)))
+@pytest.fixture(params=scale([fill_quota, lower_two_disks], [fill_quota]))
+def fill(request, monkeypatch):
+    """A function that fills a cluster, and says why it is full."""
+    monkeypatch.setenv("HOLDFAST_QUOTA_BYTES", "1MiB" if request.param is fill_quota else "1GiB")
+
+    def fill(cluster):
+        why, names = request.param(cluster), map(str, itertools.count())
+        wait_until(lambda: is_refused(cluster, next(names)), "new data is refused")
+        return why
+
+    return fill
+
+
+def test_full_cluster_still_coordinates(fill, site, server, tmp_path):
     with run_cluster() as cluster, LockingRig(site, tmp_path, server, cluster, a={}, b={}) as rig:
         rig.open()
         old, heir = rig.pair()
-        why, names = fill(cluster), map(str, itertools.count())
-        wait_until(lambda: is_refused(cluster, next(names)), "new data is refused")
+        why = fill(cluster)
         refusal = f"Writes that add data are refused: {why}."
         wait_until(lambda: refusal in status(cluster).partition("\n")[0], refusal)
-        if fill is fill_quota:
+        if "quota" in why:
             wait_until(lambda: "largest namespaces: default " in status(cluster), "it is named")
 
         flood_with_locks(cluster)
@@ -107,3 +119,14 @@ def test_full_cluster_still_coordinates(fill, site, server, tmp_path, monkeypatc
         assert rig.build("deploy", "full") is heir
         assert "messages do not reach" not in heir.log()
         assert all(process.poll() is None for process in cluster.processes.values())
+
+
+@pytest.mark.full
+def test_real_patroni_promotes_a_replica_in_a_full_cluster(fill):
+    with run_cluster() as cluster, primary_and_replica(cluster.text) as (primary, replica):
+        why = fill(cluster)
+        began = time.monotonic()
+        primary.stop()
+        replica.wait_for("INSERT INTO marks VALUES (2); SELECT count(*) = 2 FROM marks")
+        report(f"a replica is promoted while {why}", f"{time.monotonic() - began:.1f} s")
+        assert is_refused(cluster, "after the promotion")
