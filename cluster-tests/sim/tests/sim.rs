@@ -96,7 +96,7 @@ fn nothing_is_violated(name: &str, seeds: Range<u64>) {
     );
 }
 
-// G1 G2 G4 G5 G8 S3 S4 S5 S8 M3 M4 M5 C4 C5 C6 C7 L1 L2 L4 P1 P2 P3 T1 T2 W1 N5
+// G1 G2 G4 G5 G8 S3 S4 S5 S8 S9 M3 M4 M5 C4 C5 C6 C7 L1 L2 L4 P1 P2 P3 T1 T2 W1 N5
 #[test]
 fn nothing_is_violated_in_any_seed() {
     let seeds = match wanted_seed() {
@@ -145,27 +145,28 @@ fn same_seed_gives_the_same_run() {
 
 /// Lists each deliberate bug, the invariant that must detect it, and the first seed to try. To save time, the search
 /// starts at the seed that last exposed the bug. Bugs that need address changes or disk losses use seeds from `MOVING`.
-const PLANTED: [(Plant, &str, u64); 18] = [
+const PLANTED: [(Plant, &str, u64); 19] = [
     // This bug loses acknowledged data in a crash. The other nodes detect the loss, and the affected node stops.
     (Plant::AcknowledgeBeforeSync, "nodes_stay_up", 1),
-    (Plant::ReadWithoutQuorum, "reads_are_fresh", 12),
+    (Plant::ReadWithoutQuorum, "reads_are_fresh", 16),
     (Plant::SkipEvent, "watches_complete", 1),
-    (Plant::RevisionPerEntry, "fences_rise", 3),
+    (Plant::RevisionPerEntry, "fences_rise", 6),
     (Plant::ExpireByPresence, "lapsed_leases_are_over", 0),
     (Plant::RenewEnded, "ended_leases_stay_ended", 1),
     (Plant::FenceKept, "fences_rise", 0),
-    (Plant::SnapshotWithoutOutcomes, "replicas_agree", 5),
-    (Plant::FenceNotChecked, "fenced_writes_are_the_owners", 11),
-    (Plant::ReleaseUnchecked, "exclusive_claims", 7),
+    (Plant::SnapshotWithoutOutcomes, "replicas_agree", 8),
+    (Plant::FenceNotChecked, "fenced_writes_are_the_owners", 12),
+    (Plant::ReleaseUnchecked, "exclusive_claims", 45),
     (Plant::StagedIsSeen, "stored_objects_are_whole", 1),
-    (Plant::OnlyFirstCompared, "transactions_are_isolated", 6),
+    (Plant::OnlyFirstCompared, "transactions_are_isolated", 11),
     (Plant::OneSlotMore, "locks_have_their_slots", 0),
     (Plant::WeightIgnored, "locks_keep_their_capacity", 0),
     (Plant::LightOvertakes, "locks_are_fair", 1),
     (Plant::LockNotChecked, "locks_have_their_slots", 1),
+    (Plant::NameKept, "removed_ids_stay_removed", 0),
     (Plant::TargetNotChecked, "committed_by_a_majority", MOVING + 6),
     // Few runs with this bug reach their end, but stale reads expose the bug early.
-    (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 6),
+    (Plant::ForgetfulGoesOn, "reads_are_fresh", MOVING + 18),
 ];
 /// Maximum number of seeds to try for each deliberate bug. One of them must expose the bug.
 const SEEDS_MAX: u64 = 400;

@@ -6,6 +6,7 @@ mod exclusive;
 mod locks;
 mod masters;
 mod readers;
+pub(crate) mod removers;
 pub(crate) mod stored;
 pub(crate) mod transactions;
 mod watchers;
@@ -22,8 +23,10 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::history::{Answer, Call, Recorder};
 
-/// The namespace of all clients.
+/// The namespace of all clients, except those that remove.
 pub(crate) const NAMESPACE: &str = "default";
+/// The clients that remove have numbers above this one.
+pub(crate) const REMOVERS_FROM: usize = 100;
 /// How long a write is retried before its outcome is reported as unknown.
 const CALL_MAX: Duration = Duration::from_secs(6);
 /// Pause before another node is tried.
@@ -88,6 +91,7 @@ pub(crate) fn start(shared: &Shared, random: &mut SmallRng) {
     for number in 1..=2 {
         shared.start(40 + number, random, readers::read);
         shared.start(50 + number, random, exclusive::create);
+        shared.start(REMOVERS_FROM + number, random, removers::remove);
         // With the deliberate bug `RevisionPerEntry`, two uploads could get the same id. A node would then fail and end
         // the simulation before another check could detect the bug. So start no upload clients in that case.
         if !plant::is(Plant::RevisionPerEntry) {

@@ -22,6 +22,7 @@ mod one_leader_a_term;
 mod one_value_per_create;
 mod progress_after_heal;
 mod reads_are_fresh;
+mod removed_ids_stay_removed;
 mod replicas_agree;
 mod stored_objects_are_whole;
 mod tenure;
@@ -85,6 +86,7 @@ invariants![
     one_value_per_create,
     progress_after_heal,
     reads_are_fresh,
+    removed_ids_stay_removed,
     replicas_agree,
     stored_objects_are_whole,
     transactions_are_isolated,
