@@ -114,10 +114,7 @@ impl Generator {
                     Client { session: *session, next_seq: 1, first_incomplete: 1, sent: vec![] };
                 *self.client(slot) = fresh;
             }
-            Reply::Masters(masters::Reply::Lease { lease, .. }) => {
-                self.leases.push(*lease);
-                self.renewals.push((*lease, 0));
-            }
+            Reply::Masters(masters::Reply::Lease { lease, .. }) => self.learn_lease(*lease),
             Reply::Masters(masters::Reply::Renewed { renewal, .. }) => {
                 if let Command::Masters(
                     masters::Command::KeepAlive { lease, .. }
@@ -152,8 +149,7 @@ impl Generator {
             }
             Reply::Locks(reply) => {
                 if let holdfast_machine::locks::Reply::Lease { lease } = reply {
-                    self.leases.push(*lease);
-                    self.renewals.push((*lease, 0));
+                    self.learn_lease(*lease);
                 }
                 if let Command::Locks(command) = command {
                     self.locks.learn(command, reply);
@@ -178,6 +174,11 @@ impl Generator {
             | Reply::Removal(_)
             | Reply::Fenced(_) => {}
         }
+    }
+
+    fn learn_lease(&mut self, lease: u64) {
+        self.leases.push(lease);
+        self.renewals.push((lease, 0));
     }
 
     fn client(&mut self, slot: u64) -> &mut Client {
