@@ -78,7 +78,9 @@ def debian_servers() -> list[str]:
     units = []
     for path in Path("/etc/postgresql").glob("*/main"):
         unit = f"postgresql@{path.parent.name}-main"
-        if host.attempt("systemctl", "is-enabled", unit).stdout.strip() == "masked":
+        is_masked = host.attempt("systemctl", "is-enabled", unit).stdout.strip() == "masked"
+        # An interrupted run may have masked it, and not yet stopped it.
+        if is_masked and not host.is_active(unit):
             continue
         count = "SELECT count(*) FROM pg_database WHERE NOT datistemplate AND datname != 'postgres'"
         psql = (*host.as_user("postgres"), "psql", f"--cluster={path.parent.name}/main", "-XAtc")
