@@ -295,7 +295,7 @@ impl Boot {
             forms,
             first_term,
             stop_reason,
-            clients: Box::new(crate::runtime::spawn),
+            clients: Box::new(runtime::spawn),
         };
         let node = match assemble(parts).await {
             Ok(node) => node,
@@ -315,13 +315,17 @@ impl Boot {
         drop(ready);
         runtime::select! {
             reason = stop.wait_for(Option::is_some) => {
-                let reason = reason.ok().and_then(|reason| reason.clone()).unwrap_or_default();
-                match dir.forgot() {
-                    Some(lost) => End::Away(Away::Forgot(lost)),
-                    None => End::Fault(reason),
-                }
+                stopped(&dir, reason.ok().and_then(|reason| reason.clone()).unwrap_or_default())
             }
             away = join::run(&node, &address, &others) => End::Away(away),
         }
+    }
+}
+
+/// The end of a node that has stopped itself.
+fn stopped(dir: &DataDir, reason: String) -> End {
+    match dir.forgot() {
+        Some(lost) => End::Away(Away::Forgot(lost)),
+        None => End::Fault(reason),
     }
 }
