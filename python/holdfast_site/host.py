@@ -48,6 +48,8 @@ def attempt(
             errors="replace",
         )
     except FileNotFoundError:
+        if not cwd.is_dir():
+            raise
         raise Mistake(f"{command[0]} is not installed", "install it with apt-get") from None
     except subprocess.TimeoutExpired:
         raise Failure(f"{command[0]} gave no answer in {timeout_s} s", "try again") from None

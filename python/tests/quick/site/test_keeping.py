@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from types import SimpleNamespace
 
 import pytest
 
-from holdfast_site import backup, directory
+from holdfast_site import backup, directory, master
 from holdfast_site.errors import Failure, InTheWay
 
 from .example import TEXT, site
@@ -39,6 +40,27 @@ def test_failed_backup_keeps_the_last_one(founded, tmp_path, monkeypatch, free, 
     with pytest.raises(Failure, match=said):
         backup.take(founded)
     assert [one.name for one in (tmp_path / "kept").rglob("*")] == [LAST, "dump"]
+
+
+def test_backup_replaces_the_oldest_and_is_refused_once_damaged(founded, tmp_path, monkeypatch):
+    programs = {"pg_dump": "echo rows >$3", "pg_restore": "", "holdfast": "", "tar": "", "sync": ""}
+    for name, script in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setattr(master, "DIRECTORY", tmp_path / "master")
+    (tmp_path / "kept/2019-01-01T000000Z-ci-1").mkdir()
+    keeping_two = site(path=founded.path, backups=tmp_path / "kept", backups_kept=2)
+    with pytest.raises(FileNotFoundError, match="master"):
+        backup.take(keeping_two)
+    master.DIRECTORY.mkdir()
+    backup.take(keeping_two)
+    before, new = sorted((tmp_path / "kept").iterdir())
+    assert before.name == LAST
+    backup.verify(new)
+    (new / backup.DUMP).write_text("row")
+    with pytest.raises(Failure, match="is damaged"):
+        backup.verify(new)
 
 
 def test_only_this_machines_finished_backups_count(tmp_path):
