@@ -20,8 +20,9 @@ use crate::connectors::{fenced, keyed, values};
 use crate::ground::Bytes;
 use crate::ground::encoding::DecodeKey;
 use crate::ground::fault::Fault;
+use crate::ground::map::Rows;
 use crate::ground::rows::{Change, State};
-use crate::ground::table::{Rows, View};
+use crate::ground::table::View;
 use crate::ground::usage::{Amount, Content, Purpose, Reserved, Usage, Usages};
 
 /// The prefix of stored objects: the only rows whose size does not follow from their length.

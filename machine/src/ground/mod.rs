@@ -8,6 +8,7 @@ pub(crate) mod grouped;
 pub(crate) mod header;
 pub mod level;
 pub mod limits;
+pub(crate) mod map;
 pub(crate) mod operation;
 pub mod owners;
 #[cfg(feature = "plant")]

@@ -13,7 +13,7 @@ pub(crate) const WHOLE: i64 = 0;
 
 /// Whether an object, or with [`WHOLE`] a namespace, is being removed.
 pub(crate) fn has(view: View<'_>, namespace: &str, object: i64) -> bool {
-    REMOVING.may_have_rows(view) && REMOVING.contains(view, (namespace, object))
+    REMOVING.contains(view, (namespace, object))
 }
 
 pub(crate) fn begin(txn: &mut Txn<'_>, namespace: &str, object: i64) -> Result<(), Fault> {

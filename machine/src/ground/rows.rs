@@ -12,10 +12,11 @@ use crate::ground::Bytes;
 use crate::ground::chunks::{self, BodyChange};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::header::{self, Header};
+use crate::ground::map::Rows;
 #[cfg(feature = "plant")]
 use crate::ground::plant;
 use crate::ground::refusal::Refusal;
-use crate::ground::table::{Rows, Touched, Txn, View};
+use crate::ground::table::{Touched, Txn, View};
 use crate::ground::usage::Usages;
 
 /// The replicated state. A clone is a cheap snapshot that shares all rows.

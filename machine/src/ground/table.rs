@@ -1,4 +1,4 @@
-//! Typed tables on top of the single ordered byte map, and the transactions that write to them.
+//! Typed tables on top of the ordered byte map, and the transactions that write to them.
 //!
 //! # Model
 //!
@@ -27,9 +27,7 @@ use crate::ground::chunks::Hash;
 use crate::ground::encoding::{self, CodecError, DecodeKey, EncodeKey};
 use crate::ground::fault::{Fault, spell_key};
 use crate::ground::limits::{REMOVED_ROW_BYTES, ROW_BYTES_MAX};
-
-/// The map of all rows except the header. A clone of the map shares its memory with the original.
-pub(crate) type Rows = imbl::OrdMap<Bytes, Bytes>;
+use crate::ground::map::Rows;
 
 /// A human-readable description of a row; `None` if the row belongs to another table.
 pub(crate) type Described = Option<Result<String, Fault>>;
@@ -119,7 +117,7 @@ impl<'a> Txn<'a> {
         for (key, row) in self.touched {
             match row.before {
                 Some(value) => self.rows.insert(key, value),
-                None => self.rows.remove(&key),
+                None => self.rows.remove(&key).map(|(_, value)| value),
             };
         }
     }
@@ -130,7 +128,7 @@ impl<'a> Txn<'a> {
     }
 
     fn delete(&mut self, key: &[u8]) -> bool {
-        match self.rows.remove_with_key(key) {
+        match self.rows.remove(key) {
             Some((key, before)) => {
                 self.touch(key, Some(before), None);
                 true
@@ -185,14 +183,12 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         view: View<'a>,
         key: impl EncodeKey<Owned = K>,
     ) -> Result<Option<V::At<'a>>, Fault> {
-        match view.rows.get_key_value(self.bytes(&key).as_slice()) {
-            Some((key, value)) => Ok(Some(decode_value::<V>(key, value)?)),
-            None => Ok(None),
-        }
+        let key = self.bytes(&key);
+        view.rows.get(&key).map(|value| decode_value::<V>(&key, value)).transpose()
     }
 
     pub(crate) fn contains(&self, view: View<'_>, key: impl EncodeKey<Owned = K>) -> bool {
-        view.rows.contains_key(self.bytes(&key).as_slice())
+        self.rows(view) > 0 && view.rows.get(&self.bytes(&key)).is_some()
     }
 
     pub(crate) fn put(
@@ -229,11 +225,6 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
         }
     }
 
-    /// False if this table and all tables after it are empty. Compares no keys, so it is faster than a lookup.
-    pub(crate) fn may_have_rows(&self, view: View<'_>) -> bool {
-        view.rows.get_max().is_some_and(|(key, _)| key.first() >= Some(&self.prefix))
-    }
-
     /// Returns, in key order, the rows whose keys begin with `leading`.
     pub(crate) fn scan<'a>(
         &self,
@@ -268,7 +259,7 @@ impl<K: DecodeKey, V: Value> Table<K, V> {
 
     /// The number of rows in the table.
     pub(crate) fn rows(&self, view: View<'_>) -> u64 {
-        between(view, Bound::Included(&[self.prefix]), behind(&[self.prefix])).count() as u64
+        view.rows.len_of(self.prefix) as u64
     }
 
     /// Returns the keys that begin with `leading`, in order.
@@ -357,7 +348,7 @@ fn between<'a>(
     start: Bound<&[u8]>,
     end: Bound<Vec<u8>>,
 ) -> impl Iterator<Item = (&'a Bytes, &'a Bytes)> + use<'a> {
-    view.rows.range::<_, [u8]>((start, end.as_ref().map(Vec::as_slice)))
+    view.rows.range((start, end.as_ref().map(Vec::as_slice)))
 }
 
 fn decode_key<K: DecodeKey>(key: &[u8]) -> Result<K, Fault> {

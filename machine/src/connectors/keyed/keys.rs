@@ -207,7 +207,7 @@ pub(crate) fn audit(view: View<'_>, _: u64, broken: &mut Vec<String>) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ground::table::Rows;
+    use crate::ground::map::Rows;
 
     const STORED: Stored = (1, Ok(Outcome::Value(ValueOutcome::Deleted)));
 

@@ -148,7 +148,7 @@ impl Operation for Command {
 
     fn growth(&self, view: View<'_>) -> Result<u64, Fault> {
         Ok(match self {
-            Command::Ask { .. } if !view.rows.contains_key(&*values::item_key(self.item())) => {
+            Command::Ask { .. } if view.rows.get(&values::item_key(self.item())).is_none() => {
                 table::of_rows(3, 3 * self.text_bytes())
             }
             Command::Ask { .. } | Command::Keep { .. } | Command::Abandon { .. } => 0,
