@@ -77,12 +77,14 @@ def verify(source: Path) -> None:
 def _write(site: Site, draft: Path) -> None:
     def left_out(parent: str, names: list[str]) -> set[str]:
         histories = shutil.ignore_patterns(*_HISTORIES)(parent, names)
-        return histories | ({"master"} if Path(parent) == site.path else set())
+        # copytree's own test for these takes a relative link's target from the working directory.
+        dangling = {name for name in names if not Path(parent, name).exists()}
+        return histories | dangling | ({"master"} if Path(parent) == site.path else set())
 
     database.dump(site, draft / DUMP)
     node.ask(site, "backup", draft / CLUSTER, "--verify")
     master.pack(draft / MASTER)
-    shutil.copytree(site.path, draft / "site", ignore=left_out, ignore_dangling_symlinks=True)
+    shutil.copytree(site.path, draft / "site", ignore=left_out)
     files = sorted(str(one.relative_to(draft)) for one in draft.rglob("*") if one.is_file())
     (draft / _SUMS).write_text(
         host.run("xargs", "-0", "sha256sum", given="\0".join(files), cwd=draft)

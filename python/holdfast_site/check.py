@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
+import socket
 import time
+import urllib.parse
 from pathlib import Path
 
 from . import facts, host, verdict
 from .directory import Site
 from .errors import Mistake
+from .settings import Settings
 
 WAIT_S = 600
 _PAUSE_S = 5
@@ -34,8 +38,22 @@ def check(site: Site, metrics: Path | None, wait_s: float) -> int:
         for one in found:
             print(f"  {one.check}: {one.what}\n     help: {one.help}")
         return 1
-    print(f"Yes. {site.name} may fail, and so may any one machine.")
+    single = database_machine(site.settings)
+    if single == site.name:
+        print(f"No. {site.name} has the only database, so the site stops with it.")
+        return 1
+    exception = f" but {single}, which has the only database" if single else ""
+    print(f"Yes. {site.name} may fail, and so may any one machine{exception}.")
     own = seen.reports[site.name]
     if own and own.has_address:
         print("It has the site's address, so running builds would start again.")
     return 0
+
+
+def database_machine(settings: Settings) -> str | None:
+    """The machine that the site's own database is on, if it is one of the site's."""
+    server = urllib.parse.urlsplit(settings.database).hostname
+    if server and server not in settings.machines:
+        with contextlib.suppress(OSError):
+            server = socket.gethostbyname(server)
+    return next((name for name, ip in settings.machines.items() if server in (name, ip)), None)

@@ -46,13 +46,15 @@ def own_report(site: Site) -> Report:
     own = services.of(site)
     units = [one.unit for one in own]
     disks = [one for one in (node.DATA, database.DATA) if one.exists()]
+    is_behind = any(one.is_behind for one in own) or bool(services.unwanted(site))
     return Report(
         settings=host.digest_of(repr(settings)),
-        is_unfinished=up.UNFINISHED.exists() or any(one.is_behind for one in own),
+        is_unfinished=up.UNFINISHED.exists() or is_behind,
         units_down=[one for one in units if not (host.is_active(one) and host.is_enabled(one))],
         has_address=bool(settings.address and str(settings.address.ip) in host.interfaces()),
-        reached_masters=proxy.reached_masters(),
-        stranded_workers=proxy.stranded_workers(settings.workers_port),
+        reached_masters=proxy.reached_masters("requests"),
+        open_masters=proxy.reached_masters("open"),
+        stranded_workers=site.has_master and proxy.stranded_workers(settings),
         certificate_end=proxy.certificate_end(),
         backup_at=max(backup.taken(Path(settings.backups), site.name), default=None),
         disk_free=min(map(host.free_share, disks)),

@@ -16,6 +16,9 @@ from .directory import Site
 from .errors import InTheWay, Mistake
 from .settings import NODE_PORT
 
+_UNPACKED = host.STATE / "master.unpacked"
+"""The digest of the archive from which ``restore`` has made the site's ``master``."""
+
 
 def found(path: Path, history: Path | None, copy_options: list[str]) -> None:
     """Founds a site. Without a ``history``, the database stays as it is."""
@@ -56,7 +59,8 @@ def _refuse_data() -> None:
         return
     for path in (node.DATA, database.DATA):
         if host.has_entries(path):
-            raise InTheWay(f"this machine has data in {path}", "use a new machine")
+            advice = "use a new machine; to go on with the site that is here, run holdfast-site up"
+            raise InTheWay(f"this machine has data in {path}", advice)
 
 
 def _unpack(source: Path, path: Path) -> None:
@@ -64,6 +68,9 @@ def _unpack(source: Path, path: Path) -> None:
     if seed not in (None, (source / "site/secrets/seed").read_text()):
         raise InTheWay(f"{path} has the secrets of another site", "move that directory away")
     kept = [one for one in ("site.conf", "master") if (path / one).exists()]
+    archive = host.digest(source / backup.MASTER)
+    if "master" in kept and host.read(_UNPACKED) not in (None, archive):
+        raise InTheWay(f"{path / 'master'} is from another backup", "move that directory away")
 
     def left_out(parent: str, _: list[str]) -> list[str]:
         return kept if Path(parent) == source / "site" else ["ci.credential"]
@@ -71,8 +78,10 @@ def _unpack(source: Path, path: Path) -> None:
     shutil.copytree(source / "site", path, ignore=left_out, dirs_exist_ok=True)
     if "master" not in kept:
         aside = path / "master.new"
-        aside.mkdir(exist_ok=True)
+        shutil.rmtree(aside, ignore_errors=True)
+        aside.mkdir()
         host.run("tar", "-xf", source / backup.MASTER, "--no-same-owner", cwd=aside)
+        host.write(_UNPACKED, archive)
         aside.rename(path / "master")
 
 

@@ -77,9 +77,9 @@ def as_user(user: str) -> tuple[str, ...]:
 
 
 def read(path: Path) -> str | None:
-    """A file's text, or ``None`` if it does not exist."""
+    """A file's text, or ``None`` if it does not exist. ``write`` restores any invalid UTF-8."""
     try:
-        return path.read_text()
+        return path.read_text("utf-8-sig", "surrogateescape")
     except FileNotFoundError:
         return None
 
@@ -89,10 +89,10 @@ def write(path: Path, text: str, owner: str = "root", mode: int = 0o600) -> None
     path.parent.mkdir(parents=True, exist_ok=True)
     aside = path.with_name(f".{path.name}.new")
     aside.unlink(missing_ok=True)
-    with open(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w") as file:
+    with open(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         if owner != "root":
             os.fchown(file.fileno(), pwd.getpwnam(owner).pw_uid, -1)
-        file.write(text)
+        file.write(text.encode(errors="surrogateescape"))
         file.flush()
         os.fsync(file.fileno())
     aside.replace(path)

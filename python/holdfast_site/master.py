@@ -6,11 +6,13 @@ writes or updates by itself stay. The user ``buildbot`` does all writing in its 
 
 from __future__ import annotations
 
+import contextlib
 import fnmatch
 import json
 import os
 import re
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 from . import host
@@ -44,10 +46,8 @@ with open('{LINES}') as holdfast_lines:
 def adapt(site: Site) -> None:
     """Lets the source run in another place, and end with Holdfast's lines."""
     tac = _source_file(site, "buildbot.tac")
-    text = re.sub(r"(?m)^basedir = .*", "basedir = '.'", tac.read_text())
-    tac.write_text(text)
-    named = re.search(r"""(?m)^configfile = [ru]?['"](.*)['"]""", text)
-    config = _source_file(site, named[1] if named else "master.cfg")
+    tac.write_bytes(re.sub(rb"(?m)^basedir = .*", b"basedir = '.'", tac.read_bytes()))
+    config = _config(site)
     if not any(one.encode() in config.read_bytes() for one in (str(LINES), "holdfast_site(")):
         with config.open("a") as file:
             file.write(_ENDING)
@@ -57,23 +57,24 @@ def make_home() -> None:
     """Adds the user and its directories, unless they exist."""
     if host.attempt("id", "buildbot").returncode:
         host.run("useradd", "--system", "--user-group", "--home-dir", HOME, "buildbot")
-    for path in (HOME, DIRECTORY):
+    # The master's files have the workers' passwords.
+    for path, mode in ((HOME, "755"), (DIRECTORY, "700")):
         if not path.exists():
-            host.run("install", "-d", "-o", "buildbot", "-m", "755", path)
+            host.run("install", "-d", "-o", "buildbot", "-m", mode, path)
 
 
 def changes(site: Site) -> list[str]:
     """The paths that were added, changed or removed in the source since ``install``."""
     if not (site.path / "master").exists() and (DIRECTORY / "buildbot.tac").exists():
         return []
-    _source_file(site, "buildbot.tac")
+    _require_lines(_config(site))
     wanted = contents(site.path / "master")
     before = _installed(wanted)
     return sorted(path for path in {*wanted, *before} if wanted.get(path) != before.get(path))
 
 
 def install(site: Site) -> None:
-    """Installs the changes, and has a running master load them. Fails on a broken configuration."""
+    """Installs the changes, and has a running master load them. Undoes them if they are broken."""
     source, paths = site.path / "master", changes(site)
     if not paths:
         _check(source)
@@ -81,10 +82,16 @@ def install(site: Site) -> None:
     wanted = contents(source)
     # Until the end, these count as changed, even if the source goes back to what it was.
     host.write(_INSTALLED, json.dumps({**_installed(wanted), **dict.fromkeys(paths, "unknown")}))
-    removed = "".join(f"./{path}\0" for path in reversed(paths) if path not in wanted)
-    host.run(*AS_BUILDBOT, "xargs", "-0r", "sh", "-ec", _DELETE, "sh", given=removed, cwd=DIRECTORY)
-    _copy(source, [path for path in paths if path in wanted])
-    _check(source)
+    present = contents(DIRECTORY)
+    replaced = [path for path in paths if path in present]
+    with _packed(DIRECTORY, replaced, *AS_BUILDBOT) as before:
+        try:
+            with _packed(source, [path for path in paths if path in wanted]) as new:
+                _replace([path for path in paths if path not in wanted], new)
+            _check(source)
+        except Failure:
+            _replace([path for path in paths if path not in present], before)
+            raise
     if host.is_active(UNIT):
         host.run("systemctl", "kill", "--kill-whom=main", "--signal=HUP", UNIT)
     host.write(_INSTALLED, json.dumps(wanted))
@@ -117,13 +124,21 @@ def contents(directory: Path) -> dict[str, str]:
     return found
 
 
-def _copy(source: Path, paths: list[str]) -> None:
+@contextlib.contextmanager
+def _packed(directory: Path, paths: list[str], *as_user: str) -> Iterator[str]:
+    """A temporary archive of some paths, which the user ``buildbot`` can read."""
     with tempfile.NamedTemporaryFile(dir=HOME.parent) as archive:
         names = "".join(f"./{path}\0" for path in paths)
         options = ("--no-recursion", "--null", "--files-from=-")
-        host.run("tar", "-cf", archive.name, *options, given=names, cwd=source)
         host.run("chown", "buildbot", archive.name)
-        host.run(*AS_BUILDBOT, "tar", "-xf", archive.name, cwd=DIRECTORY)
+        host.run(*as_user, "tar", "-cf", archive.name, *options, given=names, cwd=directory)
+        yield archive.name
+
+
+def _replace(removed: list[str], archive: str) -> None:
+    names = "".join(f"./{path}\0" for path in reversed(removed))
+    host.run(*AS_BUILDBOT, "xargs", "-0r", "sh", "-ec", _DELETE, "sh", given=names, cwd=DIRECTORY)
+    host.run(*AS_BUILDBOT, "tar", "-xf", archive, cwd=DIRECTORY)
     host.run("sync", "--file-system", DIRECTORY)
 
 
@@ -141,6 +156,21 @@ def _installed(wanted: dict[str, str]) -> dict[str, str]:
     if text and (DIRECTORY / "buildbot.tac").exists():
         return dict(json.loads(text))
     return {path: what for path, what in contents(DIRECTORY).items() if path in wanted}
+
+
+def _config(site: Site) -> Path:
+    tac = host.read(_source_file(site, "buildbot.tac")) or ""
+    named = re.search(r"""(?m)^configfile = [ru]?['"](.*)['"]""", tac)
+    return _source_file(site, named[1] if named else "master.cfg")
+
+
+def _require_lines(config: Path) -> None:
+    """Without them, the next start would be a stock master's, perhaps on the old database."""
+    if not any(one.encode() in config.read_bytes() for one in (str(LINES), "Holdfast(")):
+        raise Mistake(
+            f"{config} does not end with Holdfast's lines",
+            f"append these, or if another file runs them, name {LINES} in a comment:{_ENDING}",
+        )
 
 
 def _source_file(site: Site, name: str) -> Path:

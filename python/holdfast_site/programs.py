@@ -28,21 +28,41 @@ class Environment:
         """Whether it has this wheel and these requirements."""
         return host.read(self._stamp) == self._digest
 
+    def try_out(self) -> None:
+        """Fails if pip cannot get the packages. Changes nothing."""
+        if self._exists:
+            self._pip("--dry-run")
+
     def install(self) -> None:
         """Makes or upgrades it. Packages that meet the requirements stay as they are."""
         self._stamp.unlink(missing_ok=True)
         path = self._stamp.parent
-        parts = (path / "lib" / _PYTHON, path / "bin/pip")
-        if not all(one.exists() for one in parts):
+        if not self._exists:
             host.run(sys.executable, "-m", "venv", "--clear", path)
-        install = (path / "bin/pip", "install", "--disable-pip-version-check", self.wheel)
-        host.run(*install, "-r", "/dev/stdin", given=self.requirements, cwd=self.wheel.parent)
+        self._pip()
         # pip keeps an installed wheel of the same version.
-        host.run(*install, "--force-reinstall", "--no-deps")
+        host.run(*self._installing, "--force-reinstall", "--no-deps")
         if self.name == "patroni":
             host.run(path / "bin/python", "-m", "holdfast.patroni", "install")
         host.run("sync", "--file-system", path)
         host.write(self._stamp, self._digest)
+
+    def _pip(self, *options: str) -> None:
+        command = (*self._installing, *options, "-r", "/dev/stdin")
+        host.run(*command, given=self.requirements, cwd=self.wheel.parent)
+
+    @property
+    def _installing(self) -> tuple[str | Path, ...]:
+        return (
+            self._stamp.parent / "bin/pip",
+            "install",
+            "--disable-pip-version-check",
+            self.wheel,
+        )
+
+    @property
+    def _exists(self) -> bool:
+        return all((self._stamp.parent / one).exists() for one in (f"lib/{_PYTHON}", "bin/pip"))
 
     @property
     def _stamp(self) -> Path:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from . import host, render
 from .errors import Failure
+from .settings import PROXY_PORT, Settings
 
 FILE = Path("/etc/haproxy/haproxy.cfg")
 _CERTIFICATE_STAMP = host.STATE / "certificate.loaded"
@@ -47,22 +48,31 @@ def certificate_end() -> int | None:
     return ssl.cert_time_to_seconds(found[1]) if found else None
 
 
-def reached_masters() -> list[str]:
-    """The machines whose master passes this proxy's check."""
-    rows = csv.DictReader(_ask("show stat requests 4 -1").splitlines())
+def reached_masters(backend: str) -> list[str]:
+    """The machines whose master passes the check of one of this proxy's sections."""
+    rows = csv.DictReader(_ask(f"show stat {backend} 4 -1").splitlines())
     return [row["svname"] for row in rows if (row.get("status") or "").startswith("UP")]
 
 
 def workers(port: int) -> list[int]:
     """For each worker that is connected here, the process that holds it."""
-    sockets = host.run("ss", "-Htnp", "state", "established", f"sport = :{port}")
-    return [int(pid) for pid in re.findall(r'\(\("haproxy",pid=(\d+)', sockets)]
+    return _holders(f"sport = :{port}")
 
 
-def stranded_workers(port: int) -> int:
-    """The workers that a process from before a reload holds. It checks no master."""
+def stranded_workers(settings: Settings) -> bool:
+    """Whether a process from before a reload holds workers. It checks no master.
+
+    It may have had other ports, or further ones, so all but the web's connections count.
+    """
+    web = (settings.web_port, settings.inner_ports["www"], PROXY_PORT)
+    holders = _holders(" and ".join(f"sport != :{port} and dport != :{port}" for port in web))
     current = re.findall(r"^Pid: (\d+)", _ask("show info"), re.M)
-    return sum(str(pid) not in current for pid in workers(port))
+    return any(str(pid) not in current for pid in holders)
+
+
+def _holders(condition: str) -> list[int]:
+    sockets = host.run("ss", "-Htnp", "state", "established", condition)
+    return [int(pid) for pid in re.findall(r'\(\("haproxy",pid=(\d+)', sockets)]
 
 
 def _ask(command: str) -> str:

@@ -15,6 +15,11 @@ from .directory import Site
 from .errors import InTheWay
 
 _UNITS = Path("/etc/systemd/system")
+_OPTIONAL = (
+    *(master.UNIT, "keepalived", "haproxy"),
+    *("holdfast-site-check.timer", "holdfast-site-backup.timer"),
+)
+"""In the order of their stop. Patroni is not among them, because it has data."""
 
 
 @dataclass(frozen=True)
@@ -79,6 +84,16 @@ class Service:
         host.write(self._stamp, self._digest)
 
     @property
+    def was_applied(self) -> bool:
+        """Whether ``up`` has started this unit."""
+        return self._stamp.exists()
+
+    def retire(self) -> None:
+        """Undoes ``apply``, except for the files."""
+        host.run("systemctl", "disable", "--now", self.unit)
+        self._stamp.unlink()
+
+    @property
     def _stamp(self) -> Path:
         return host.STATE / f"{self.unit}.loaded"
 
@@ -100,6 +115,13 @@ def of(site: Site) -> list[Service]:
         services.append(Service(master.UNIT, "restart", files))
         services += [_own(f"{name}.timer", f"{name}.service", site) for name in ("check", "backup")]
     return [*services, _own("report.socket", "report@.service", site)]
+
+
+def unwanted(site: Site) -> list[Service]:
+    """The services that ``up`` has started, and that the settings no longer ask for."""
+    wanted = [one.unit for one in of(site)]
+    others = [Service(unit, "stop") for unit in _OPTIONAL if unit not in wanted]
+    return [one for one in others if one.was_applied]
 
 
 def patroni(site: Site) -> Service:

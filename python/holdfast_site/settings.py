@@ -79,9 +79,10 @@ class Settings:
 
 def parse(text: str, file: str) -> Settings:
     """Reads and checks the settings. ``file`` names them in errors."""
-    parser = configparser.ConfigParser(interpolation=None, inline_comment_prefixes="#")
+    parser = configparser.ConfigParser(interpolation=None, inline_comment_prefixes=("#", ";"))
     try:
-        parser.read_string(text, file)
+        # configparser would add an indented line to the value above it.
+        parser.read_file(map(str.strip, text.splitlines()), file)
         return _settings({name: dict(parser[name]) for name in parser.sections()})
     except (configparser.Error, ValueError) as error:
         raise Mistake(f"{file}: {error}", "correct the file, and run the command again") from None

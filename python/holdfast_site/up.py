@@ -11,7 +11,7 @@ from pathlib import Path
 
 from . import backup, database, directory, host, master, node, programs, proxy, render, services
 from .directory import Site
-from .errors import InTheWay
+from .errors import Failure, InTheWay
 from .services import File, Service
 
 UNFINISHED = host.STATE / "up.unfinished"
@@ -61,7 +61,7 @@ def up(site: Site, options: Options) -> None:
     perform(steps)
     UNFINISHED.unlink(missing_ok=True)
     print(f"Changed {site.name} in {len(steps)} steps." if steps else "Nothing to change.")
-    if site.has_master and proxy.stranded_workers(site.settings.workers_port):
+    if site.has_master and proxy.stranded_workers(site.settings):
         host.say("An old proxy process still holds workers, and checks no master.")
         host.say("At a quiet moment, run holdfast-site up --cut-builds.")
     elif steps:
@@ -90,6 +90,7 @@ def preparation(site: Site) -> Iterator[Step]:
     for one in _outdated(site):
         # A master imports files late. Patroni runs on, because its stop would move the primary.
         if one.name == "buildbot" and host.is_active(master.UNIT):
+            yield Step(f"Check that the packages for /opt/{one.name} can be had", one.try_out)
             yield Step(f"Stop {master.UNIT}{_DRAINS}", partial(host.stop, master.UNIT))
         yield Step(f"Install /opt/{one.name}", one.install)
 
@@ -97,8 +98,13 @@ def preparation(site: Site) -> Iterator[Step]:
 def install_master(site: Site) -> None:
     """Installs the master's directory. Its check needs Holdfast's lines."""
     lines = services.master_lines(site)
+    before = host.read(lines.path)
     host.write(lines.path, lines.text, mode=0o644)
-    master.install(site)
+    try:
+        master.install(site)
+    except Failure:
+        host.write(lines.path, before or lines.text, mode=0o644)
+        raise
 
 
 def _operation(site: Site, options: Options) -> Iterator[Step]:
@@ -118,6 +124,10 @@ def _operation(site: Site, options: Options) -> Iterator[Step]:
         text = site.certificate()
         if not proxy.has_certificate(text):
             yield Step("Give the proxy the certificate", partial(proxy.install_certificate, text))
+    for service in services.unwanted(site):
+        is_in_front = service.unit in ("haproxy", "keepalived")
+        cuts_builds = is_in_front and bool(proxy.workers(site.settings.workers_port))
+        yield Step(f"Stop and disable {service.unit}", service.retire, cuts_builds=cuts_builds)
     yield from _services(site)
     if site.has_master:
         yield from _last_steps(site, options)
@@ -138,9 +148,10 @@ def _services(site: Site) -> Iterator[Step]:
 
 
 def _last_steps(site: Site, options: Options) -> Iterator[Step]:
-    port = site.settings.workers_port
-    is_stranding = proxy.stranded_workers if services.haproxy(site).is_current else proxy.workers
-    if options.cut_builds and is_stranding(port):
+    will_strand = not services.haproxy(site).is_current and proxy.workers(
+        site.settings.workers_port
+    )
+    if options.cut_builds and (will_strand or proxy.stranded_workers(site.settings)):
         restart = partial(host.run, "systemctl", "restart", "haproxy")
         yield Step("Restart haproxy, to end its old processes", restart, cuts_builds=True)
     if not backup.is_begun(site):

@@ -31,7 +31,9 @@ class Report:
     units_down: list[str]
     has_address: bool
     reached_masters: list[str]
-    stranded_workers: int
+    open_masters: list[str]
+    """Those whose port for workers answers this machine's proxy."""
+    stranded_workers: bool
     certificate_end: int | None
     backup_at: int | None
     disk_free: float
@@ -155,6 +157,10 @@ def _proxies(settings: Settings, reports: dict[str, Report], now: float) -> Iter
         if blind := [one for one in proxies if name not in proxies[one].reached_masters]:
             what = f"the master on {name} does not answer the proxy on {', '.join(blind)}"
             yield Problem("master", what, "see its twistd.log, and open its inner ports")
+    if shut_out := [name for name, one in proxies.items() if not one.open_masters]:
+        what = f"no master takes workers from the proxy on {', '.join(shut_out)}"
+        advice = f"see holdfast status, and open the masters' port {settings.inner_ports['pb']}"
+        yield Problem("master", what, advice)
     for name, report in proxies.items():
         if report.stranded_workers:
             what = f"an old proxy process on {name} holds workers, and checks no master"

@@ -74,7 +74,9 @@ def test_hosts_keeps_other_lines_and_drops_an_old_address():
     assert render.hosts(site().settings, once) == once
 
 
-def test_old_master_is_adapted_once_and_never_through_a_link(tmp_path):
+def test_old_master_is_adapted_once_and_never_through_a_link(tmp_path, monkeypatch):
+    monkeypatch.setattr(master, "DIRECTORY", tmp_path / "live")
+    monkeypatch.setattr(master, "_INSTALLED", tmp_path / "installed")
     own, source = site(path=tmp_path), tmp_path / "master"
     source.mkdir()
     (source / "buildbot.tac").write_text("basedir = '/srv/master'\nconfigfile = 'own.cfg'\n")
@@ -83,10 +85,13 @@ def test_old_master_is_adapted_once_and_never_through_a_link(tmp_path):
     with pytest.raises(Mistake, match="link to another place"):
         master.adapt(own)
     (tmp_path / "old.cfg").replace(source / "own.cfg")
+    with pytest.raises(Mistake, match="does not end with Holdfast's lines"):
+        master.changes(own)
     for _ in range(2):
         master.adapt(own)
     assert (source / "buildbot.tac").read_text().startswith("basedir = '.'\n")
     assert (source / "own.cfg").read_text().count("exec(") == 1
+    assert "own.cfg" in master.changes(own)
 
 
 def test_files_of_one_master_are_not_copied(tmp_path):

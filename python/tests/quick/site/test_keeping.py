@@ -54,10 +54,13 @@ def test_backup_replaces_the_oldest_and_is_refused_once_damaged(founded, tmp_pat
     with pytest.raises(FileNotFoundError, match="master"):
         backup.take(keeping_two)
     master.DIRECTORY.mkdir()
+    (founded.path / "linked").symlink_to("site.conf")
+    (founded.path / "dangling").symlink_to("nothing")
     backup.take(keeping_two)
     before, new = sorted((tmp_path / "kept").iterdir())
     assert before.name == LAST
     backup.verify(new)
+    assert (new / "site/linked").read_text() == TEXT
     (new / backup.DUMP).write_text("row")
     with pytest.raises(Failure, match="is damaged"):
         backup.verify(new)

@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from holdfast_site import directory
 from holdfast_site.errors import Mistake
 
 from .example import TEXT, site
@@ -16,6 +17,13 @@ def test_comments_show_the_defaults():
     shown = site(re.sub(r"(?m)^#(?=\w+ =)", "", TEXT)).settings
     assert shown.inner_ports == site().settings.inner_ports
     assert dataclasses.replace(shown, named_inner_ports={}) == site().settings
+
+
+def test_file_as_people_save_it(tmp_path):
+    text = TEXT.replace("#backups = /var/backups/holdfast-site", "backups = /mnt/nas ; NFS")
+    text = text.replace("#backups_kept = 7", " backups_kept = 30").replace("\n", "\r\n")
+    (tmp_path / "site.conf").write_bytes(b"\xef\xbb\xbf" + f"{text}# caf\xe9".encode("latin-1"))
+    assert directory.read_settings(tmp_path) == site(backups="/mnt/nas", backups_kept=30).settings
 
 
 def test_values_at_their_limits():

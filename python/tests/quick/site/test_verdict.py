@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from holdfast_site import verdict
+from holdfast_site import check, verdict
 from holdfast_site.directory import SHIPPED
 from holdfast_site.verdict import Facts, Queue, Report
 
@@ -15,7 +15,7 @@ from .example import site
 
 NOW, HOUR, WEEK = 10**9, 3600, 7 * 86400
 NAMES = ["ci-1", "ci-2", "ci-3"]
-REPORT = Report("same", False, [], False, NAMES, 0, NOW + WEEK, NOW - 26 * HOUR, 0.1)
+REPORT = Report("same", False, [], False, NAMES, ["ci-1"], False, NOW + WEEK, NOW - 26 * HOUR, 0.1)
 """Each value is at its limit."""
 QUEUE = Queue(workers=1, running=0, waiting_since=NOW - HOUR, last_build_at=NOW - 600)
 CLUSTER = {"verdict": "healthy", "can_lose": 1, "buildbot": {"sites": [{"warnings": []}]}}
@@ -42,7 +42,7 @@ def facts(*, last=(), each=(), queue=(), first=None, **more):
 
 
 @pytest.mark.parametrize(
-    ("seen", "check", "said"),
+    ("seen", "kind", "said"),
     [
         (facts(last=None), "machine", "ci-3 gives no report"),
         (facts(last={"is_unfinished": True}), "machine", "ci-3 is not yet"),
@@ -51,7 +51,8 @@ def facts(*, last=(), each=(), queue=(), first=None, **more):
         (facts(last={"units_down": ["keepalived"]}), "address", "keepalived on ci-3"),
         (facts(last={"has_address": True}), "address", "is on ci-1 and ci-3"),
         (facts(last={"units_down": ["haproxy"], "reached_masters": []}), "proxy", "on ci-3"),
-        (facts(last={"stranded_workers": 1}), "proxy", "old proxy process on ci-3"),
+        (facts(last={"stranded_workers": True}), "proxy", "old proxy process on ci-3"),
+        (facts(last={"open_masters": []}), "master", "takes workers from the proxy on ci-3"),
         (facts(last={"reached_masters": NAMES[1:]}), "master", "ci-1 does not answer the proxy on"),
         (facts(last={"certificate_end": NOW + WEEK - 1}), "certificate", "on ci-3"),
         (facts(last={"disk_free": 0.09}), "disk", "9% free"),
@@ -75,10 +76,10 @@ def facts(*, last=(), each=(), queue=(), first=None, **more):
         (facts(queue={"last_build_at": None}), "builds", "for 60 min"),
     ],
 )
-def test_each_failure_is_one_problem(seen, check, said):
+def test_each_failure_is_one_problem(seen, kind, said):
     [found] = verdict.problems(site().settings, seen)
-    assert (found.check, said in found.what) == (check, True), found
-    assert f'holdfast_site_problems{{check="{check}"}} 1\n' in verdict.metrics([found], NOW)
+    assert (found.check, said in found.what) == (kind, True), found
+    assert f'holdfast_site_problems{{check="{kind}"}} 1\n' in verdict.metrics([found], NOW)
 
 
 @pytest.mark.parametrize(
@@ -98,6 +99,18 @@ def test_each_failure_is_one_problem(seen, check, said):
 )
 def test_healthy_site_has_no_problem(seen, values):
     assert verdict.problems(site(**values).settings, seen) == []
+
+
+@pytest.mark.parametrize("server", ["ci-3", "10.0.0.3:5433", "10.0.0.4"])
+def test_machine_with_the_only_database_may_not_fail(server, tmp_path, monkeypatch, capsys):
+    (tmp_path / "secrets").mkdir()
+    (tmp_path / "secrets/ci.credential").touch()
+    monkeypatch.setattr(check.facts, "gather", lambda _: facts())
+    first = site(path=tmp_path, database=f"postgresql://ci@{server}/ci")
+    is_among_them = server != "10.0.0.4"
+    assert check.check(first, None, 0) == 0
+    assert ("but ci-3" in capsys.readouterr().out) == is_among_them
+    assert check.check(replace(first, name="ci-3"), None, 0) == is_among_them
 
 
 def test_alerts_name_only_checks_that_exist_and_the_page_lists_them():

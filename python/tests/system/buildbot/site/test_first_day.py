@@ -87,11 +87,18 @@ def test_new_address_is_refused_while_it_would_cut_builds(rig):
 
 
 def test_broken_configuration_fails_up_the_reload_and_the_check(rig):
-    machine = rig.active()
+    machine, live = rig.active(), "/var/lib/buildbot/master"
+    before = machine.run(PROCESSES)
+    machine.run("echo no-such-package >requirements.txt")
+    assert "no-such-package" in machine.attempt("holdfast-site up").stderr
+    machine.run("rm requirements.txt; touch master/added")
     machine.run("cp master/master.cfg /root/good; echo broken >>master/master.cfg")
     assert "NameError" in machine.attempt("holdfast-site up").stderr
-    assert machine.attempt("systemctl reload buildbot@master").returncode == 1
+    machine.run(f"cmp /root/good {live}/master.cfg; test ! -e {live}/added")
+    assert machine.run(PROCESSES) == before
     assert "not yet as the settings say" in rig.check()[1]
+    machine.run(f"echo broken >>{live}/master.cfg")
+    assert machine.attempt("systemctl reload buildbot@master").returncode == 1
     rig.build("broken")
     machine.run(
         "cp /root/good master/master.cfg; holdfast-site up; systemctl reload buildbot@master"
@@ -114,6 +121,17 @@ def test_keepalived_returns_and_slots_are_bounded(rig):
     spare.run("systemctl kill --signal=KILL keepalived")
     wait(lambda: spare.run("systemctl show --value -p NRestarts keepalived") == "1\n", "a restart")
     assert rig.sql("SHOW max_slot_wal_keep_size") == [("4GB",)]
+    rig.wait_for_yes()
+
+
+def test_machine_that_leaves_the_masters_stops_its_master_and_its_proxy(rig):
+    machine = next(one for one in rig.machines if one not in (rig.active(), rig.addressee()))
+    others = " ".join(one.name for one in rig.machines if one is not machine)
+    machine.run(f"cp site.conf /root; sed -i 's/^#masters.*/masters = {others}/' site.conf")
+    machine.run("holdfast-site up")
+    assert machine.attempt("systemctl is-active buildbot@master haproxy keepalived").returncode
+    assert machine.run("holdfast-site up") == "Nothing to change.\n"
+    machine.run("cp /root/site.conf .; holdfast-site up")
     rig.wait_for_yes()
 
 

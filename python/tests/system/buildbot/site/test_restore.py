@@ -63,6 +63,12 @@ def test_site_builds_again_on_three_new_machines(rig):
     first.run("cp -a /root/backup /root/damaged; truncate -s -1 /root/damaged/database.dump")
     assert "is damaged" in first.attempt("holdfast-site restore /root/damaged").stderr
 
+    first.run("cp -a /root/backup /root/other; cd /root/other; echo >>master.tar")
+    first.run("cd /root/other; sha256sum master.tar >SHA256SUMS")
+    assert first.attempt("holdfast-site restore --no-copy /root/other").returncode == 2
+    assert "from another backup" in first.attempt("holdfast-site restore /root/backup").stderr
+    first.run("rm -r master")
+
     began = time.monotonic()
     rig.follow("Restoring a site")
     rig.add_other_machines()
