@@ -134,10 +134,16 @@ class Loop:
         if math.isnan(seconds):
             raise ValueError("the time to wait is nan; it must be a number of seconds")
         entry = (clock.monotonic() + seconds, next(self._numbers), Timer(self, callback))
+
+        def add() -> None:
+            # If it was cancelled on its way here, a sweep may have forgotten it already.
+            if entry[2]._callback is not None:
+                heapq.heappush(self._timers, entry)
+
         if self._thread.get(None) == threading.get_ident():
-            heapq.heappush(self._timers, entry)
+            add()
         else:
-            self.call_soon(lambda: heapq.heappush(self._timers, entry))
+            self.call_soon(add)
         return entry[2]
 
     def call_when_freed(self, owner: object, callback: Callback) -> None:

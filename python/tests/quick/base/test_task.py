@@ -222,8 +222,8 @@ def test_timers_go_off_in_order_unless_they_are_cancelled(monkeypatch):
     monkeypatch.setattr(loop, "clock", SimpleNamespace(monotonic=lambda: now))
     own, fired = loop.Loop(), []
     timers = [own.call_later(n / 1000, lambda n=n: fired.append(n)) for n in (30, 10, 20)]
-    timers[2].cancel()
     wait_until(lambda: len(own._timers) == 3, "they are set")
+    timers[2].cancel()
     monkeypatch.setattr(loop, "clock", clock)
     wait_until(lambda: len(fired) == 2, "two have gone off")
     assert fired == [10, 30]
@@ -231,11 +231,18 @@ def test_timers_go_off_in_order_unless_they_are_cancelled(monkeypatch):
 
 # Each of thousands of calls a second leaves a timer that never fires.
 def test_cancelled_timers_are_swept_out():
-    here = loop.here()
-    for _ in range(5_000):
-        here.call_later(3600.0, list).cancel()
-    waiting.run(lambda: task.sleep(0.001))
-    wait_until(lambda: len(here._timers) < 1_500, "they are swept out")
+    own, is_busy, may_go_on, is_done = loop.Loop(), *(threading.Event() for _ in range(3))
+    earlier = [own.call_later(3600.0, list) for _ in range(5_000)]
+    own.call_soon(lambda: is_busy.set() or may_go_on.wait(HANG))
+    assert is_busy.wait(HANG)
+    for timer in earlier:
+        timer.cancel()
+        # This one reaches the loop only after the sweep.
+        own.call_later(3600.0, list).cancel()
+    own.call_soon(is_done.set)
+    may_go_on.set()
+    assert is_done.wait(HANG)
+    assert not own._timers
 
 
 @pytest.mark.parametrize(
