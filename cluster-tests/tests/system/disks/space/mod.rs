@@ -65,6 +65,11 @@ async fn a_mass_delete_of_rows_needs_no_space() -> anyhow::Result<()> {
 async fn removing_a_namespace_frees_a_full_disk() -> anyhow::Result<()> {
     let plan = Plan { nodes: scale(3, 1), ..SMALL };
     let Some(mut site) = on_full_disks(plan).await? else { return Ok(()) };
+    // At full scale, the disks are still above the floor.
+    for disk in site.disks.iter().take(plan.nodes) {
+        std::fs::remove_file(disk.path().join("filler"))?;
+        fill(&disk.path(), 24 * MIB)?;
+    }
     site.status_says(&["disk-low"]).await?;
     site.remove_all()?;
     site.finish().await
