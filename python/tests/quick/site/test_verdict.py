@@ -101,11 +101,14 @@ def test_healthy_site_has_no_problem(seen, values):
     assert verdict.problems(site(**values).settings, seen) == []
 
 
-@pytest.mark.parametrize("server", ["ci-3", "10.0.0.3:5433", "10.0.0.4"])
+@pytest.mark.parametrize("server", ["ci-3", "10.0.0.3:5433", "db.example", "10.0.0.4"])
 def test_machine_with_the_only_database_may_not_fail(server, tmp_path, monkeypatch, capsys):
     (tmp_path / "secrets").mkdir()
     (tmp_path / "secrets/ci.credential").touch()
     monkeypatch.setattr(check.facts, "gather", lambda _: facts())
+    monkeypatch.setattr(
+        check.socket, "gethostbyname", lambda n: {"db.example": "10.0.0.3"}.get(n, n)
+    )
     first = site(path=tmp_path, database=f"postgresql://ci@{server}/ci")
     is_among_them = server != "10.0.0.4"
     assert check.check(first, None, 0) == 0
