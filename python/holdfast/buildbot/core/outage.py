@@ -56,7 +56,13 @@ _CODES: dict[str | int, Outage | None] = {
     # The statement is malformed, has a value of the wrong type, or follows an ignored error.
     **dict.fromkeys(("42601", "42804", "42846", "42883", "42P18", "25P02", 1064, 1241, 1242)),
 }
-_SQLITE_BUSY = ("database is locked", "database table is locked", "database schema is locked")
+_SQLITE_BUSY = (
+    "database is locked",
+    "database table is locked",
+    "database schema is locked",
+    # Another process has kept a lock of the WAL-index for 10 s, as a frozen master may.
+    "locking protocol",
+)
 _SQLITE_STATEMENT = (
     "near ",
     "too many ",

@@ -155,8 +155,18 @@ class Rig(contextlib.ExitStack):
         url = self.url.replace("sqlite:///", f"sqlite:///{self.directory}/")
         # A master that is frozen while it closes its connection keeps even readers out.
         patience = {"timeout": HANG} if url.startswith("sqlite") else {}
-        with sa.create_engine(url, poolclass=sa.NullPool, connect_args=patience).connect() as conn:
-            return [tuple(row) for row in conn.execute(sa.text(statement))]
+        engine = sa.create_engine(url, poolclass=sa.NullPool, connect_args=patience)
+        deadline = time.monotonic() + HANG
+        while True:
+            try:
+                with engine.connect() as conn:
+                    return [tuple(row) for row in conn.execute(sa.text(statement))]
+            except sa.exc.OperationalError as error:
+                # For some locks, SQLite waits only 10 s or not at all, whatever the timeout is.
+                is_locked = str(error.orig) in ("locking protocol", "database is locked")
+                if not is_locked or time.monotonic() > deadline:
+                    raise
+                time.sleep(0.05)
 
     def results(self, builder):
         """The results of a builder's builds, in order. None for one that runs."""
@@ -248,6 +258,7 @@ class Hooks(threading.Thread):
         self._over = threading.Event()
         self.accepted, self.failed, self.seconds = [], [], []
         self.sent = 0
+        self._error = None
 
     def __enter__(self):
         self.start()
@@ -256,8 +267,16 @@ class Hooks(threading.Thread):
     def __exit__(self, *_):
         self._over.set()
         self.join()
+        if self._error:
+            raise self._error
 
     def run(self):
+        try:
+            self._keep_sending()
+        except Exception as error:
+            self._error = error
+
+    def _keep_sending(self):
         senders = []
         while not (senders and self._over.wait(self._period)):
             if self._is_ahead():
@@ -270,7 +289,10 @@ class Hooks(threading.Thread):
 
     def wait_for_next(self):
         count = len(self.accepted)
-        wait_until(lambda: len(self.accepted) > count, lambda: f"no hook passes: {self.failed}")
+        wait_until(
+            lambda: len(self.accepted) > count or self._error,
+            lambda: f"no hook passes: {self.failed}",
+        )
 
     def _is_ahead(self):
         if is_timed() or self._branch != "quick":

@@ -6,7 +6,10 @@ import contextlib
 import os
 import signal
 import sqlite3
+import subprocess
+import sys
 import time
+from concurrent import futures
 
 import pytest
 
@@ -36,6 +39,16 @@ LOCKED = """
 builder('locked', 'w2', steps.ShellCommand(command='true'),
         locks=[util.HoldfastLock('lock').access('exclusive')])
 """
+KEEPING_READERS_OUT = """
+import fcntl, sqlite3, sys
+
+database = sqlite3.connect(sys.argv[1], 60)
+database.execute('SELECT * FROM masters').fetchall()
+index = open(sys.argv[1] + '-shm', 'r+b')
+fcntl.lockf(index, fcntl.LOCK_EX, 5, 123)
+print('locked', flush=True), sys.stdin.read()
+"""
+"""Takes the five read locks of SQLite's WAL-index: https://sqlite.org/walformat.html#wal_locks"""
 
 
 @contextlib.contextmanager
@@ -130,6 +143,24 @@ def test_long_write_of_another_program_moves_no_role_and_loses_no_change(rig):
     assert [(one["pid"], one["role"]) for one in rig.status()["masters"]] == [
         (one["pid"], one["role"]) for one in masters
     ]
+
+
+def test_reads_wait_for_a_process_that_froze_inside_sqlite(rig):
+    """SQLite gives such a read up after 10 s, and a frozen standby is killed only after 20 s."""
+    rig.wait_healthy()
+    file = rig.directory / "state.sqlite"
+    command = [sys.executable, "-c", KEEPING_READERS_OUT, file]
+    with futures.ThreadPoolExecutor() as pool:
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as frozen:
+            assert frozen.stdout.readline() == b"locked\n"
+            page = pool.submit(rig.get, "api/v2/builders")
+            rows = pool.submit(rig.query, "SELECT name FROM builders")
+            refusal = pytest.raises(sqlite3.OperationalError, match="locking protocol")
+            with contextlib.closing(sqlite3.connect(file, 60)) as other, refusal:
+                other.execute("SELECT name FROM builders")
+            futures.wait([page, rows], timeout=1)
+        assert "quick" in page.result()
+        assert ("quick",) in rows.result()
 
 
 @pytest.mark.parametrize("fault", scale([freeze, kill], [freeze]))
