@@ -8,7 +8,6 @@ from __future__ import annotations
 import http.client
 import json
 import math
-import re
 import signal
 import socket
 import sys
@@ -18,10 +17,9 @@ import urllib.parse
 import pytest
 
 from tests.support.buildbot.masters import now
-from tests.support.checkout import ROOT
 from tests.support.cluster import run_cluster
 from tests.support.scale import HANG, bound, report
-from tests.system.buildbot.haproxy import SHIPPED, HAProxy
+from tests.system.buildbot.haproxy import HAProxy, without_standby
 
 from .farm import GRACE, LEASE, RETRY, SUCCESS, WORKER
 
@@ -33,11 +31,8 @@ PING, PONG = b"\x89\x80\0\0\0\0", b"\x8a\0"
 
 
 def for_active_masters():
-    """The shipped file, changed as the manual says, and with shorter times."""
-    page = (ROOT / "docs/guides/buildbot-several-masters.md").read_text()
-    workers = re.search(r"listen workers\n.*?(?=```)", page, re.DOTALL)[0]
-    text = re.sub(r"listen workers\n.*(?=frontend www)", workers, SHIPPED, flags=re.DOTALL)
-    text = text.replace("inter 5s fall 14", f"inter 1s fall {FALL}")
+    """The manual's file, with shorter times."""
+    text = without_standby().replace("inter 5s fall 14", f"inter 1s fall {FALL}")
     # The worker then goes where the hooks go.
     text = text.replace("balance leastconn", "balance first")
     return text.replace("inter 1s", f"inter {INTER * 1000:.0f}ms")

@@ -18,7 +18,7 @@ import pytest
 from tests.support.cluster import wait_until
 from tests.support.ports import reserved
 from tests.support.scale import HANG
-from tests.system.buildbot.haproxy import SHIPPED, HAProxy
+from tests.system.buildbot.haproxy import SHIPPED, HAProxy, without_standby
 
 WRITES = ["POST /change_hook/github", "GET /change_hook/poller", "GET /auth/login", "POST /api/v2/"]
 
@@ -97,7 +97,8 @@ def test_hooks_and_logins_reach_one_master_and_prefer_the_open_port_for_workers(
         assert masters_of(proxy, WRITES) == {"a"}
 
 
-def test_workers_are_never_sent_to_a_master_that_does_not_greet(tmp_path):
+@pytest.mark.parametrize("text", [SHIPPED, without_standby()], ids=["standby", "active masters"])
+def test_workers_are_never_sent_to_a_master_that_does_not_greet(tmp_path, text):
     """D13: HAProxy 3.0 freezes a call to a lost machine when it marks that machine down."""
 
     def greetings():
@@ -113,7 +114,8 @@ def test_workers_are_never_sent_to_a_master_that_does_not_greet(tmp_path):
     with contextlib.ExitStack() as owned:
         proxy, a, b = new_proxy(owned, tmp_path)
         owned.enter_context(serving(a, Stranger))
-        proxy.start()
+        # As in the minutes before a silent master is marked down.
+        proxy.start(text.replace("check inter 5s fall 14", "no-check"))
         wait_until(lambda: greetings() == {b""}, lambda: "no master is active")
         owned.enter_context(serving(b, Greeting))
         wait_until(lambda: greetings() == {b"pb"}, lambda: "b is active")
