@@ -40,6 +40,7 @@ mod legacy;
 mod log;
 pub(crate) mod pins;
 mod queue;
+mod reclaim;
 mod room;
 pub(crate) mod space;
 mod state;

@@ -19,7 +19,7 @@ use rustix::io::Errno;
 
 use super::frame::{HEADER_BYTES, Header, Kind, Spot, frame_bytes};
 use crate::store::dir::private;
-use crate::store::{Fault, locked, sync};
+use crate::store::{Fault, locked, reclaim, sync};
 
 /// The files of one log, open for reading.
 pub(super) struct Files {
@@ -112,7 +112,14 @@ impl Files {
     /// reappear after a power cut.
     pub(super) fn remove_before(&self, first: u64) -> io::Result<()> {
         let removed = self.index().take_before(first);
-        removed.into_iter().try_for_each(|number| fs::remove_file(file_path(&self.path, number)))
+        for Indexed { number, file, .. } in removed {
+            fs::remove_file(file_path(&self.path, number))?;
+            // Otherwise a read is in progress, and its end frees the file.
+            if let Some(file) = Arc::into_inner(file) {
+                reclaim::gradually(file);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -178,11 +185,11 @@ impl Index {
     }
 
     /// Drops files from the index, oldest first, until one has an entry at or after `first`. Keeps the last file.
-    /// Returns the numbers of the dropped files.
-    fn take_before(&mut self, first: u64) -> Vec<u64> {
+    /// Returns the dropped files.
+    fn take_before(&mut self, first: u64) -> Vec<Indexed> {
         let mut taken = Vec::new();
         while self.0.len() > 1 && self.0.front().is_some_and(|file| file.end() <= first) {
-            taken.extend(self.0.pop_front().map(|file| file.number));
+            taken.extend(self.0.pop_front());
         }
         taken
     }

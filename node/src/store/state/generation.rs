@@ -3,7 +3,7 @@
 //!
 //! Invariant: each checkpoint is one atomic batch, so the database always holds the state at one applied log index.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::bodies::Bodies;
 use super::db::Changes;
 use super::rows;
 use super::table::{Row, Table};
-use crate::store::{DataDir, StoreError, space};
+use crate::store::{DataDir, StoreError, reclaim, space};
 
 /// Maximum key length in bytes, far above the length of any name.
 const KEY_BYTES_MAX: usize = 8 << 10;
@@ -77,9 +77,14 @@ pub(crate) fn check_row(key: &[u8], value_bytes: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes the directory of a generation that is not in use.
+/// Removes the directory of a generation that is closed.
 pub(crate) fn discard(path: &Path) {
+    // Without this handle, the removal frees the whole database at once.
+    let database = File::options().write(true).open(path.join("db"));
     if let Err(error) = fs::remove_dir_all(path) {
         tracing::warn!(path = %path.display(), %error, "cannot remove an old state; the next start removes it");
+    }
+    if let Ok(database) = database {
+        reclaim::gradually(database);
     }
 }

@@ -1,0 +1,116 @@
+//! Gives the space of removed files back in small steps.
+//!
+//! A file's blocks are freed when its last name and its last handle are gone. On a disk that discards freed blocks, all
+//! syncs wait meanwhile: about 0.1 s for 300 MiB. The nodes purge their logs and rewrite their states at about the same
+//! entry, so the whole cluster would pause. Instead, the name goes at once, and one thread shrinks the open file.
+//!
+//! Invariants:
+//! - Only a file without a name is shrunk. So no start finds a shortened file, and a hard link keeps its contents.
+//! - A disk with little free space gets its space back at once.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::{LazyLock, mpsc};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The bytes that one step frees: as many as a file of the log has.
+const STEP_BYTES: u64 = 8 << 20;
+/// The least pause after a step. Some file systems discard later, so the step's own time does not show its cost.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// Files that may wait: twice as many as the log usually keeps. Further ones are freed at once.
+const FILES_MAX: usize = 64;
+/// Below this much free space, work may soon wait for it.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+
+/// Closes a file that was removed, and that no other thread reads.
+pub(super) fn gradually(file: File) {
+    static WAITING: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(start);
+    if has_room(&file) {
+        // A file that the thread cannot take is closed here, which frees it too.
+        drop(WAITING.try_send(file));
+    }
+}
+
+/// Starts the thread. It ends with the process, whose exit frees the remaining files.
+fn start() -> mpsc::SyncSender<File> {
+    let (waiting, files) = mpsc::sync_channel(FILES_MAX);
+    let run = move || {
+        for file in files {
+            if let Err(error) = shrink(file, has_room, |took| thread::sleep(took.max(PAUSE_MIN))) {
+                tracing::debug!(%error, "a removed file is freed at once");
+            }
+        }
+    };
+    if let Err(error) = thread::Builder::new().name("store-reclaim".to_owned()).spawn(run) {
+        tracing::warn!(%error, "cannot start a thread; removing a large file may delay writes");
+    }
+    waiting
+}
+
+/// Frees a file from its end while `may_wait` holds, and then the rest. Calls `pause` with the time of each step.
+fn shrink(
+    file: File,
+    may_wait: impl Fn(&File) -> bool,
+    mut pause: impl FnMut(Duration),
+) -> io::Result<()> {
+    let about = file.metadata()?;
+    let mut bytes = about.len();
+    while about.nlink() == 0 && may_wait(&file) {
+        let began = Instant::now();
+        if bytes <= STEP_BYTES {
+            drop(file);
+            pause(began.elapsed());
+            break;
+        }
+        bytes -= STEP_BYTES;
+        file.set_len(bytes)?;
+        pause(began.elapsed());
+    }
+    Ok(())
+}
+
+fn has_room(file: &File) -> bool {
+    rustix::fs::fstatvfs(file)
+        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= FREE_BYTES_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn len(file: &File) -> u64 {
+        file.metadata().expect("it is open").len()
+    }
+
+    /// The length of a file at each pause. A second handle keeps the last step's bytes.
+    fn lengths(file: &File, bytes: u64, may_wait: impl Fn(&File) -> bool) -> Vec<u64> {
+        file.set_len(bytes).expect("a sparse file");
+        let mut lengths = Vec::new();
+        shrink(file.try_clone().expect("a handle"), may_wait, |_| lengths.push(len(file)))
+            .expect("shrink");
+        lengths
+    }
+
+    #[test]
+    fn no_step_frees_more_than_the_limit() {
+        let file = tempfile::tempfile().expect("a file without a name");
+        assert_eq!(lengths(&file, STEP_BYTES, |_| true), [STEP_BYTES]);
+        assert_eq!(lengths(&file, 2 * STEP_BYTES + 1, |_| true), [STEP_BYTES + 1, 1, 1]);
+    }
+
+    #[test]
+    fn the_pauses_end_when_the_space_is_needed() {
+        let file = tempfile::tempfile().expect("a file without a name");
+        let found = lengths(&file, 9 * STEP_BYTES, |file| len(file) > 8 * STEP_BYTES);
+        assert_eq!(found, [8 * STEP_BYTES]);
+    }
+
+    #[test]
+    fn a_file_that_has_another_name_stays_whole() {
+        let named = tempfile::NamedTempFile::new().expect("a file");
+        assert!(lengths(named.as_file(), 2 * STEP_BYTES, |_| true).is_empty());
+        assert_eq!(len(named.as_file()), 2 * STEP_BYTES);
+    }
+}
