@@ -1,5 +1,5 @@
 //! Transfers a snapshot to another node. The stream begins with a header frame. The rows follow as a byte stream, in
-//! frames of at most 1 MiB. Then comes one frame for each body chunk that the rows refer to. An end frame holds counts
+//! small frames. Then comes one frame for each body chunk that the rows refer to. An end frame holds counts
 //! and a checksum.
 //!
 //! The sender reads an O(1) clone of the applied state, so writes continue. The sender builds each frame when the
@@ -27,8 +27,9 @@ use crate::runtime::{self, watch};
 use crate::store::space::{self, Footprint};
 use crate::store::{Building, StateStore};
 
-/// Maximum size of the row data in one frame, in bytes.
-const FRAME_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of the row data in a frame that this node sends, in bytes; older releases send 1 MiB. The threads of
+/// consensus copy all queued frames in one go, and writes wait meanwhile.
+const FRAME_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of frames queued for sending. The simulation has only one thread and would deadlock if the sender
 /// blocked on a full queue, so its limit is huge.
 const FRAMES_AHEAD: usize = if cfg!(feature = "sim") { 1 << 20 } else { 4 };
