@@ -46,25 +46,37 @@ pub(crate) async fn million(system: &System) -> anyhow::Result<Vec<Figure>> {
     ])
 }
 
-/// Loads `keys` keys in parallel, updates random ones for `duration` with each way of connecting, and restarts all nodes.
-pub(crate) async fn life(
-    system: &mut System,
-    keys: u64,
-    duration: Duration,
-) -> anyhow::Result<Vec<Figure>> {
+/// Loads `keys` keys in parallel, and measures the disk space of all nodes afterwards.
+pub(crate) async fn parallel(system: &System, keys: u64) -> anyhow::Result<Vec<Figure>> {
     let took = fill(system, keys, PARALLEL).await?;
     tokio::time::sleep(SETTLE).await;
-    let mut figures = vec![
+    Ok(vec![
         Unit::Seconds.figure("load by 8 callers", took.as_secs_f64()),
         Unit::Mebibytes.figure("disk space after the load", mebibytes(system.disk_bytes()?)),
-    ];
+    ])
+}
+
+/// Updates random ones of `keys` loaded keys for `duration`, with each way of connecting.
+pub(crate) async fn updates(
+    system: &System,
+    keys: u64,
+    round: u64,
+    duration: Duration,
+) -> anyhow::Result<Vec<Figure>> {
+    let mut figures = Vec::new();
     for (name, clients) in [
         ("updates by 64 clients on 16 connections", Clients::sharing(64)),
         ("updates by 64 clients", Clients::apart(64)),
     ] {
-        let rate = rates::measure(system, Workload::Update(keys), clients, 1, duration).await?;
+        let rate =
+            rates::measure(system, Workload::Update(keys), clients, round + 1, duration).await?;
         figures.push(Unit::PerSecond.figure(name, rate.per_second));
     }
+    Ok(figures)
+}
+
+/// Kills and starts all nodes, and measures the time until a write succeeds, and their memory.
+pub(crate) async fn restart(system: &mut System) -> anyhow::Result<Vec<Figure>> {
     let began = system.restart_all()?;
     for node in (0..NODES).cycle() {
         let mut caller = system.caller_only(node);
@@ -74,10 +86,9 @@ pub(crate) async fn life(
         }
         tokio::time::sleep(PAUSE).await;
     }
-    figures.push(Unit::Seconds.figure("writable after a restart", began.elapsed().as_secs_f64()));
+    let writable = Unit::Seconds.figure("writable after a restart", began.elapsed().as_secs_f64());
     tokio::time::sleep(SETTLE).await;
-    figures.push(Unit::Mebibytes.figure("memory after the restart", memory(system, "Rss:")?));
-    Ok(figures)
+    Ok(vec![writable, Unit::Mebibytes.figure("memory after the restart", memory(system, "Rss:")?)])
 }
 
 /// Measures how long a new node takes to join a million keys.

@@ -32,12 +32,14 @@ enum Kind {
     Lock,
     Idle,
     Frozen,
-    /// A bulk load. It has one round, like the next three, because it needs an empty cluster.
+    /// A bulk load. It has one round, like the next four, because it changes the cluster for good.
     Load,
-    /// Loads this many keys, updates them, and restarts all nodes.
+    /// Loads this many keys. `Updates` and `Restart` follow on the same clusters.
     Keys(u64),
+    Restart,
     Join,
     Overwrites,
+    Updates(u64),
     /// The put rate of this many clients, while other keys are being watched.
     Watches(Clients),
     /// The rate of a workload with this many clients.
@@ -103,10 +105,10 @@ async fn main() -> anyhow::Result<()> {
             Kind::Watches(clients) | Kind::Rate(_, clients) => format!("{title}, {clients}"),
             Kind::Watch(_) | Kind::Lock | Kind::Idle | Kind::Frozen => title.to_owned(),
             Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites => title.to_owned(),
+            Kind::Updates(_) | Kind::Restart => title.to_owned(),
         };
         eprintln!("bench: {title}");
-        let [ours, theirs] = compare(&plan, kind).await.with_context(|| title.clone())?;
-        print(&title, &ours, &theirs);
+        run(&plan, &title, kind).await.with_context(|| title.clone())?;
     }
     Ok(())
 }
@@ -156,20 +158,38 @@ fn rows_named(names: &str) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Runs one benchmark on both clusters. Returns the results per round, first Holdfast's and then the other cluster's.
-async fn compare(plan: &Plan, kind: Kind) -> anyhow::Result<[Vec<Vec<Figure>>; 2]> {
+/// Measures one row on two new clusters, and prints its lines.
+async fn run(plan: &Plan, title: &str, kind: Kind) -> anyhow::Result<()> {
     let mut systems = [System::holdfast(Options::default()).await?, plan.start_other().await?];
+    let mut kinds = vec![kind];
+    if let Kind::Keys(keys) = kind {
+        kinds.extend([Kind::Updates(keys), Kind::Restart]);
+    }
+    for kind in kinds {
+        let [ours, theirs] = compare(plan, &mut systems, kind).await?;
+        print(title, &ours, &theirs);
+    }
+    for system in &systems {
+        system.finish().await?;
+    }
+    Ok(())
+}
+
+/// Runs one benchmark on both clusters. Returns the results per round, first Holdfast's and then the other cluster's.
+async fn compare(
+    plan: &Plan,
+    systems: &mut [System; 2],
+    kind: Kind,
+) -> anyhow::Result<[Vec<Vec<Figure>>; 2]> {
     let mut found = [Vec::new(), Vec::new()];
-    let is_once = matches!(kind, Kind::Load | Kind::Keys(_) | Kind::Join | Kind::Overwrites);
+    let is_once =
+        matches!(kind, Kind::Load | Kind::Keys(_) | Kind::Restart | Kind::Join | Kind::Overwrites);
     let rounds = if is_once { 1 } else { plan.rounds };
     for round in 0..rounds {
         for turn in 0..2 {
             let which = usize::from((round + turn) % 2 == 1);
             found[which].push(measure(&mut systems[which], kind, round, plan.duration).await?);
         }
-    }
-    for system in &systems {
-        system.finish().await?;
     }
     Ok(found)
 }
@@ -186,7 +206,9 @@ async fn measure(
         Kind::Idle => idle::cost(system, duration).await,
         Kind::Frozen => delays::freeze(system).await,
         Kind::Load => load::million(system).await,
-        Kind::Keys(keys) => load::life(system, keys, duration).await,
+        Kind::Keys(keys) => load::parallel(system, keys).await,
+        Kind::Updates(keys) => load::updates(system, keys, round, duration).await,
+        Kind::Restart => load::restart(system).await,
         Kind::Join => load::join(system).await,
         Kind::Overwrites => load::overwrites(system).await,
         Kind::Watches(clients) => rates::with_watches(system, clients, round, duration).await,
