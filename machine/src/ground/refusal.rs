@@ -285,7 +285,10 @@ refusals! {
     #[error("the credential was removed or renewed")]
     CredentialRemoved => CREDENTIAL_REMOVED, FailedPrecondition, Copy;
     /// A live lease holds or awaits what the request would remove. The placeholder of a restored cluster is one too.
-    #[error("{what} is in use by {holder} (lease {lease}, {remaining_ms} ms left)")]
+    #[error(
+        "{what} is {} (lease {lease}, {remaining_ms} ms left)",
+        if .what == .holder { "alive".to_owned() } else { format!("in use by {}", .holder) }
+    )]
     InUse { what: String, holder: String, lease: u64 as lease_id, remaining_ms: u64 }
         => IN_USE, FailedPrecondition, Outcome;
     /// The request would remove an object without force, while a master of its namespace has a live lease.
