@@ -182,7 +182,8 @@ def stopped(farm):
     with inside_step_two(farm, ["plain", "tidy"]):
         host.stop()
     (farm.path / "hold-rich-three").unlink()
-    farm.start()
+    with farm.holding("reservations"):
+        farm.start()
     return farm
 
 
