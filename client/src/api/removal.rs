@@ -5,6 +5,7 @@
 
 use holdfast_proto::v1 as proto;
 
+use super::state::listing::Object;
 use crate::engine::{Client, numbered};
 use crate::ground::Error;
 
@@ -79,6 +80,32 @@ impl Removal {
         Ok(self.client.write(request).await?.is_complete)
     }
 
+    /// Lists the removed objects whose events a watch from this revision can still get, by id. To know the name behind
+    /// every event, open the watch, call [`State::list_objects`](crate::State::list_objects), and then this.
+    ///
+    /// # Errors
+    /// The common read errors (see `Client`); [`Error::Unavailable`] also if no node has the changes from that revision
+    /// on. A node up to 0.5.0 refuses it as `UNIMPLEMENTED`.
+    pub async fn list_removed_objects(&self, from_revision: u64) -> Result<Vec<Object>, Error> {
+        let mut objects: Vec<Object> = Vec::new();
+        loop {
+            let namespace = self.client.namespace().to_owned();
+            let after_object_id = objects.last().map_or(0, |last| last.id);
+            let request =
+                proto::ListRemovedObjectsRequest { namespace, from_revision, after_object_id };
+            let page = self.client.read(request).await?;
+            let is_last = !page.more || page.objects.is_empty();
+            objects.extend(page.objects.into_iter().map(|it| Object {
+                id: it.object_id,
+                name: it.name,
+                class_name: it.class_name,
+            }));
+            if is_last {
+                return Ok(objects);
+            }
+        }
+    }
+
     fn object_request(&self, object_id: i64) -> proto::RemoveObjectRequest {
         let namespace = self.client.namespace().to_owned();
         proto::RemoveObjectRequest { context: None, namespace, object_id, force: false }
@@ -94,4 +121,6 @@ numbered! {
     RemoveMasterResponse {}
     RemoveNamespaceRequest {}
     RemoveNamespaceResponse {}
+    ListRemovedObjectsRequest { after_object_id: Object }
+    ListRemovedObjectsResponse { ; objects }
 }

@@ -18,6 +18,8 @@
 //!
 //! Sessions, idempotency keys and credentials belong to no namespace, and stay.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::connectors::objects::{stored, uploads};
@@ -30,7 +32,7 @@ use crate::ground::limits::REMOVED_ROWS_PER_REQUEST_MAX;
 use crate::ground::operation::{Context, Operation};
 use crate::ground::refusal::{Field, Refusal, check_id, check_name};
 use crate::ground::removing::{self, WHOLE};
-use crate::ground::rows::State;
+use crate::ground::rows::{Change, State};
 use crate::ground::table::{Counter, Described, Txn, View};
 
 /// A command that removes something from a namespace, or the namespace.
@@ -206,6 +208,23 @@ pub fn is_underway(state: &State, namespace: &str) -> bool {
     removing::has(state.view(), namespace, WHOLE)
 }
 
+/// Whether an object is being removed: no call finds it, but watchers have yet to see some of its values deleted.
+pub fn is_object_underway(state: &State, namespace: &str, object: i64) -> bool {
+    object != WHOLE && removing::has(state.view(), namespace, object)
+}
+
+/// The objects of a namespace that are being removed, by id.
+pub fn objects_underway(state: &State, namespace: &str) -> Result<Vec<values::Object>, Fault> {
+    let mut objects = Vec::new();
+    for key in removing::all(state.view()) {
+        let (its_namespace, id) = key?;
+        if its_namespace == namespace {
+            objects.extend(values::stored_object(state.view(), namespace, id)?);
+        }
+    }
+    Ok(objects)
+}
+
 /// Whether ticks have rows to remove, in any namespace.
 pub fn has_work(state: &State) -> bool {
     removing::all(state.view()).next().is_some()
@@ -304,6 +323,24 @@ pub(crate) fn event(key: &[u8], value: Option<&[u8]>) -> Option<Result<Event, Fa
         .or_else(|| by(masters::MASTERS.parts(key), |id| Gone::Id(Id::Master(id))))
         .or_else(|| by(changesources::SOURCE_IDS.parts(key), Gone::ChangeSource))
         .or_else(|| by(claims::SOURCES.parts(key), |id| Gone::Id(Id::ChangeSource(id))))
+}
+
+/// The last row of each object, master and change source that `changes` remove from the state `before`, with the
+/// revision of its removal. The change that removes a row has only its key.
+pub fn last_rows(before: &State, changes: &[Change]) -> Vec<Change> {
+    let has_id = |key: &[u8]| {
+        values::object_key(key).is_some() || masters::MASTERS.has(key) || claims::SOURCES.has(key)
+    };
+    let (mut written, mut last) = (BTreeMap::new(), Vec::new());
+    for change in changes.iter().filter(|change| has_id(&change.key)) {
+        if let Some(value) = &change.value {
+            written.insert(&change.key, value);
+        } else {
+            let value = written.remove(&change.key).or_else(|| before.view().rows.get(&change.key));
+            last.push(Change { value: value.cloned(), ..change.clone() });
+        }
+    }
+    last
 }
 
 /// Describes a row of an unfinished removal.

@@ -67,6 +67,8 @@ pub const METADATA_BYTES_MAX: u64 = 8 << 10;
 /// Longest chunk of a body, in bytes (512 KiB). A few chunks in flight use little memory, and an entry with one chunk
 /// does not delay later entries.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;
+/// Longest chunk that counts as small, in bytes (128 KiB). It limits no request: nodes store larger chunks differently.
+pub const SMALL_CHUNK_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of chunks per object. This is twice the number of full chunks in the largest object.
 pub const CHUNKS_PER_OBJECT_MAX: u64 = 256;
 /// Longest body of an object, in bytes (64 MiB).

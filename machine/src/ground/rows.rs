@@ -12,6 +12,7 @@ use crate::ground::Bytes;
 use crate::ground::chunks::{self, BodyChange};
 use crate::ground::fault::{Fault, Stop};
 use crate::ground::header::{self, Header};
+use crate::ground::limits::SMALL_CHUNK_BYTES_MAX;
 use crate::ground::map::Rows;
 #[cfg(feature = "plant")]
 use crate::ground::plant;
@@ -134,6 +135,11 @@ impl State {
         self.size.bodies
     }
 
+    /// The part of [`State::body_bytes`] that is in chunks above [`SMALL_CHUNK_BYTES_MAX`].
+    pub fn large_body_bytes(&self) -> u64 {
+        self.size.large_bodies
+    }
+
     pub(crate) fn view(&self) -> View<'_> {
         View { rows: &self.rows, clock_ms: self.header.clock_ms }
     }
@@ -204,11 +210,15 @@ struct Size {
     rows: u64,
     /// The size of the bodies that the rows refer to.
     bodies: u64,
+    /// The part of `bodies` that is in large chunks.
+    large_bodies: u64,
 }
 
 impl Size {
     fn of(key: &[u8], value: &[u8]) -> Result<Size, Fault> {
-        Ok(Size { rows: (key.len() + value.len()) as u64, bodies: chunks::body_bytes(key, value)? })
+        let bodies = chunks::body_bytes(key, value)?;
+        let large_bodies = if bodies > SMALL_CHUNK_BYTES_MAX as u64 { bodies } else { 0 };
+        Ok(Size { rows: (key.len() + value.len()) as u64, bodies, large_bodies })
     }
 }
 
@@ -216,6 +226,7 @@ impl std::ops::AddAssign for Size {
     fn add_assign(&mut self, other: Size) {
         self.rows += other.rows;
         self.bodies += other.bodies;
+        self.large_bodies += other.large_bodies;
     }
 }
 
@@ -223,5 +234,6 @@ impl std::ops::SubAssign for Size {
     fn sub_assign(&mut self, other: Size) {
         self.rows -= other.rows;
         self.bodies -= other.bodies;
+        self.large_bodies -= other.large_bodies;
     }
 }

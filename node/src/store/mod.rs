@@ -32,6 +32,7 @@
 //! Not covered here: the meaning of the bytes, snapshot transfer, and which requests a full disk refuses.
 
 pub mod backup;
+mod blocks;
 pub(crate) mod boot_count;
 mod dir;
 mod error;
@@ -40,7 +41,7 @@ mod legacy;
 mod log;
 pub(crate) mod pins;
 mod queue;
-mod reclaim;
+pub(crate) mod reclaim;
 mod room;
 pub(crate) mod space;
 mod state;
@@ -70,6 +71,7 @@ pub use state::bodies::{BodyChange, Hash};
 pub use state::building::Building;
 pub use state::damage::is_panic_expected;
 pub use state::pending::RowChange;
+pub(crate) use state::rewrite::Terms;
 pub use state::rewrite::{Contents, EachRow};
 pub use state::table::Row;
 

@@ -5,15 +5,20 @@
 //! entry, so the whole cluster would pause. Instead, the name goes at once, and one thread shrinks the open file.
 //!
 //! Invariants:
-//! - Only a file without a name is shrunk. So no start finds a shortened file, and a hard link keeps its contents.
-//! - A disk with little free space gets its space back at once.
+//! - A file is shrunk only after the removal of its last name is synced. So no start finds a shortened file, even after a
+//!   power cut, and a hard link keeps its contents.
+//! - A disk that is near its floor gets its space back at once.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use super::sync;
 
 /// The bytes that one step frees: as many as a file of the log has.
 const STEP_BYTES: u64 = 8 << 20;
@@ -21,24 +26,33 @@ const STEP_BYTES: u64 = 8 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Files that may wait: twice as many as the log usually keeps. Further ones are freed at once.
 const FILES_MAX: usize = 64;
-/// Below this much free space, work may soon wait for it.
-const FREE_BYTES_MIN: u64 = 1 << 30;
+/// With less free space than this above the floor, work may soon wait for it.
+const ROOM_BYTES_MIN: u64 = 768 << 20;
 
-/// Closes a file that was removed, and that no other thread reads.
-pub(super) fn gradually(file: File) {
-    static WAITING: LazyLock<mpsc::SyncSender<File>> = LazyLock::new(start);
+/// The free space below which the node refuses data. Like the thread, it belongs to the process.
+static FLOOR_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Notes the configured floor. If a process runs several nodes, the highest one counts.
+pub(crate) fn respect_floor(floor_bytes: u64) {
+    FLOOR_BYTES.fetch_max(floor_bytes, Ordering::Relaxed);
+}
+
+/// Closes a file that no other thread reads. `removed` was the path of that file, or of its directory.
+pub(super) fn gradually(file: File, removed: &Path) {
+    static WAITING: LazyLock<mpsc::SyncSender<(File, PathBuf)>> = LazyLock::new(start);
     if has_room(&file) {
         // A file that the thread cannot take is closed here, which frees it too.
-        drop(WAITING.try_send(file));
+        drop(WAITING.try_send((file, removed.to_owned())));
     }
 }
 
 /// Starts the thread. It ends with the process, whose exit frees the remaining files.
-fn start() -> mpsc::SyncSender<File> {
-    let (waiting, files) = mpsc::sync_channel(FILES_MAX);
+fn start() -> mpsc::SyncSender<(File, PathBuf)> {
+    let (waiting, files) = mpsc::sync_channel::<(File, PathBuf)>(FILES_MAX);
     let run = move || {
-        for file in files {
-            if let Err(error) = shrink(file, has_room, |took| thread::sleep(took.max(PAUSE_MIN))) {
+        for (file, removed) in files {
+            let pause = |took: Duration| thread::sleep(took.max(PAUSE_MIN));
+            if let Err(error) = shrink(file, &removed, has_room, pause) {
                 tracing::debug!(%error, "a removed file is freed at once");
             }
         }
@@ -52,11 +66,15 @@ fn start() -> mpsc::SyncSender<File> {
 /// Frees a file from its end while `may_wait` holds, and then the rest. Calls `pause` with the time of each step.
 fn shrink(
     file: File,
+    removed: &Path,
     may_wait: impl Fn(&File) -> bool,
     mut pause: impl FnMut(Duration),
 ) -> io::Result<()> {
     let about = file.metadata()?;
     let mut bytes = about.len();
+    if bytes > STEP_BYTES {
+        sync::parent(removed)?;
+    }
     while about.nlink() == 0 && may_wait(&file) {
         let began = Instant::now();
         if bytes <= STEP_BYTES {
@@ -72,8 +90,13 @@ fn shrink(
 }
 
 fn has_room(file: &File) -> bool {
+    has_room_above(file, FLOOR_BYTES.load(Ordering::Relaxed))
+}
+
+fn has_room_above(file: &File, floor_bytes: u64) -> bool {
+    let least = floor_bytes.saturating_add(ROOM_BYTES_MIN);
     rustix::fs::fstatvfs(file)
-        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= FREE_BYTES_MIN)
+        .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= least)
 }
 
 #[cfg(test)]
@@ -88,8 +111,11 @@ mod tests {
     fn lengths(file: &File, bytes: u64, may_wait: impl Fn(&File) -> bool) -> Vec<u64> {
         file.set_len(bytes).expect("a sparse file");
         let mut lengths = Vec::new();
-        shrink(file.try_clone().expect("a handle"), may_wait, |_| lengths.push(len(file)))
-            .expect("shrink");
+        let removed = std::env::temp_dir().join("removed");
+        shrink(file.try_clone().expect("a handle"), &removed, may_wait, |_| {
+            lengths.push(len(file))
+        })
+        .expect("shrink");
         lengths
     }
 
@@ -105,6 +131,23 @@ mod tests {
         let file = tempfile::tempfile().expect("a file without a name");
         let found = lengths(&file, 9 * STEP_BYTES, |file| len(file) > 8 * STEP_BYTES);
         assert_eq!(found, [8 * STEP_BYTES]);
+    }
+
+    #[test]
+    fn a_large_disk_has_no_room_below_its_floor() {
+        let file = tempfile::tempfile().expect("a file without a name");
+        let disk = rustix::fs::fstatvfs(&file).expect("its disk");
+        assert!(!has_room_above(&file, disk.f_blocks * disk.f_frsize));
+    }
+
+    #[test]
+    fn a_file_stays_whole_unless_its_removal_is_synced() {
+        let (file, dir) =
+            (tempfile::tempfile().expect("a file"), tempfile::tempdir().expect("a directory"));
+        file.set_len(2 * STEP_BYTES).expect("a sparse file");
+        let removed = dir.path().join("missing/removed");
+        shrink(file.try_clone().expect("a handle"), &removed, |_| true, drop).expect_err("no sync");
+        assert_eq!(len(&file), 2 * STEP_BYTES);
     }
 
     #[test]

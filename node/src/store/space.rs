@@ -17,14 +17,14 @@
 
 use std::{fmt, io};
 
-use holdfast_machine::{State, grouped, objects};
+use holdfast_machine::{State, grouped, limits};
 
 const MIB: u64 = 1 << 20;
 /// The log and sled allocate their files in steps of these sizes.
 const LOG_FILE_BYTES: u64 = 8 * MIB;
 const SEGMENT_BYTES: u64 = 2 * MIB;
 /// A body above this size is a file of its own, which generations share.
-pub(crate) const LARGE_BODY_BYTES: usize = 128 << 10;
+pub(crate) const LARGE_BODY_BYTES: usize = limits::SMALL_CHUNK_BYTES_MAX;
 /// The space that a node sets aside for a full disk.
 pub(crate) const BALLAST_BYTES: u64 = 64 * MIB;
 /// The limit for each of the log's two parts, before and after the newest snapshot.
@@ -34,6 +34,8 @@ pub(crate) const LOG_LEAVES: u64 = LOG_FILE_BYTES + 4 * MIB;
 pub(crate) const LARGE_REQUEST_LEAVES: u64 = LOG_LEAVES + 4 * MIB;
 /// One more log file, for the deletes that end the shortage.
 pub(crate) const STATE_LEAVES: u64 = LOG_LEAVES + LOG_FILE_BYTES;
+/// The most space that a new generation takes between two looks at the disk.
+pub(crate) const STEP_ROOM_BYTES: u64 = 8 * MIB;
 
 /// The most bytes that a page needs for the lengths of a small row.
 const ROW_BYTES: u64 = 4;
@@ -66,11 +68,6 @@ pub(crate) fn body(bytes: u64) -> u64 {
 /// The space for a new database of these rows and small bodies.
 pub(crate) fn generation(row_bytes: u64, count: usize, body_bytes: u64) -> u64 {
     rows(row_bytes, count) + WRITTEN_TIMES * body_bytes + SEGMENT_BYTES
-}
-
-/// An upper limit for [`Footprint::database`] that visits no row: it takes all bodies for small ones.
-pub(crate) fn generation_max(state: &State) -> u64 {
-    generation(state.bytes() - state.body_bytes(), state.len(), state.body_bytes())
 }
 
 /// The size above which a database is written anew, given the space for its new generation.
@@ -107,14 +104,12 @@ pub(crate) struct Footprint {
 }
 
 impl Footprint {
-    /// Visits every body's row, so do not call it on a runtime thread.
-    pub(crate) fn of(state: &State) -> io::Result<Footprint> {
-        let mut files = 0;
-        for chunk in objects::chunks(state) {
-            let (_, bytes) = chunk.map_err(io::Error::other)?;
-            files += if bytes > LARGE_BODY_BYTES as u64 { bytes } else { 0 };
+    pub(crate) fn of(state: &State) -> Footprint {
+        let (bodies, files) = (state.body_bytes(), state.large_body_bytes());
+        Footprint {
+            database: generation(state.bytes() - bodies, state.len(), bodies - files),
+            files,
         }
-        Ok(Footprint { database: generation_max(state) - WRITTEN_TIMES * files, files })
     }
 }
 

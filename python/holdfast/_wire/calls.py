@@ -62,17 +62,6 @@ LIST_STORED_OBJECTS = StreamCall("Objects", "ListStoredObjects", objects_pb2.Lis
 from holdfast._wire import pipeline_pb2
 EXCHANGE = ExchangeCall("Pipeline", "Exchange", pipeline_pb2.ExchangeRequest, pipeline_pb2.ExchangeResponse)
 
-from holdfast._wire import removal_pb2
-REMOVE_OBJECT = Call("Removal", "RemoveObject", removal_pb2.RemoveObjectRequest, removal_pb2.RemoveObjectResponse)
-REMOVE_CHANGE_SOURCE = Call("Removal", "RemoveChangeSource", removal_pb2.RemoveChangeSourceRequest, removal_pb2.RemoveChangeSourceResponse)
-REMOVE_MASTER = Call("Removal", "RemoveMaster", removal_pb2.RemoveMasterRequest, removal_pb2.RemoveMasterResponse)
-REMOVE_NAMESPACE = Call("Removal", "RemoveNamespace", removal_pb2.RemoveNamespaceRequest, removal_pb2.RemoveNamespaceResponse, by_itself=True)
-
-from holdfast._wire import seeds_pb2
-INIT = Call("Seeds", "Init", seeds_pb2.InitRequest, seeds_pb2.InitResponse, by_itself=True)
-GET_SEED = Call("Seeds", "GetSeed", seeds_pb2.GetSeedRequest, seeds_pb2.GetSeedResponse, by_itself=True)
-CHANGE_SEED = Call("Seeds", "ChangeSeed", seeds_pb2.ChangeSeedRequest, seeds_pb2.ChangeSeedResponse, by_itself=True)
-
 from holdfast._wire import state_pb2
 GET_OBJECT_ID = Call("State", "GetObjectId", state_pb2.GetObjectIdRequest, state_pb2.GetObjectIdResponse)
 GET_STATE = Call("State", "GetState", state_pb2.GetStateRequest, state_pb2.GetStateResponse)
@@ -88,6 +77,18 @@ LIST_OBJECTS = Call("State", "ListObjects", state_pb2.ListObjectsRequest, state_
 LIST_STATE = Call("State", "ListState", state_pb2.ListStateRequest, state_pb2.ListStateResponse, by_itself=True)
 EXPORT = StreamCall("State", "Export", state_pb2.ExportRequest, state_pb2.ExportResponse)
 IMPORT = Call("State", "Import", state_pb2.ImportRequest, state_pb2.ImportResponse, by_itself=True)
+
+from holdfast._wire import removal_pb2
+REMOVE_OBJECT = Call("Removal", "RemoveObject", removal_pb2.RemoveObjectRequest, removal_pb2.RemoveObjectResponse)
+REMOVE_CHANGE_SOURCE = Call("Removal", "RemoveChangeSource", removal_pb2.RemoveChangeSourceRequest, removal_pb2.RemoveChangeSourceResponse)
+REMOVE_MASTER = Call("Removal", "RemoveMaster", removal_pb2.RemoveMasterRequest, removal_pb2.RemoveMasterResponse)
+REMOVE_NAMESPACE = Call("Removal", "RemoveNamespace", removal_pb2.RemoveNamespaceRequest, removal_pb2.RemoveNamespaceResponse, by_itself=True)
+LIST_REMOVED_OBJECTS = Call("Removal", "ListRemovedObjects", removal_pb2.ListRemovedObjectsRequest, removal_pb2.ListRemovedObjectsResponse, by_itself=True)
+
+from holdfast._wire import seeds_pb2
+INIT = Call("Seeds", "Init", seeds_pb2.InitRequest, seeds_pb2.InitResponse, by_itself=True)
+GET_SEED = Call("Seeds", "GetSeed", seeds_pb2.GetSeedRequest, seeds_pb2.GetSeedResponse, by_itself=True)
+CHANGE_SEED = Call("Seeds", "ChangeSeed", seeds_pb2.ChangeSeedRequest, seeds_pb2.ChangeSeedResponse, by_itself=True)
 
 from holdfast._wire import stm_pb2
 GET_VARIABLES = Call("Stm", "GetVariables", stm_pb2.GetVariablesRequest, stm_pb2.GetVariablesResponse, by_itself=True)

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use holdfast_client::{Client, Event, Row, Watch, WatchFilter, WatchOptions};
 use holdfast_cluster_tests::{Cluster, HANG, http};
-use holdfast_machine::limits::REMOVED_ROWS_PER_TICK_MAX;
+use holdfast_machine::limits::{PAGE_MAX, REMOVED_ROWS_PER_TICK_MAX};
 
 async fn watch(
     client: &Client,
@@ -75,5 +75,50 @@ async fn the_removal_of_a_namespace_ends_watches_and_waits() -> anyhow::Result<(
             page.body
         );
     }
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_removed_ends_as_free_and_inactive() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let client = cluster.client();
+    let master = client.masters().find_id("alpha").await?;
+    let source = client.change_sources().find_id("git").await?;
+    client.masters().set_state(master, true).await?;
+    client.change_sources().set_master(source, master).await?;
+    let of_master = watch(&client, &WatchFilter::Master(Some(master)), None).await?;
+    let of_source = watch(&client, &WatchFilter::ChangeSource(Some(source)), None).await?;
+
+    client.removal().remove_change_source(source).await?;
+    client.removal().remove_master(master).await?;
+    let free = Event::ChangeSource { id: source, name: "git".into(), owner: None, group: None };
+    ensure!(until_refused(of_source).await?.0 == [free]);
+    let (events, _) = until_refused(of_master).await?;
+    ensure!(
+        matches!(events[..], [_, Event::Master { active: false, claims: 0, .. }]),
+        "{events:?}"
+    );
+    cluster.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_objects_keep_their_names_for_earlier_watches() -> anyhow::Result<()> {
+    let cluster = Cluster::shared().await?;
+    let (client, ids) = (cluster.client(), 1..=i64::try_from(PAGE_MAX + 1)?);
+    let row = |id: i64| Row::Object { id, name: id.to_string(), class_name: "Job".to_owned() };
+    for rows in Vec::from_iter(ids.clone().map(row)).chunks(PAGE_MAX) {
+        client.state().import(rows.to_vec()).await?;
+    }
+    let filter = WatchFilter::State { object: Some(*ids.end()), name_prefix: String::new() };
+    let of_last = watch(&client, &filter, None).await?;
+    let from = of_last.revision() + 1;
+    client.removal().remove_namespace(&cluster.namespace()).await?;
+    until_refused(of_last).await?;
+
+    let removed = client.removal().list_removed_objects(from).await?;
+    ensure!(removed.into_iter().map(|it| (it.id, it.name)).eq(ids.map(|id| (id, id.to_string()))));
+    let later = client.state().list_objects_page(0, 0).await?.revision + 1;
+    ensure!(client.removal().list_removed_objects(later).await?.is_empty());
+    ensure!(client.with_namespace("unused").removal().list_removed_objects(from).await?.is_empty());
     cluster.finish().await
 }

@@ -32,7 +32,9 @@ mod rows;
 use serde::{Deserialize, Serialize};
 
 pub use self::read::{Found, Listed, Object, Page, get, get_many, list, list_objects, object_id};
-pub(crate) use self::remove::{first_object, object_key, remove_name, remove_within};
+pub(crate) use self::remove::{
+    first_object, object_key, remove_name, remove_within, stored_object,
+};
 pub(crate) use self::rows::{OBJECT_IDS, audit, class_of, describe};
 use crate::connectors::ownership::changesources::{self, Fence};
 use crate::connectors::values::edit::{Edit, Edited};

@@ -84,6 +84,7 @@ streams! {
 
 rules! { r:
     GetStateRequest, GetStateManyRequest, ListObjectsRequest, ListStateRequest, ExportRequest,
+    ListRemovedObjectsRequest,
     GetMasterRequest, ListMastersRequest, GetChangeSourceRequest, ListChangeSourcesRequest,
     GetLockRequest, ListLocksRequest, GetVariablesRequest, ListVariablesRequest,
     LoadObjectsRequest, ListStoredObjectsRequest, WatchRequest

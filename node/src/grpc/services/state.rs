@@ -48,7 +48,8 @@ pub(super) async fn get_state(
     Ok(match call.node.checked(found)? {
         None => {
             let is_gone = removal::Id::Object(request.object_id).is_gone(&state, &namespace);
-            let is_object_gone = call.node.checked(is_gone)?;
+            let is_object_gone = call.node.checked(is_gone)?
+                || removal::is_object_underway(&state, &namespace, request.object_id);
             v1::GetStateResponse { header, is_object_gone, ..Default::default() }
         }
         Some(values::Found { value, mod_revision }) => {

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - The history has every change from `oldest` up to `newest`, the revision of the applied state.
 //! - All changes of a revision are added and evicted together.
+//! - The last event of a removed change source says that it is free, and that of a removed master that it is inactive.
 //! - A snapshot from another node contains no history, so after installing one the history restarts empty.
 
 pub(crate) mod watchers;
@@ -16,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 #[cfg(feature = "sim")]
 use holdfast_machine::plant::{self, Plant};
-use holdfast_machine::{Change, Event, Fault};
+use holdfast_machine::{Change, Event, Fault, State, changesources, masters, removal};
 
 use watchers::{Filter, Marked, Watcher, Watchers};
 
@@ -31,6 +32,8 @@ const CHANGE_BYTES: usize = 160;
 pub(crate) struct Revision {
     pub(crate) number: u64,
     changes: Vec<Change>,
+    /// The last rows of the objects, masters and change sources that this revision removes.
+    last_rows: Vec<Change>,
     bytes: usize,
     /// The events, derived from the changes on first use.
     events: OnceLock<Result<Vec<Event>, Fault>>,
@@ -39,9 +42,38 @@ pub(crate) struct Revision {
 impl Revision {
     /// The revision's events for watchers, in order.
     pub(crate) fn events(&self) -> Result<&[Event], Fault> {
-        let read = || self.changes.iter().filter_map(|change| change.event().transpose()).collect();
+        let read = || {
+            let released = self.removed().filter_map(|last| last.map(released).transpose());
+            released.chain(decoded(&self.changes)).collect()
+        };
         self.events.get_or_init(read).as_deref().map_err(Clone::clone)
     }
+
+    /// The previous event of each object, master and change source that this revision removes. It has the name.
+    pub(crate) fn removed(&self) -> impl Iterator<Item = Result<Event, Fault>> {
+        decoded(&self.last_rows)
+    }
+}
+
+fn decoded(changes: &[Change]) -> impl Iterator<Item = Result<Event, Fault>> {
+    changes.iter().filter_map(|change| change.event().transpose())
+}
+
+/// The event that ends what a removed change source or master had; `None` if its previous event is still true.
+fn released(previous: Event) -> Option<Event> {
+    let last = if let Event::ChangeSource(source) = &previous {
+        Event::ChangeSource(changesources::Event { owner: None, group: None, ..source.clone() })
+    } else if let Event::Master(master) = &previous {
+        Event::Master(masters::Event { active: false, lease: None, claims: 0, ..master.clone() })
+    } else {
+        return None;
+    };
+    (last != previous).then_some(last)
+}
+
+/// The memory that a change takes in the history, in bytes.
+fn weight(change: &Change) -> usize {
+    CHANGE_BYTES + change.key.len() + change.value.as_ref().map_or(0, |value| value.len())
 }
 
 /// A consecutive range of revisions.
@@ -127,25 +159,33 @@ impl History {
         self.watchers.count()
     }
 
-    /// Appends the changes that led to `revision`, and returns the watchers to wake.
-    pub(crate) fn append(&mut self, changes: Vec<Change>, revision: u64) -> Marked {
+    /// Appends the changes that led from the state `before` to `revision`, and returns the watchers to wake.
+    pub(crate) fn append(&mut self, before: &State, changes: Vec<Change>, revision: u64) -> Marked {
+        let mut last_rows = removal::last_rows(before, &changes).into_iter().peekable();
         for change in changes.into_iter().filter(Change::is_event) {
             #[cfg(feature = "sim")]
             if plant::is(Plant::SkipEvent) && change.revision % 50 == 0 {
                 continue;
             }
-            let bytes =
-                CHANGE_BYTES + change.key.len() + change.value.as_ref().map_or(0, |v| v.len());
+            let last_row = last_rows.next_if(|row| row.revision <= change.revision);
+            let bytes = weight(&change) + last_row.as_ref().map_or(0, weight);
             self.bytes += bytes;
             match self.revisions.back_mut().and_then(Arc::get_mut) {
                 Some(last) if last.number == change.revision => {
                     last.bytes += bytes;
                     last.changes.push(change);
+                    last.last_rows.extend(last_row);
                 }
                 Some(_) | None => {
                     let (number, changes) = (change.revision, vec![change]);
-                    let events = OnceLock::new();
-                    self.revisions.push_back(Arc::new(Revision { number, changes, bytes, events }));
+                    let (last_rows, events) = (Vec::from_iter(last_row), OnceLock::new());
+                    self.revisions.push_back(Arc::new(Revision {
+                        number,
+                        changes,
+                        last_rows,
+                        bytes,
+                        events,
+                    }));
                 }
             }
         }
@@ -249,8 +289,9 @@ mod tests {
             let index = self.state.header().applied.map_or(0, |at| at.index + 1);
             let entry = Entry { clock_ms: 0, wall_ms: 0, requests };
             let at = LogPosition { term: 1, index };
+            let before = self.state.clone();
             let applied = self.state.apply(at, Payload::Batch(&entry)).expect("it is in order");
-            self.history.append(applied.changes, self.state.header().revision).wake();
+            self.history.append(&before, applied.changes, self.state.header().revision).wake();
         }
 
         fn create_object(&mut self, seq: u64) {

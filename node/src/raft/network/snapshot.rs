@@ -111,7 +111,7 @@ fn send_frames(
         let frame = peer::SnapshotFrame { frame: Some(frame) };
         frames.blocking_send(frame).map_err(io::Error::other)
     };
-    let Footprint { database, files } = Footprint::of(image.state())?;
+    let Footprint { database, files } = Footprint::of(image.state());
     send(Frame::Header(peer::SnapshotHeader { disk_bytes: database + files, ..header }))?;
     let (rows, crc32) = send_rows(image.state(), send)?;
     let mut bodies = 0;

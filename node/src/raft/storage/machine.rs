@@ -121,7 +121,8 @@ impl Applied {
     }
 
     fn publish(&self, state: State, changes: Vec<Change>) {
-        let marked = self.history_mut().append(changes, state.header().revision);
+        let before = self.state();
+        let marked = self.history_mut().append(&before, changes, state.header().revision);
         locked(&self.interest).note_applied(runtime::now(), !marked.is_empty());
         self.publish_behind_history(state, marked);
     }
@@ -176,7 +177,7 @@ pub(crate) fn install_state(
     let rows = state.rows().map(|(key, value)| Ok((Arc::clone(key), Arc::clone(value))));
     match store.install(building, rows, state.header_row(), applied_index(state)) {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-            let Footprint { database, files } = Footprint::of(state)?;
+            let Footprint { database, files } = Footprint::of(state);
             let needed = grouped(database + files + STATE_LEAVES);
             let what = format!("the state needs up to {needed} bytes of disk space: {error}");
             Err(io::Error::new(error.kind(), what))

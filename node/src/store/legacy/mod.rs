@@ -18,7 +18,6 @@ mod sled_rows;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ use super::space::{Footprint, SETTLED_TIMES, WRITTEN_TIMES};
 use super::state::bodies::{Bodies, Hash};
 use super::state::building::{Building, leaving};
 use super::state::damage;
-use super::{DataDir, Row, StoreError};
+use super::{DataDir, Row, StoreError, blocks};
 
 /// Disk space that even an empty migration needs, for the initial files of the new database and log.
 const ROOM_BYTES_MIN: u64 = 24 << 20;
@@ -131,7 +130,7 @@ fn examine(rows: &[Row]) -> io::Result<(Vec<Hash>, Footprint)> {
         if rows.is_empty() { Ok(State::new()) } else { State::from_rows(rows.iter().cloned()) };
     let state = state.map_err(io::Error::other)?;
     let named = objects::chunks(&state).map(|chunk| Ok(chunk.map_err(io::Error::other)?.0.0));
-    Ok((named.collect::<io::Result<_>>()?, Footprint::of(&state)?))
+    Ok((named.collect::<io::Result<_>>()?, Footprint::of(&state)))
 }
 
 /// Fails unless a copy of this size fits on the disk.
@@ -169,7 +168,7 @@ fn disk_bytes(path: &Path) -> io::Result<u64> {
         Ok(about) if about.is_dir() => {
             fs::read_dir(path)?.map(|entry| disk_bytes(&entry?.path())).sum()
         }
-        Ok(about) => Ok(about.blocks() * 512),
+        Ok(about) => Ok(blocks::used_bytes(&about)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error),
     }

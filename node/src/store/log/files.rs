@@ -113,10 +113,11 @@ impl Files {
     pub(super) fn remove_before(&self, first: u64) -> io::Result<()> {
         let removed = self.index().take_before(first);
         for Indexed { number, file, .. } in removed {
-            fs::remove_file(file_path(&self.path, number))?;
+            let path = file_path(&self.path, number);
+            fs::remove_file(&path)?;
             // Otherwise a read is in progress, and its end frees the file.
             if let Some(file) = Arc::into_inner(file) {
-                reclaim::gradually(file);
+                reclaim::gradually(file, &path);
             }
         }
         Ok(())

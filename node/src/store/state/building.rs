@@ -20,16 +20,14 @@ use crate::store::{DataDir, StoreError, space};
 
 /// Number of bytes written between two syncs. A larger sync would take long and delay the log's syncs.
 const STEP_BYTES: usize = 512 << 10;
-/// The most disk space that one such step can take.
-const STEP_ROOM_BYTES: u64 = 8 << 20;
 
-/// A callback that can throttle the build. It runs after every `STEP_BYTES` of data, and an error aborts the build.
-pub(crate) type Pause = Box<dyn FnMut() -> io::Result<()> + Send>;
+/// A callback that can throttle the build. It gets the bytes of each step, and an error aborts the build.
+pub(crate) type Pause = Box<dyn FnMut(usize) -> io::Result<()> + Send>;
 
 /// Returns a callback that aborts a build before it leaves less than `spare_bytes` free on the disk.
 pub(crate) fn leaving(dir: DataDir, spare_bytes: u64) -> Pause {
-    let least = spare_bytes.saturating_add(STEP_ROOM_BYTES);
-    Box::new(move || {
+    let least = spare_bytes.saturating_add(space::STEP_ROOM_BYTES);
+    Box::new(move |_| {
         if dir.free_bytes()? >= least {
             return Ok(());
         }
@@ -195,8 +193,8 @@ impl Steps {
         if self.bytes < STEP_BYTES {
             return Ok(());
         }
-        self.bytes = 0;
-        end().and_then(|()| (self.pause)())
+        let bytes = std::mem::take(&mut self.bytes);
+        end().and_then(|()| (self.pause)(bytes))
     }
 }
 

@@ -20,7 +20,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -29,7 +28,7 @@ use std::time::{Duration, Instant};
 use super::rows;
 use crate::store::dir::private;
 use crate::store::error::Damaged;
-use crate::store::{Fault, StoreError, sync};
+use crate::store::{Fault, StoreError, blocks, sync};
 
 /// How long a database may still hold its file lock after this process has closed the database.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
@@ -126,7 +125,8 @@ impl Db {
             .cache_capacity(sizes.cache);
         let tree = open_recovering(path, &config)?;
         let data = path.join("db");
-        let file = File::open(&data).map_err(StoreError::io("open", &data))?;
+        let file =
+            File::options().write(true).open(&data).map_err(StoreError::io("open", &data))?;
         let alive = Arc::new(());
         watch(config, fault.clone(), Arc::downgrade(&alive));
         let db = Self { tree, file, path: path.to_owned(), fault, _alive: alive };
@@ -152,10 +152,10 @@ impl Db {
         if is_damage(error) { self.damaged(error) } else { self.fail("read", error) }
     }
 
-    /// The disk space allocated to the database, in bytes.
+    /// The disk space that the database uses, in bytes.
     pub(crate) fn disk_bytes(&self) -> io::Result<u64> {
         let about = self.file.metadata().map_err(|error| self.fail("look at", &error))?;
-        Ok(about.blocks() * 512)
+        Ok(blocks::used_bytes(&about))
     }
 
     /// Iterates over rows in key order. As in [`Db::get`], damage gives an error but does not stop the store.
@@ -216,6 +216,10 @@ impl Db {
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.fault.check()?;
         self.tree.flush().map_err(|error| self.fail("flush", &error))?;
+        // Each time, because sled may have truncated the file.
+        if let Err(error) = blocks::keep_tight(&self.file) {
+            tracing::debug!(%error, "the file system may allocate ahead of the state");
+        }
         // Use fdatasync: syncing the file's timestamps too would cost a commit of the file system's journal.
         sync::data(&self.file).map_err(|error| self.fail("sync", &error))?;
         // A sync may have failed on one of sled's own threads. The calls above would not report that, but this does.

@@ -83,8 +83,7 @@ pub(crate) fn discard(path: &Path) {
     let database = File::options().write(true).open(path.join("db"));
     if let Err(error) = fs::remove_dir_all(path) {
         tracing::warn!(path = %path.display(), %error, "cannot remove an old state; the next start removes it");
-    }
-    if let Ok(database) = database {
-        reclaim::gradually(database);
+    } else if let Ok(database) = database {
+        reclaim::gradually(database, path);
     }
 }

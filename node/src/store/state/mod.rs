@@ -22,6 +22,7 @@ pub(crate) mod damage;
 pub(crate) mod db;
 pub(crate) mod files;
 pub(crate) mod generation;
+mod pace;
 pub(crate) mod pending;
 mod readable;
 pub(crate) mod rewrite;
@@ -48,7 +49,7 @@ use damage::Damage;
 use generation::{Generation, check_row};
 use pending::{RowChange, row_weight};
 use readable::Readable;
-use rewrite::Contents;
+use rewrite::{Contents, Terms};
 use rows::LARGE_BYTES;
 use table::Row;
 use writer::Writer;
@@ -73,6 +74,7 @@ struct Shared {
     queue: Queue<Job>,
     synced_index: AtomicU64,
     checkpoints: AtomicU64,
+    rewrites: AtomicU64,
     /// Total size in bytes of the writes that the writer thread has not processed yet.
     queued_bytes: AtomicU64,
     /// The size of the database on disk.
@@ -83,7 +85,7 @@ struct Shared {
     room: Room,
     /// See [`StateStore::holds_too_much`].
     holds_too_much: AtomicBool,
-    /// See [`StateStore::keeps_removed_bodies`].
+    /// Whether bodies stay on disk only because there is no room to record their removal. A rewrite drops them.
     keeps_removed_bodies: AtomicBool,
     /// Set by [`StateStore::stop`].
     is_stopping: AtomicBool,
@@ -105,11 +107,7 @@ enum Job {
     Sync(Done),
     Swap(Box<Generation>, Done),
     Mend(Hash, Arc<[u8]>, Done),
-    Rewrite {
-        state: Box<dyn Contents>,
-        bytes: u64,
-        spare_bytes: u64,
-    },
+    Rewrite(Box<dyn Contents>, Terms),
 }
 
 impl StateStore {
@@ -139,6 +137,7 @@ impl StateStore {
             queue: Queue::new(),
             synced_index: AtomicU64::new(applied_index),
             checkpoints: AtomicU64::new(0),
+            rewrites: AtomicU64::new(0),
             queued_bytes: AtomicU64::new(0),
             disk_bytes: AtomicU64::new(disk_bytes.map_err(StoreError::io("look at", dir.path()))?),
             in_flight: Mutex::new(Vec::new()),
@@ -279,6 +278,11 @@ impl StateStore {
         self.0.shared.checkpoints.load(Ordering::Relaxed)
     }
 
+    /// How many rewrites were completed since the state was opened.
+    pub(crate) fn rewrites(&self) -> u64 {
+        self.0.shared.rewrites.load(Ordering::Relaxed)
+    }
+
     /// The size of the database on disk in bytes, as of the last checkpoint. Excludes large bodies.
     pub fn disk_bytes(&self) -> u64 {
         self.0.shared.disk_bytes.load(Ordering::Relaxed)
@@ -287,14 +291,17 @@ impl StateStore {
     /// Reclaims disk space by copying `state` to a new database in the background, while writes continue. Gives up
     /// before the free disk space falls below `spare_bytes`.
     ///
-    /// Does nothing if a rewrite is in progress, or if `state` does not match the last write to this store.
+    /// Does nothing if a rewrite is in progress, if no row or body has changed since the last one began, or if `state`
+    /// does not match the last write to this store.
     pub fn rewrite(&self, state: Box<dyn Contents>, spare_bytes: u64) {
-        self.rewrite_within(state, 0, spare_bytes);
+        self.rewrite_on(Terms { spare_bytes, ..Terms::default() }, state);
     }
 
-    /// Like [`StateStore::rewrite`], but first reserves `bytes` for the copy, and does nothing if they cannot be had.
-    pub(crate) fn rewrite_within(&self, state: Box<dyn Contents>, bytes: u64, spare_bytes: u64) {
-        self.0.shared.submit(Job::Rewrite { state, bytes, spare_bytes });
+    /// Like [`StateStore::rewrite`], but does nothing unless the rewrite pays and its space can be reserved.
+    pub(crate) fn rewrite_on(&self, terms: Terms, state: Box<dyn Contents>) {
+        if self.0.shared.rewrite_pays(terms) {
+            self.0.shared.submit(Job::Rewrite(state, terms));
+        }
     }
 
     /// The free space of the store's disk.
@@ -310,11 +317,6 @@ impl StateStore {
     /// Whether a checkpoint that waits for space holds so much memory that the node must take no more entries.
     pub(crate) fn holds_too_much(&self) -> bool {
         self.0.shared.holds_too_much.load(Ordering::Relaxed)
-    }
-
-    /// Whether bodies stay on disk only because there is no room to record their removal. A rewrite drops them.
-    pub(crate) fn keeps_removed_bodies(&self) -> bool {
-        self.0.shared.keeps_removed_bodies.load(Ordering::Relaxed)
     }
 
     /// Starts building a new state, to be filled and then installed. Blocks for a few syncs.
@@ -393,6 +395,11 @@ impl Drop for Handle {
 }
 
 impl Shared {
+    fn rewrite_pays(&self, terms: Terms) -> bool {
+        self.disk_bytes.load(Ordering::Relaxed) > terms.above_bytes
+            || self.keeps_removed_bodies.load(Ordering::Relaxed)
+    }
+
     fn submit(&self, job: Job) {
         if let Err(job) = self.queue.push(job) {
             job.finish(Err(self.closed()));
@@ -425,7 +432,7 @@ impl Shared {
 impl Job {
     fn finish(self, outcome: io::Result<()>) {
         match self {
-            Self::Write { .. } | Self::Rewrite { .. } => {}
+            Self::Write { .. } | Self::Rewrite(..) => {}
             Self::Sync(done) | Self::Swap(_, done) | Self::Mend(_, _, done) => done(outcome),
         }
     }

@@ -20,12 +20,18 @@ use std::time::{Duration, Instant};
 use super::bodies::{Bodies, Hash};
 use super::building::{Building, Pause, leaving};
 use super::generation::Generation;
+use super::pace::Pace;
 use super::readable::Readable;
 use crate::store::room::Reservation;
 use crate::store::{DataDir, locked};
 
 /// The longest pause that throttles the copying thread. Cancelling a rewrite may wait this long.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The longest that a write of `YIELD_BYTES` or more waits for the copy: well below the time after which a disk counts
+/// as hung. A smaller write waits for its share of that.
+const YIELD_MAX: Duration = Duration::from_millis(400);
+const YIELD_BYTES: u64 = 1 << 20;
+const YIELD_STEP: Duration = Duration::from_millis(2);
 /// Maximum rounds in which the copying thread catches up with new checkpoints. The writer thread copies what remains.
 const ROUNDS_MAX: usize = 8;
 /// Number of changes that the writer thread can add in the time that one checkpoint takes.
@@ -44,11 +50,24 @@ pub trait Contents: Send {
     fn bodies(&self, each: &mut dyn FnMut(&Hash) -> io::Result<()>) -> io::Result<()>;
 }
 
+/// The conditions of a rewrite, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Terms {
+    /// The rewrite pays if the database is larger than this.
+    pub(crate) above_bytes: u64,
+    /// The space to reserve for the copy.
+    pub(crate) copy_bytes: u64,
+    /// The free space that the copy must leave.
+    pub(crate) spare_bytes: u64,
+}
+
 /// A new generation that is being written.
 pub(crate) struct Rewrite {
+    pub(super) began: Instant,
     thread: JoinHandle<io::Result<Building>>,
     since: Arc<Mutex<Since>>,
     is_given_up: Arc<AtomicBool>,
+    pub(super) pace: Arc<Pace>,
     old: Old,
     /// Checks the free space during the last changes, without throttling them.
     unthrottled: Pause,
@@ -76,15 +95,16 @@ impl Rewrite {
         number: u64,
         state: Box<dyn Contents>,
         old: Old,
-        spare_bytes: u64,
+        Terms { copy_bytes, spare_bytes, .. }: Terms,
         reservation: Reservation,
     ) -> io::Result<Self> {
         let (since, is_given_up) = (Arc::<Mutex<Since>>::default(), Arc::<AtomicBool>::default());
+        let pace = Arc::new(Pace::new(copy_bytes));
         let (noted, mut pause) =
-            (since.clone(), pause(dir.clone(), spare_bytes, is_given_up.clone()));
+            (since.clone(), pause(dir.clone(), spare_bytes, is_given_up.clone(), pace.clone()));
         let (unthrottled, from) = (leaving(dir.clone(), spare_bytes), old.clone());
         let build = move || {
-            pause()?;
+            pause(0)?;
             let mut building = Building::begin(&dir, number, pause)?;
             building.hold(reservation);
             state.rows(&mut |key, value| building.put_row(key, value))?;
@@ -100,12 +120,21 @@ impl Rewrite {
             Ok(building)
         };
         let thread = thread::Builder::new().name("store-rewrite".to_owned()).spawn(build)?;
-        Ok(Self { thread, since, is_given_up, old, unthrottled })
+        Ok(Self { began: Instant::now(), thread, since, is_given_up, pace, old, unthrottled })
     }
 
     /// Calls `change` to record changes that follow the copied state. They are later added to the new generation.
     pub(crate) fn note(&self, change: impl FnOnce(&mut Since)) {
         change(&mut locked(&self.since));
+    }
+
+    /// Delays a write of this size while the copy does not keep up with the checkpoints.
+    pub(super) fn keep_pace(&self, bytes: u64) {
+        let most = YIELD_MAX.mul_f64(bytes.min(YIELD_BYTES) as f64 / YIELD_BYTES as f64);
+        let began = Instant::now();
+        while self.pace.checkpoints_must_wait() && !self.is_ready() && began.elapsed() < most {
+            thread::sleep(YIELD_STEP.min(most));
+        }
     }
 
     /// Whether [`Rewrite::finish`] would return without waiting for the thread.
@@ -150,16 +179,19 @@ impl Since {
 }
 
 /// Returns a callback that throttles the copy, so that other work can run. Each call sleeps for the time that the last
-/// step of the copy took, at most `PAUSE_MAX`. It fails if the copy must stop.
-fn pause(dir: DataDir, spare_bytes: u64, is_given_up: Arc<AtomicBool>) -> Pause {
+/// step of the copy took, at most `PAUSE_MAX`, unless the copy is behind. It fails if the copy must stop.
+fn pause(dir: DataDir, spare_bytes: u64, is_given_up: Arc<AtomicBool>, pace: Arc<Pace>) -> Pause {
     let (mut began, mut check_room) = (Instant::now(), leaving(dir, spare_bytes));
-    Box::new(move || {
-        thread::sleep(began.elapsed().min(PAUSE_MAX));
+    Box::new(move |bytes| {
+        pace.note_copied(bytes);
+        if pace.copy_may_pause() {
+            thread::sleep(began.elapsed().min(PAUSE_MAX));
+        }
         began = Instant::now();
         if is_given_up.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::Interrupted.into());
         }
-        check_room()
+        check_room(bytes)
     })
 }
 
@@ -235,7 +267,8 @@ mod tests {
         let dir = DataDir::open(temp.path(), Arc::new(|fault| panic!("{fault}"))).expect("open");
         let bodies = Generation::create(&dir, 1).expect("create").bodies;
         let old = Old { readable: Arc::new(Readable::new(bodies.clone())), bodies };
-        let rewrite = Rewrite::begin(dir, 2, left(), old, u64::MAX, Reservation::default());
+        let terms = Terms { spare_bytes: u64::MAX, ..Terms::default() };
+        let rewrite = Rewrite::begin(dir, 2, left(), old, terms, Reservation::default());
         let error = rewrite.expect("begin").finish(2).err().expect("refused");
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
         assert!(!temp.path().join("state-2").exists());

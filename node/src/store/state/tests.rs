@@ -118,7 +118,9 @@ fn a_new_generation_replaces_a_checkpoint_that_waits() {
     let reader = bench.store.pins().pin(bench.index);
     bench.write(1..100, None, &[(gone.0, None)]);
     bench.put_off();
-    wait("it asks for a rewrite", || bench.store.keeps_removed_bodies());
+    wait("it asks for a rewrite", || {
+        bench.store.0.shared.keeps_removed_bodies.load(Ordering::Relaxed)
+    });
 
     // The copy is slower than the next write, which removes a row that the old generation never had.
     let (index, rows) = (bench.index, bench.rows.clone());
@@ -137,6 +139,22 @@ fn a_new_generation_replaces_a_checkpoint_that_waits() {
     assert!(bench.rows == rows && bench.index == index);
     for (hash, bytes) in [small, large, late, (gone.0, None)] {
         assert!(bench.store.body(&hash).ok() == bytes);
+    }
+}
+
+// N16
+#[test]
+fn no_rewrite_follows_another_unless_something_has_changed() {
+    let temp = tempfile::tempdir().expect("a directory");
+    let mut bench = Bench::open(temp.path());
+    // A write without rows changes only the header, as a tick does.
+    for (rows, rewrites) in [(1, 1), (0, 1), (1, 2)] {
+        bench.write(0..rows, Some(1), &[]);
+        let (index, rows) = (bench.index, bench.rows.clone());
+        bench.store.rewrite(Box::new(Modelled { index, rows, bodies: Vec::new() }), 0);
+        bench.sync();
+        assert_eq!(bench.store.0.shared.next_generation.load(Ordering::Relaxed), 2 + rewrites);
+        wait("it is counted", || bench.store.rewrites() == rewrites);
     }
 }
 

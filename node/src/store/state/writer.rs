@@ -8,6 +8,7 @@
 //!   between, no row refers to the file. The log also has the body, so replaying the log restores the reference.
 //! - Nothing is written that may not fit. A checkpoint that is put off keeps collecting changes, until there is room
 //!   for it or a new generation makes it needless.
+//! - No rewrite follows another unless a row or a body has changed in between, whatever the file system reports.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -15,11 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use holdfast_machine::grouped;
+
 use super::bodies::{Action, Bodies, BodyChange, Hash};
 use super::db::Changes;
 use super::generation::{Generation, discard};
 use super::pending::{Body, Came, Pending};
-use super::rewrite::{Contents, Old, Rewrite};
+use super::rewrite::{Contents, Old, Rewrite, Terms};
 use super::{Job, Shared};
 use crate::store::room::Reservation;
 use crate::store::space::Work;
@@ -51,6 +54,8 @@ pub(super) struct Writer {
     retired: VecDeque<Retired>,
     rewrite: Option<Rewrite>,
     rewrite_failed: Option<Instant>,
+    /// Whether the running or last rewrite copied the present rows and bodies, so that another would free nothing.
+    is_compact: bool,
 }
 
 /// The bodies of an earlier generation, kept because that generation may still have readers.
@@ -81,6 +86,7 @@ impl Writer {
             retired: VecDeque::new(),
             rewrite: None,
             rewrite_failed: None,
+            is_compact: false,
         }
     }
 
@@ -139,6 +145,7 @@ impl Writer {
             match job {
                 Job::Write { rows, bodies, header, applied_index, bytes, weight } => {
                     self.check_order(applied_index)?;
+                    self.is_compact &= rows.is_empty() && bodies.is_empty();
                     let bodies = self.put_files(bodies, applied_index)?;
                     self.pending.add(rows, bodies, header, applied_index);
                     if self.pending.is_large() {
@@ -146,16 +153,19 @@ impl Writer {
                             return Ok(false);
                         }
                         self.checkpoint()?;
+                        // The rest of a backlog would otherwise go into both generations.
+                        self.finish_rewrite()?;
                     }
                     self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
                     self.shared.queue.release(weight);
+                    if let Some(rewrite) = &self.rewrite {
+                        rewrite.keep_pace(bytes);
+                    }
                 }
                 Job::Sync(done) => locked(&self.shared.in_flight).push(done),
                 Job::Swap(generation, done) => self.swap_in(*generation, done)?,
                 Job::Mend(hash, bytes, done) => done(self.mend(&hash, &bytes)),
-                Job::Rewrite { state, bytes, spare_bytes } => {
-                    self.begin_rewrite(state, bytes, spare_bytes)?
-                }
+                Job::Rewrite(state, terms) => self.begin_rewrite(state, terms)?,
             }
         }
         Ok(true)
@@ -268,6 +278,7 @@ impl Writer {
         generation.commit(changes, applied_index)?;
         if let Some(rewrite) = &self.rewrite {
             rewrite.note(|since| pending.add_to(since));
+            rewrite.pace.note_written(pending.held_bytes());
         }
         self.note_disk_bytes()?;
         self.shared.readable.written(applied_index);
@@ -314,26 +325,24 @@ impl Writer {
         Ok(())
     }
 
-    fn begin_rewrite(
-        &mut self,
-        state: Box<dyn Contents>,
-        bytes: u64,
-        spare_bytes: u64,
-    ) -> io::Result<()> {
+    fn begin_rewrite(&mut self, state: Box<dyn Contents>, terms: Terms) -> io::Result<()> {
         let has_failed = self.rewrite_failed.is_some_and(|at| at.elapsed() < REWRITE_AGAIN_AFTER);
         if self.rewrite.is_some() || has_failed || state.applied_index() != self.last_index() {
             return Ok(());
         }
-        let Ok(reservation) = self.shared.room.reserve(Work::Rewrite, bytes)? else {
+        // The caller may have seen the size of a generation that has been replaced since.
+        if self.is_compact || !self.shared.rewrite_pays(terms) {
+            return Ok(());
+        }
+        let Ok(reservation) = self.shared.room.reserve(Work::Rewrite, terms.copy_bytes)? else {
             return Ok(());
         };
         self.pending.note_copied();
         let number = self.shared.next_generation.fetch_add(1, Ordering::Relaxed);
         let old =
             Old { bodies: self.generation.bodies.clone(), readable: self.shared.readable.clone() };
-        match Rewrite::begin(self.shared.dir.clone(), number, state, old, spare_bytes, reservation)
-        {
-            Ok(rewrite) => self.rewrite = Some(rewrite),
+        match Rewrite::begin(self.shared.dir.clone(), number, state, old, terms, reservation) {
+            Ok(rewrite) => (self.rewrite, self.is_compact) = (Some(rewrite), true),
             Err(error) => self.note_failed_rewrite(&error)?,
         }
         Ok(())
@@ -345,16 +354,25 @@ impl Writer {
             return Ok(());
         };
         rewrite.note(|since| self.pending.add_to(since));
+        let (began, before) = (rewrite.began, self.shared.disk_bytes.load(Ordering::Relaxed));
         match rewrite.finish(self.last_index()) {
-            Ok(generation) => self.swap(generation),
-            Err(error) => self.note_failed_rewrite(&error),
+            Ok(generation) => self.swap(generation)?,
+            Err(error) => return self.note_failed_rewrite(&error),
         }
+        tracing::info!(
+            "rewrote the state in {:.1} s: its database went from {} to {} bytes",
+            began.elapsed().as_secs_f64(),
+            grouped(before),
+            grouped(self.shared.disk_bytes.load(Ordering::Relaxed))
+        );
+        self.shared.rewrites.fetch_add(1, Ordering::Relaxed);
+        Ok(())
     }
 
     fn note_failed_rewrite(&mut self, error: &io::Error) -> io::Result<()> {
         self.shared.dir.fault().check()?;
         tracing::warn!(%error, "cannot write the state anew, which would give disk space back");
-        self.rewrite_failed = Some(Instant::now());
+        (self.rewrite_failed, self.is_compact) = (Some(Instant::now()), false);
         Ok(())
     }
 
@@ -388,6 +406,7 @@ impl Writer {
         self.set_put_off(None);
         self.shared.room.end_wait(Work::Checkpoint);
         (self.marked, self.removals_wait) = (Marked::default(), false);
+        self.shared.keeps_removed_bodies.store(false, Ordering::Relaxed);
         self.shared.readable.prefer(generation.bodies.clone(), index);
         self.shared.synced_index.store(index, Ordering::Release);
         let Generation { bodies, .. } = std::mem::replace(&mut self.generation, generation);

@@ -16,7 +16,7 @@ use crate::request::leadership::Leader;
 use crate::request::node::Node;
 use crate::request::quota::{NoRoom, QuotaLevel, Space};
 use crate::runtime;
-use crate::store::{StateStore, space};
+use crate::store::{StateStore, reclaim, space};
 
 /// Interval between disk checks. Even writes at 100 MB/s fill far less than the default reserve in one interval.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -31,6 +31,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// Checks the free disk space periodically. Also checks at once when the leader changes, or when this node has accepted
 /// a large volume of writes since the last check.
 pub(crate) async fn watch(node: Arc<Node>) {
+    reclaim::respect_floor(node.config.disk_floor_bytes);
     node.tasks.spawn(stall::watch(Arc::clone(&node)));
     warn_of_small_disk(&node).await;
     node.tasks.spawn(keep_ballast(node.store.clone()));
@@ -87,11 +88,12 @@ async fn warn_of_small_disk(node: &Node) {
 }
 
 impl Node {
-    /// Roughly the disk space that the data directory takes. Large bodies count only if they outweigh sled's waste.
+    /// Roughly the disk space that the data directory takes.
     pub(crate) fn disk_used_bytes(&self) -> u64 {
         let ballast = if self.store.room().has_ballast() { space::BALLAST_BYTES } else { 0 };
-        let state = self.store.disk_bytes().max(self.applied.state().bytes());
-        state + self.log.bytes_in(0..u64::MAX) + ballast
+        let state = self.applied.state();
+        let stored = (self.store.disk_bytes() + state.large_body_bytes()).max(state.bytes());
+        stored + self.log.bytes_in(0..u64::MAX) + ballast
     }
 
     /// Measures the space on the data directory's disk. Fails if the disk does not respond in time.
@@ -162,7 +164,7 @@ async fn look_at_disks(node: &Arc<Node>) {
     } else {
         node.alarms.clear(alarm::DISK_LOW);
     }
-    waste::look(node, &own).await;
+    waste::look(node, &own);
     if !node.is_leader() {
         return node.quota.note_voters(None, finished);
     }

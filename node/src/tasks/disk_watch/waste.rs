@@ -7,32 +7,23 @@ use holdfast_machine::{State, objects};
 use crate::raft::storage::machine::applied_index;
 use crate::request::node::Node;
 use crate::request::quota::Space;
-use crate::runtime;
 use crate::store::space::{self, Footprint};
-use crate::store::{Contents, EachRow, Hash};
+use crate::store::{Contents, EachRow, Hash, Terms};
 
 /// Starts a rewrite if the state uses much more space than it needs, or any more while work waits for space.
-pub(super) async fn look(node: &Node, own: &Space) {
+pub(super) fn look(node: &Node, own: &Space) {
     let state = node.applied.state();
-    let mut fresh = space::generation_max(&state);
-    // That counts large bodies, which are only linked. On a low disk, the difference is worth a look at each body.
-    if own.is_low && state.body_bytes() > 0 {
-        match runtime::blocking(move || Footprint::of(&state)).await {
-            Ok(footprint) => fresh = footprint.database,
-            Err(error) => tracing::warn!(%error, "cannot compute the size of the state"),
-        }
-    }
-    let used = node.store.disk_bytes();
+    // Large bodies are in neither database: a rewrite only links their files.
+    let fresh = Footprint::of(&state).database;
     let room = own.free_bytes.saturating_sub(own.floor_bytes);
-    let is_wanted = used > space::rewrite_above(fresh, room)
-        || (used > fresh && own.needed_bytes > 0)
-        || node.store.keeps_removed_bodies();
+    let above_bytes = if own.needed_bytes > 0 { fresh } else { space::rewrite_above(fresh, room) };
     // Only a rewrite shrinks the state's files. So it may use the space below the floor if the disk is low, or if the
     // copy would not fit once the disk is low.
-    let is_roomy = !own.is_low && room > fresh;
-    if is_wanted && (is_roomy || own.is_low || fresh + space::STATE_LEAVES > own.floor_bytes) {
+    let is_roomy = !own.is_low && room > fresh + space::STEP_ROOM_BYTES;
+    if is_roomy || own.is_low || fresh + space::STATE_LEAVES > own.floor_bytes {
         let spare_bytes = if is_roomy { own.floor_bytes } else { space::LOG_LEAVES };
-        node.store.rewrite_within(Box::new(node.applied.state()), fresh, spare_bytes);
+        node.store
+            .rewrite_on(Terms { above_bytes, copy_bytes: fresh, spare_bytes }, Box::new(state));
     }
 }
 

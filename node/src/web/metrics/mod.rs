@@ -305,6 +305,11 @@ impl Now {
             "Time that the oldest pending write of this node has been waiting for the disk",
             [([], node.waits_for_disk().write)],
         )?;
+        page.counter(
+            "state_rewrites",
+            "Times that this node wrote its state anew to free disk space",
+            node.store.rewrites(),
+        )?;
         let (quota, disk) = node.quota.refused();
         let refused = [("quota", quota), ("disk", disk)];
         page.counters_by(

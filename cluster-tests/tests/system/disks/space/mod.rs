@@ -1,5 +1,6 @@
 //! No node dies of the cluster's own writes, and whatever waits for disk space says how much it needs. // G9 N14
 
+mod rewrites;
 mod site;
 
 use std::ops::Range;
@@ -11,10 +12,11 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::quota::fill;
-use site::{Kind, MIB, Plan, Site};
+use site::{FileSystem, Kind, MIB, Plan, Site};
 
 const SMALL: Plan = Plan {
     nodes: 1,
+    file_system: FileSystem::Ext4,
     disk: 1024 * MIB,
     floor: 64 * MIB,
     quota: 256 * MIB,
@@ -160,7 +162,7 @@ async fn disks_of_the_documented_size_hold_their_quota() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `HOLDFAST_SEED=N` or `N..M` chooses the seeds.
+/// `HOLDFAST_SEED=N` or `N..M` chooses the seeds. Odd seeds run on XFS.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes minutes, so scripts/prove runs it"]
 async fn deleting_leads_from_any_full_disk_back_to_health() -> anyhow::Result<()> {
@@ -190,6 +192,7 @@ async fn search(seed: u64) -> anyhow::Result<Option<String>> {
     let mut random = SmallRng::seed_from_u64(seed);
     let plan = Plan {
         nodes: 3,
+        file_system: if seed.is_multiple_of(2) { FileSystem::Ext4 } else { FileSystem::Xfs },
         disk: random.random_range(200..400) * MIB,
         quota: random.random_range(20..120) * MIB,
         kind: *[Kind::Values, Kind::Variables, Kind::Objects].choose(&mut random).unwrap(),

@@ -17,6 +17,8 @@ pub(super) const MIB: u64 = 1 << 20;
 const IN_FLIGHT_BYTES: usize = 1 << 20;
 /// The most keys of one transaction.
 const KEYS_MAX: usize = 4096;
+/// About what a small XFS keeps for its journal and its reserves.
+const XFS_OWN_BYTES: u64 = 100 * MIB;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
@@ -26,8 +28,15 @@ pub(super) enum Kind {
 }
 
 #[derive(Clone, Copy, Debug)]
+pub(super) enum FileSystem {
+    Ext4,
+    Xfs,
+}
+
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     pub(super) nodes: usize,
+    pub(super) file_system: FileSystem,
     pub(super) disk: u64,
     pub(super) floor: u64,
     pub(super) quota: u64,
@@ -52,7 +61,10 @@ impl Site {
     /// `None` if the test must be skipped.
     pub(super) async fn start(plan: Plan) -> anyhow::Result<Option<Site>> {
         let Some(base) = loopfs::usable(env!("CARGO_TARGET_TMPDIR"))? else { return Ok(None) };
-        let disks = (0..=plan.nodes).map(|_| LoopFs::create_for(base, plan.disk, 8192));
+        let disks = (0..=plan.nodes).map(|_| match plan.file_system {
+            FileSystem::Ext4 => LoopFs::create_for(base, plan.disk, 8192),
+            FileSystem::Xfs => LoopFs::create_xfs(base, plan.disk + XFS_OWN_BYTES),
+        });
         let disks = disks.collect::<anyhow::Result<Vec<_>>>()?;
         let data_dirs = Some(disks.iter().map(|disk| disk.path().join("data")).collect());
         let args = [("disk-floor", plan.floor), ("quota", plan.quota)];
