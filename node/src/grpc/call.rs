@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_machine::{
-    Command, Fault, Origin, Reply, Request, Response, State, fenced, level, removal, trust,
+    Command, Fault, Origin, Reply, Request, Response, State, fenced, level, trust,
 };
 use holdfast_proto::v1;
 use tonic::Status;
@@ -22,7 +22,7 @@ use crate::runtime::{self, Instant};
 pub(crate) const NAMESPACE_DEFAULT: &str = "default";
 /// Maximum response size of a call in a `Pipeline` stream, in bytes. It allows several values of maximum length.
 const PIPED_RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// How long the lookup of a known name waits for a quorum, in a cluster that has never removed anything.
+/// How long the lookup of a known name waits for a quorum, on a node that hears no leader.
 const LOOKUP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
@@ -84,26 +84,28 @@ impl Call {
     /// Looks up the id of a name that this node knows; `None` if it does not, or if the name has been removed.
     ///
     /// The lookup is a read, because another node may have removed the name. Releases without removal answered it
-    /// without a quorum. For their programs this node still does, as long as it has never seen a removal.
+    /// without a quorum. For their programs this node still does, if there is no leader.
     pub(super) async fn known_id(
         &self,
         options: Option<v1::ReadOptions>,
         find: impl Fn(&State) -> Result<Option<i64>, Fault>,
     ) -> Result<Option<(i64, Header)>> {
-        let (node, mut state) = (&self.node, self.node.applied.state());
-        if node.checked(find(&state))?.is_none() {
+        let node = &self.node;
+        if node.checked(find(&node.applied.state()))?.is_none() {
             return Ok(None);
         }
-        if node.checked(removal::has_happened(&state))? {
-            state = self.read(options).await?;
-        } else {
-            let now = runtime::now();
-            let wait = (self.deadline().saturating_duration_since(now) / 2).min(LOOKUP_WAIT_MAX);
-            state = match node.read(options.unwrap_or_default().local, now + wait).await {
-                Err(ReadFailed::NoLeader) => state,
-                read => read.map_err(|failed| node.read_failed(failed))?,
-            };
+        let (now, deadline, local) =
+            (runtime::now(), self.deadline(), options.unwrap_or_default().local);
+        let wait = (deadline.saturating_duration_since(now) / 2).min(LOOKUP_WAIT_MAX);
+        let mut read = node.read(local, now + wait).await;
+        if matches!(read, Err(ReadFailed::NoLeader)) && node.is_in_touch(wait) {
+            // There is a leader, so this node may only be slow to apply a removal.
+            read = node.read(local, deadline).await;
         }
+        let state = match read {
+            Err(ReadFailed::NoLeader) => node.applied.state(),
+            read => read.map_err(|failed| node.read_failed(failed))?,
+        };
         Ok(node.checked(find(&state))?.map(|id| (id, self.header(&state))))
     }
 
