@@ -77,6 +77,9 @@ class Backend(Protocol):
             Absent: One of its records does not exist.
         """
 
+    def missing(self, ids: set[int]) -> set[int]:
+        """Returns those of the ids that have no record."""
+
     def remove(self, id_: int) -> None:
         """Removes a record if it exists."""
 

@@ -79,6 +79,7 @@ class Family:
         self._flagged: list[Any] = []
         self.members: list[Member] = []
         """The roots first."""
+        self._reached: list[Any] = []
         try:
             self._walk(roots)
         except BaseException:
@@ -127,8 +128,15 @@ class Family:
         records.reverse()
         return records
 
+    def presumed(self) -> set[int]:
+        """The numbers of the objects that the save takes to be stored already."""
+        own = {id(member.obj) for member in self.members}
+        children = [child for member in self.members for child in member.view.children]
+        others = {id(obj): obj for obj in self._reached + children if id(obj) not in own}
+        return set(filter(None, map(self._kind.number_of, others.values())))
+
     def _walk(self, roots: Sequence[Any]) -> None:
-        queue = list(roots)
+        queue = self._reached = list(roots)
         seen = {id(obj) for obj in queue}
         siblings = Siblings(roots, self._kind)
         for place, obj in enumerate(queue):

@@ -9,6 +9,7 @@
   until the cache is invalidated.
 - A save stores every change in the object and its parts, whether or not they are flagged as
   changed. It passes over siblings only (``siblings.py``).
+- A save that returns has also stored each unchanged part that another program had removed.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from typing import Any, Callable
 from blake3 import blake3
 
 from holdfast._engine import arguments
+from holdfast.errors import Applied
 from holdfast.persistence import ids
 from holdfast.persistence.backend import Absent, Backend, Filter
 from holdfast.persistence.envelope import Envelope, unwrapped, wrapped
@@ -31,6 +33,7 @@ from holdfast.persistence.errors import (
     DamagedObject,
     LoadError,
     StoreError,
+    StoreUnavailable,
     UnissuedId,
     UnloadableObject,
     UnstorableObject,
@@ -64,6 +67,8 @@ log = logging.getLogger("holdfast.persistence")
 
 _PICKLE = "pickle"
 _NOTHING = object()
+_SAVES_MAX = 16
+"""The number of attempts to save objects whose parts another program keeps removing."""
 
 
 @dataclass(frozen=True)
@@ -134,6 +139,7 @@ class ObjectStore(Store):
         saved again, unless its attribute ``changed`` is set to True. The save passes over
         siblings: if it comes to an attribute with more than 16 stored objects, this one among them,
         it takes the others only if their ``changed``, or that of the attribute's owner, is True.
+        An unchanged child that another program has removed is saved again, in a second step.
 
         An object that cannot carry an id, such as a list, gets a new id with each save, and each
         load returns a new copy of it. :meth:`replace` overwrites it.
@@ -301,18 +307,38 @@ class ObjectStore(Store):
         if copy_to == self.number_of(first):
             copy_to = None
         was_changed = getattr(first, "changed", False)
-        with self._live.watching() as written:
-            family = self._family(roots, is_copy=copy_to is not None)
-            try:
-                if class_name is not None:
-                    family.members[0].encoded.rename(class_name)
-                self._write(family, copy_to, written)
-            except BaseException:
-                family.flag_again()
-                raise
-        if copy_to is not None and was_changed:
-            first.changed = True
-        return roots
+        for _ in range(_SAVES_MAX):
+            with self._live.watching() as written:
+                family = self._family(roots, is_copy=copy_to is not None)
+                try:
+                    if class_name is not None:
+                        family.members[0].encoded.rename(class_name)
+                    self._write(family, copy_to, written)
+                    removed = self._removed_parts(family)
+                except BaseException:
+                    family.flag_again()
+                    raise
+            if not removed:
+                if copy_to is not None and was_changed:
+                    first.changed = True
+                return roots
+            family.flag_again()
+            self._live.doubted(removed)
+        raise StoreError(
+            f"{self.name}: another program removed parts of the object during each of "
+            f"{_SAVES_MAX} attempts to save it; save it again"
+        )
+
+    def _removed_parts(self, family: Family) -> set[int]:
+        """The objects that a write has left out as unchanged, but that the store no longer has.
+
+        Asked after the write, because a removal may come at any moment before it.
+        """
+        presumed = family.presumed()
+        try:
+            return self._backend.missing(presumed) if presumed else set()
+        except StoreUnavailable as error:
+            raise StoreUnavailable(error.store, error.waited, error.why, Applied.UNKNOWN) from error
 
     def _family(self, roots: builtins.list[Any], *, is_copy: bool) -> Family:
         """Encodes objects and their children, and assigns missing ids, but not to a copied root.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Callable
+from typing import TYPE_CHECKING, Callable, TypeVar
 
 from holdfast._engine import clock
 from holdfast._wire import calls
@@ -18,6 +18,8 @@ from holdfast.persistence.tree import Growing
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+T = TypeVar("T")
 
 _IDS_MAX = 65_536
 """The highest number of objects in one request."""
@@ -52,6 +54,18 @@ def load(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Sto
     raise UnsteadyTree(str(root), _TRIES_MAX)
 
 
+def missing(link: Link, wanted: set[int]) -> set[int]:
+    """Returns those of the ids that have no object. Transfers no bodies.
+
+    Raises:
+        StoreUnavailable: Never means that an object does not exist.
+    """
+    asked, left = list(wanted), set(wanted)
+    for start in range(0, len(asked), _IDS_MAX):
+        left.difference_update(_fetch(link, asked[start : start + _IDS_MAX], _existing))
+    return left
+
+
 def _try(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Stored] | None:
     """Returns the tree, or None if it changed in the meantime."""
     tree = Growing(root, is_here)
@@ -60,7 +74,7 @@ def _try(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Sto
         fetched = []
         for start in range(0, len(wanted), _IDS_MAX):
             asked = wanted[start : start + _IDS_MAX]
-            level = _fetch(link, asked)
+            level = _fetch(link, asked, _receive)
             at = level.revision if at is None else at
             for id_ in asked:
                 if id_ not in level.found:
@@ -74,12 +88,12 @@ def _try(link: Link, root: int, is_here: Callable[[int], bool]) -> dict[int, Sto
     return tree.objects
 
 
-def _fetch(link: Link, asked: Sequence[int]) -> _Level:
+def _fetch(link: Link, asked: Sequence[int], receive: Callable[[Link, Sequence[int]], T]) -> T:
     """Fetches objects at one revision. If the stream breaks, tries again on any node."""
     began = clock.monotonic()
     while True:
         try:
-            return _receive(link, asked)
+            return receive(link, asked)
         except DamagedObject:
             raise
         except HoldfastError as error:
@@ -87,6 +101,13 @@ def _fetch(link: Link, asked: Sequence[int]) -> _Level:
             has_passed = clock.monotonic() - began >= link.location.wait
             if has_passed or not is_worth_another(error):
                 link.explain(began, error)
+
+
+def _existing(link: Link, asked: Sequence[int]) -> list[int]:
+    namespace = link.location.namespace
+    request = proto.LoadObjectsRequest(namespace=namespace, ids=asked, only_records=True)
+    parts = link.parts(calls.LOAD_OBJECTS, request)
+    return [piece.record.id for part in parts for piece in part.pieces if piece.HasField("record")]
 
 
 def _receive(link: Link, asked: Sequence[int]) -> _Level:

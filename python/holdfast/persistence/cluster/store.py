@@ -86,6 +86,9 @@ class _Cluster:
     def fetch(self, root: int, is_here: Callable[[int], bool]) -> dict[int, Stored]:
         return load.load(self._links.get(), root, is_here)
 
+    def missing(self, ids: set[int]) -> set[int]:
+        return load.missing(self._links.get(), ids)
+
     def remove(self, id_: int) -> None:
         link = self._links.get()
         request = proto.RemoveObjectsRequest(namespace=link.location.namespace, ids=[id_])

@@ -159,6 +159,10 @@ class Locked:
         except FileNotFoundError:
             return None
 
+    def has(self, id_: int) -> bool:
+        """Whether an object exists."""
+        return (self._path / str(id_)).exists()
+
     def ids(self) -> list[int]:
         """The ids of all objects, in order. Ignores files with other names."""
         return _ids_in(self._path)

@@ -108,6 +108,10 @@ class _Files:
                 tree.grow(level)
         return tree.objects
 
+    def missing(self, ids: set[int]) -> set[int]:
+        with self._directory.reading() as directory:
+            return {id_ for id_ in ids if directory is None or not directory.has(id_)}
+
     def remove(self, id_: int) -> None:
         # Do not create a missing directory just to remove an object.
         with self._directory.reading() as directory:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast import Applied
+from holdfast import Applied, Client
 from holdfast.persistence import Object, StoreUnavailable, UnstorableObject
+from holdfast.persistence.siblings import FEW
 from tests.quick.persistence import classes
 from tests.quick.persistence.classes import Job
+from tests.support.cluster import wait_until
 
 
 # A simulation has its parameters in another object, and only the simulation is flagged.
@@ -60,6 +62,25 @@ def test_part_that_was_not_changed_is_not_saved_again(open_store, is_loaded):
     root.children[0].command, root.children[0].changed = "mine", True
     store.save(root)
     assert open_store().load(id_).children[0].command == "mine"
+
+
+def test_part_that_another_program_removed_is_saved_again(open_store):
+    store = open_store()
+    root = Job("root", Job("part", Job("part of the part")))
+    id_ = store.save(root)
+    open_store().remove(root.children[0].children[0].persistent_id)
+    store.save(root)
+    assert open_store().load(id_).children[0].children[0].command == "part of the part"
+
+
+def test_tree_is_saved_whole_after_its_namespace_was_removed(open_cluster, cluster, namespace):
+    store, whole = open_cluster(), Job("collection")
+    whole.children = [Job("task", whole) for _ in range(FEW + 1)]
+    id_ = store.save(whole)
+    with Client(cluster.endpoints) as admin:
+        wait_until(lambda: admin.removal.remove_namespace(f"{namespace}-store"), "nothing is left")
+    store.save(whole.children[0])
+    assert len(open_cluster().load(id_).children) == FEW + 1
 
 
 # A saved object and one loaded under the same id are two distinct objects.
