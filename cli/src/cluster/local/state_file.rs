@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The file is replaced atomically: a temporary file is written, synced and renamed, and then the directory is
 //!   synced.
-//! - The file is changed only under the [`Lock`].
+//! - The file is changed only under the [`Lock`], from what was read under that same lock.
 //! - A process listed in the file may have exited, so commands also check whether the process is still running.
 //! - Only `down --purge` deletes data.
 
@@ -189,7 +189,7 @@ impl LocalCluster {
     }
 }
 
-/// The lock that a command takes to change a local cluster. Commands hold it briefly, never while they wait for a node.
+/// The lock that a command takes to change a local cluster. No command holds it while it waits for a node to start.
 #[derive(Debug)]
 pub(crate) struct Lock {
     _file: File,

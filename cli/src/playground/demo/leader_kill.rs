@@ -11,12 +11,12 @@ use crate::cluster::probe::leader;
 use crate::cluster::{Connection, Probe};
 use crate::output::Outcome;
 use crate::playground::local::nodes::{kill_quietly, leader_node};
+use crate::playground::local::patience::PATIENCE;
 use crate::playground::local::ready::NAMESPACE;
 use crate::words::{measured, millis, node_name};
 
 /// Number of writes before the leader is killed. The same number of writes follows the kill.
 const WRITES: usize = 50;
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What the demo observed after it killed the leader.
 pub(super) struct Killed {
@@ -53,7 +53,7 @@ impl Killed {
 
 /// Writes, kills the leader, keeps writing, and reads everything back.
 pub(super) async fn run(places: &Places, endpoints: &[String]) -> Outcome<Killed> {
-    let connection = Connection::to(endpoints.to_vec(), NAMESPACE, TIMEOUT);
+    let connection = Connection::to(endpoints.to_vec(), NAMESPACE, PATIENCE);
     let state = connection.client.state();
     let object = connection.call(state.get_object_id("writes", "cli")).await?;
     let mut acknowledged = BTreeSet::new();

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::local::down::tear_down;
 use super::local::failover::fail_over;
 use super::local::nodes::start_one;
+use super::local::patience::PATIENCE;
 use super::local::ready::{not_back, until_healthy};
 use super::local::up::{UpArgs, up};
 use crate::cluster::Probe;
@@ -22,9 +23,6 @@ use crate::cluster::local::{LocalCluster, Places};
 use crate::output::{Code, Exit, Failure, Format, Outcome, Output, print_line};
 use crate::system::StopSignals;
 use crate::words::{human, millis, node_name, parse_duration};
-
-/// How long the cluster may take to be healthy after a restart.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
@@ -91,7 +89,7 @@ async fn acts(args: &DemoArgs, places: &Places, output: Output) -> Outcome<Exit>
     story.act(&format!("  {}", killed.sentence()), killed.json());
     let restart = Instant::now();
     start_one(places, killed.node, output).await?;
-    let healthy = until_healthy(&Probe::new(&endpoints), HEALTHY_WITHIN, |_| true).await;
+    let healthy = until_healthy(&Probe::new(&endpoints), PATIENCE, |_| true).await;
     healthy.map_err(|last| last.failure().unwrap_or_else(|| not_back(&last)))?;
     let name = node_name(killed.node);
     story.say(&format!("  {name} is started again, and back after {}.", human(restart.elapsed())));

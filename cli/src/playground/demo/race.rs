@@ -11,12 +11,12 @@ use tokio::task::JoinSet;
 use super::require;
 use crate::cluster::Connection;
 use crate::output::{Outcome, bytes_text};
+use crate::playground::local::patience::PATIENCE;
 use crate::playground::local::ready::NAMESPACE;
 use crate::words::{measured, millis};
 
 /// Number of callers per node.
 const CALLERS_PER_NODE: usize = 3;
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of the race.
 pub(super) struct Race {
@@ -82,7 +82,7 @@ pub(super) async fn run(endpoints: &[String]) -> Outcome<Race> {
 }
 
 async fn race(endpoint: String, caller: usize, start: Arc<Barrier>) -> Outcome<Created> {
-    let connection = Connection::to(vec![endpoint], NAMESPACE, TIMEOUT);
+    let connection = Connection::to(vec![endpoint], NAMESPACE, PATIENCE);
     let state = connection.client.state();
     let object = connection.client.state().get_object_id("race", "cli").await;
     start.wait().await;

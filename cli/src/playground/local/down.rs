@@ -67,7 +67,16 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
         return Ok(());
     };
     let waiting = Progress::start(output, "waiting for the nodes to stop");
-    let ended = stop_all(&cluster).await?;
+    let mut ended = stop_all(&cluster).await?;
+    // Another command may have started nodes meanwhile. Under the lock, it starts no more.
+    let lock = Lock::take(places).await?;
+    let mut cluster = LocalCluster::require(places)?;
+    for (node, how) in stop_all(&cluster).await? {
+        if how != Ended::WasStopped {
+            ended.retain(|(other, _)| *other != node);
+            ended.push((node, how));
+        }
+    }
     network::stop(&cluster).await;
     drop(waiting);
     for (node, how) in &ended {
@@ -76,25 +85,17 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
             output.note(&format!("{node} did not stop within {within} and was killed"));
         }
     }
-    forget_processes(places).await?;
+    forget_processes(&mut cluster);
+    cluster.save(places, &lock)?;
     if purge {
-        purge_files(places, &cluster).await?;
+        purge_files(places, &cluster, &lock)?;
         for node in cluster.nodes.iter().filter(|node| !node.made_here) {
             let dir = node.data_dir.display();
             output
                 .note(&format!("{dir} was left: it was not empty before the cluster was created"));
         }
     }
-    let stopped: Vec<String> = ended
-        .iter()
-        .filter(|(_, how)| *how != Ended::WasStopped)
-        .map(|(node, _)| node.clone())
-        .collect();
-    let data = cluster.data_dir.display();
-    let did = match stopped.as_slice() {
-        [] => "No node was running.".to_owned(),
-        names => format!("Stopped {} in {}.", listed(names, "and"), human(begin.elapsed())),
-    };
+    let (did, data) = (stopped_text(&ended, begin.elapsed()), cluster.data_dir.display());
     let text = if purge {
         format!("{did} Deleted the data in {data}.")
     } else {
@@ -118,8 +119,16 @@ pub(crate) async fn run(args: &DownArgs, output: Output) -> Outcome<()> {
     Ok(())
 }
 
+fn stopped_text(ended: &[(String, Ended)], took: Duration) -> String {
+    let stopped = ended.iter().filter(|(_, how)| *how != Ended::WasStopped);
+    match Vec::from_iter(stopped.map(|(node, _)| node.clone())).as_slice() {
+        [] => "No node was running.".to_owned(),
+        names => format!("Stopped {} in {}.", listed(names, "and"), human(took)),
+    }
+}
+
 /// Asks all nodes to stop, in parallel. Kills any node that is still running after `STOP_WITHIN`.
-async fn stop_all(cluster: &LocalCluster) -> Outcome<Vec<(String, Ended)>> {
+pub(super) async fn stop_all(cluster: &LocalCluster) -> Outcome<Vec<(String, Ended)>> {
     let asked: Vec<bool> = cluster.nodes.iter().map(ask_to_stop).collect::<Outcome<_>>()?;
     let deadline = Instant::now() + STOP_WITHIN;
     let mut ended = Vec::new();
@@ -169,23 +178,19 @@ pub(crate) fn unable(verb: &str, node: &LocalNode, error: &io::Error) -> Failure
         .help("run the command as the user who started the cluster")
 }
 
-async fn forget_processes(places: &Places) -> Outcome<()> {
-    let lock = Lock::take(places).await?;
-    let mut fresh = LocalCluster::require(places)?;
-    for node in &mut fresh.nodes {
+fn forget_processes(cluster: &mut LocalCluster) {
+    for node in &mut cluster.nodes {
         if node.state() == ProcessState::Stopped {
             node.process = None;
         }
     }
-    if !fresh.network_runs() {
-        fresh.network = None;
+    if !cluster.network_runs() {
+        cluster.network = None;
     }
-    fresh.save(places, &lock)
 }
 
 /// Deletes each node's data directory if Holdfast created it. Then deletes the parent directory if that is empty.
-async fn purge_files(places: &Places, cluster: &LocalCluster) -> Outcome<()> {
-    let _lock = Lock::take(places).await?;
+fn purge_files(places: &Places, cluster: &LocalCluster, _lock: &Lock) -> Outcome<()> {
     let ours = cluster.nodes.iter().filter(|node| node.made_here).map(|node| &node.data_dir);
     for dir in ours.chain(&cluster.retired) {
         gone(fs::remove_dir_all(dir), dir)?;

@@ -3,16 +3,18 @@
 //!
 //! The owner runs as a separate process, so that a real `kill -9` can end it with no chance to clean up. The heir waits
 //! in this process. Time is measured from the kill until the heir is granted the claim.
+//! If a master loses its lease by itself, as on a busy machine, the scene starts over.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use holdfast_client::{Claimed, Client, Error, Fence, Instance, LeaseHolder, Opened};
+use holdfast_client::{Claimed, Error, Fence, Instance, LeaseHolder, Opened};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
+use super::patience::{PATIENCE, patiently};
 use super::ready::NAMESPACE;
 use crate::cluster::local::{LocalCluster, Places};
 use crate::cluster::{CallArgs, Connection, endpoints};
@@ -27,6 +29,8 @@ const HEIR: &str = "master-b";
 const CLAIM_EVERY: Duration = Duration::from_millis(10);
 /// How much longer than the lease's ttl a fail-over may take. This margin leaves time for an election.
 const SLACK: Duration = Duration::from_secs(20);
+/// The least ttl of the heir. Only the owner's ttl decides how long the fail-over takes.
+const HEIR_TTL_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(crate) struct StandInArgs {
@@ -87,7 +91,15 @@ impl Failover {
 
 /// `holdfast local failover`.
 pub(crate) async fn run(places: &Places, ttl: Duration, output: Output) -> Outcome<()> {
-    let endpoints = LocalCluster::require(places)?.endpoints();
+    let cluster = LocalCluster::require(places)?;
+    // No patience brings back a stopped node.
+    let running = cluster.nodes.iter().filter_map(|node| node.pid()).count();
+    if running <= cluster.nodes.len() / 2 {
+        return Err(Failure::new(Code::DemoFailed, format!("{OWNER} cannot claim {SOURCE}"))
+            .cause(format!("{running} of {} nodes run, which is no majority", cluster.nodes.len()))
+            .help(format!("start them: holdfast up{}", places.name_flag())));
+    }
+    let endpoints = cluster.endpoints();
     let waiting = Progress::start(output, "waiting for the lease of the killed owner to run out");
     let failover = fail_over(&endpoints, ttl).await?;
     drop(waiting);
@@ -98,24 +110,41 @@ pub(crate) async fn run(places: &Places, ttl: Duration, output: Output) -> Outco
 /// Runs the fail-over on the cluster at these endpoints.
 pub(crate) async fn fail_over(endpoints: &[String], ttl: Duration) -> Outcome<Failover> {
     let connection = Connection::to(endpoints.to_vec(), NAMESPACE, SLACK);
-    let (mut owner, old_fence) = start_owner(endpoints, ttl).await?;
-    let heir = match hold(&connection, HEIR, ttl).await {
-        Ok(heir) => heir,
-        Err(failure) => {
-            kill(&mut owner).await?;
-            return Err(failure);
-        }
-    };
-    let sources = connection.client.change_sources();
-    let source = connection.call(sources.find_id(SOURCE)).await?;
-    kill(&mut owner).await?;
-    let killed = Instant::now();
-    let new_fence = wait_for_claim(&connection, &heir, source, killed + ttl + SLACK).await?;
-    let took = killed.elapsed();
-    check_fences(&connection, &heir, source, old_fence, new_fence).await?;
+    // As the same instance, the heir replaces the lease of an earlier attempt instead of waiting for it.
+    let instance = Instance::random();
+    let failover = patiently(async || play(&connection, &instance, ttl).await).await;
+    connection.close().await;
+    failover
+}
+
+async fn play(connection: &Connection, instance: &Instance, ttl: Duration) -> Outcome<Failover> {
+    let heir = hold(connection, HEIR, instance, ttl.max(HEIR_TTL_MIN)).await?;
+    let failover = take_over(connection, &heir, ttl).await;
     // The lease expires after its ttl anyway, so a failure to close it is harmless.
     let _lapses = heir.close().await;
-    connection.close().await;
+    failover
+}
+
+async fn take_over(
+    connection: &Connection,
+    heir: &LeaseHolder,
+    ttl: Duration,
+) -> Outcome<Failover> {
+    let source = connection.call(connection.client.change_sources().find_id(SOURCE)).await?;
+    let (mut owner, old_fence) = start_owner(&connection.endpoints, ttl).await?;
+    let early = connection.call(heir.claim(source)).await?;
+    kill(&mut owner).await?;
+    let killed = Instant::now();
+    if let Claimed::Granted { .. } = early {
+        return Err(Failure::new(
+            Code::LeaseLost,
+            format!("{OWNER} lost its lease before the kill"),
+        )
+        .help("this machine is too busy for such a short lease; raise --ttl"));
+    }
+    let new_fence = wait_for_claim(connection, heir, source, killed + ttl + SLACK).await?;
+    let took = killed.elapsed();
+    check_fences(connection, heir, source, old_fence, new_fence).await?;
     Ok(Failover { old_fence, new_fence, ttl, took })
 }
 
@@ -133,7 +162,8 @@ async fn start_owner(endpoints: &[String], ttl: Duration) -> Outcome<(Child, u64
     let mut line = String::new();
     if let Some(stdout) = owner.stdout.take() {
         let mut stdout = BufReader::new(stdout);
-        let within = tokio::time::timeout(ttl + SLACK * 2, stdout.read_line(&mut line)).await;
+        let within =
+            tokio::time::timeout(ttl + SLACK + PATIENCE, stdout.read_line(&mut line)).await;
         if !matches!(within, Ok(Ok(_))) {
             line.clear();
         }
@@ -153,16 +183,20 @@ async fn kill(owner: &mut Child) -> Outcome<()> {
 }
 
 /// Opens a lease, first waiting for any lease from an earlier run to expire.
-async fn hold(connection: &Connection, master: &str, ttl: Duration) -> Outcome<LeaseHolder> {
+async fn hold(
+    connection: &Connection,
+    master: &str,
+    instance: &Instance,
+    ttl: Duration,
+) -> Outcome<LeaseHolder> {
     let begin = Instant::now();
-    let instance = Instance::random();
     loop {
-        let opened = LeaseHolder::open(&connection.client, master, &instance, ttl).await;
+        let opened = LeaseHolder::open(&connection.client, master, instance, ttl).await;
         let held = match connection.ok(opened).await? {
             Opened::Granted(holder) => return Ok(holder),
             Opened::HeldBy(held) => held,
         };
-        if begin.elapsed() > SLACK {
+        if begin.elapsed() > ttl + SLACK {
             return Err(Failure::new(
                 Code::LeaseHeld,
                 format!("{master} has a live lease of another process (lease {})", held.lease),
@@ -222,16 +256,18 @@ async fn check_fences(
 pub(crate) async fn stand_in(args: &StandInArgs) -> Outcome<Exit> {
     let endpoints = endpoints::resolve(&args.call.cluster)?;
     let connection = Connection::to(endpoints, &args.call.namespace, args.call.timeout());
-    let client: &Client = &connection.client;
-    let holder = hold(&connection, &args.master, args.ttl).await?;
-    let sources = client.change_sources();
-    let source = connection.call(sources.find_id(&args.changesource)).await?;
-    let deadline = Instant::now() + args.ttl + SLACK;
-    let fence = wait_for_claim(&connection, &holder, source, deadline).await?;
+    let (instance, sources) = (Instance::random(), connection.client.change_sources());
+    let claim = async || {
+        let source = connection.call(sources.find_id(&args.changesource)).await?;
+        let holder = hold(&connection, &args.master, &instance, args.ttl).await?;
+        let deadline = Instant::now() + args.ttl + SLACK;
+        Ok((wait_for_claim(&connection, &holder, source, deadline).await?, holder))
+    };
+    let (fence, holder) = patiently(claim).await?;
     print_line(&format!("fence {fence}"));
     holder.lost().await;
-    Err(Failure::new(Code::LeaseLost, format!("{} lost its lease", args.master))
-        .help("this stand-in master ends here"))
+    // The scene notices this by itself, so there is no error to print.
+    Ok(Exit::No)
 }
 
 #[cfg(test)]

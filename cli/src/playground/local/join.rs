@@ -84,16 +84,16 @@ async fn launch(places: &Places) -> Outcome<(LocalCluster, u64, Vec<Started>)> {
     }
     let (client_port, peer_port) = next_ports(&cluster)?;
     let id = cluster.add(places, client_port, peer_port);
-    network::ensure(places, &mut cluster, &lock).await?;
-    let links = cluster.links;
-    let node = cluster.node_mut(id)?;
+    let node = cluster.node(id)?;
     if !node.made_here {
         let dir = node.data_dir.display();
         return Err(Failure::new(Code::ForeignDirectory, format!("{dir} is not empty"))
             .cause("a node that joins needs an empty directory")
             .help("move it away, and join again"));
     }
-    let started = vec![spawn(node, &Start::Join(running), links)?];
+    network::ensure(places, &mut cluster, &lock).await?;
+    let links = cluster.links;
+    let started = vec![spawn(cluster.node_mut(id)?, &Start::Join(running), links)?];
     cluster.save(places, &lock)?;
     Ok((cluster, id, started))
 }

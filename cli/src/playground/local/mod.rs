@@ -14,6 +14,7 @@ pub(crate) mod join;
 pub(crate) mod logs;
 pub(crate) mod network;
 pub(crate) mod nodes;
+pub(crate) mod patience;
 pub(crate) mod ports;
 pub(crate) mod ps;
 pub(crate) mod ready;

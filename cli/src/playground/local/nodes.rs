@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::down::{STOP_WITHIN, ask_to_stop, finish, unable};
 use super::network;
+use super::patience::{PATIENCE, patiently};
 use super::ready::Startup;
 use super::spawn::{Start, Started, spawn};
 use crate::cluster::local::{LocalCluster, LocalNode, Lock, Places, ProcessState};
@@ -15,7 +16,7 @@ use crate::cluster::{Probe, status};
 use crate::output::{Code, Failure, Outcome, Output, Progress};
 use crate::words::{NodeRef, node_name};
 
-/// How long a killed process may take to exit, and how long a started process may take to answer.
+/// How long a signal may take to have its effect.
 const DONE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Kills a node with SIGKILL.
@@ -141,7 +142,7 @@ pub(crate) async fn start_one(places: &Places, id: u64, output: Output) -> Outco
     let (node, mut started) = launch(places, id).await?;
     let _waiting = Progress::start(output, format!("waiting for {}", node.name()));
     let probe = Probe::eager(std::slice::from_ref(&node.endpoint));
-    let deadline = Instant::now() + DONE_WITHIN;
+    let deadline = Instant::now() + PATIENCE;
     Startup { probe, started: &mut started, deadline }.until_answers(id).await?;
     Ok(node)
 }
@@ -184,6 +185,12 @@ pub(crate) async fn retire(places: &Places, endpoint: &str) -> Outcome<Option<Pa
     finish(node, STOP_WITHIN).await?;
     let lock = Lock::take(places).await?;
     let mut fresh = LocalCluster::require(places)?;
+    // Another command may have started it again, and no later command would know of that process.
+    if let Some(again) = fresh.nodes.iter().find(|other| other.id == node.id)
+        && ask_to_stop(again)?
+    {
+        finish(again, STOP_WITHIN).await?;
+    }
     fresh.nodes.retain(|other| other.id != node.id);
     if node.made_here {
         fresh.retired.push(node.data_dir.clone());
@@ -208,7 +215,7 @@ async fn forget(places: &Places, id: u64) -> Outcome<()> {
 
 /// Returns the leader's entry in the state file. The entry names the process, so the caller can kill the leader.
 pub(crate) async fn leader_node(places: &Places) -> Outcome<LocalNode> {
-    running(places, NodeRef::Leader).await
+    patiently(async || running(places, NodeRef::Leader).await).await
 }
 
 /// Kills a node without printing anything.

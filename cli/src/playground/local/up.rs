@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use super::patience::PATIENCE;
 use super::ready::{self, Startup};
 use super::report::{NodeLine, Report};
 use super::spawn::{Start, Started, spawn};
-use super::{network, ports};
+use super::{down, network, ports};
 use crate::cluster::Probe;
 use crate::cluster::local::{
     Links, LocalCluster, LocalName, LocalNameArgs, LocalNode, Lock, Places, ProcessState,
@@ -26,7 +27,6 @@ use crate::words::parse_duration;
 
 /// The default number of nodes.
 const NODES_DEFAULT: u8 = 3;
-const TEMPORARY_READY_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
@@ -59,7 +59,7 @@ impl UpArgs {
             base_port: Some(0),
             data_dir: None,
             direct: true,
-            timeout: TEMPORARY_READY_WITHIN,
+            timeout: PATIENCE,
         }
     }
 
@@ -82,8 +82,12 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
     let seen = match launch.run(places, deadline).await {
         Ok(seen) => seen,
         Err(failure) => {
-            launch.give_up(places).await;
-            return Err(failure);
+            return Err(match launch.give_up(places).await {
+                Ok(()) => failure,
+                Err(left) => {
+                    failure.and_help(format!("the cluster was not removed: {}", left.what))
+                }
+            });
         }
     };
     drop(waiting);
@@ -100,8 +104,8 @@ pub(crate) async fn up(places: &Places, args: &UpArgs, output: Output) -> Outcom
 struct Launch {
     cluster: LocalCluster,
     started: Vec<Started>,
-    /// True if neither a state file nor data existed before this start.
-    is_new: bool,
+    /// The first node as this command started it, if neither a state file nor data existed before.
+    founder: Option<LocalNode>,
 }
 
 impl Launch {
@@ -115,21 +119,15 @@ impl Launch {
         };
         require_ports(&cluster)?;
         network::ensure(places, &mut cluster, &lock).await?;
-        let links = cluster.links;
         let is_new = loaded.is_none() && cluster.nodes.iter().all(|node| node.made_here);
-        let mut launch = Self { cluster, started: Vec::new(), is_new };
-        for node in &mut launch.cluster.nodes {
-            let start = match (node.joined, node.id) {
-                (true, _) => Start::Existing,
-                (false, 1) => Start::Form,
-                (false, _) => continue,
-            };
-            if node.state() == ProcessState::Stopped {
-                launch.started.push(spawn(node, &start, links)?);
-            }
-        }
-        launch.cluster.save(places, &lock)?;
-        Ok(launch)
+        let start_of = |node: &LocalNode| match (node.joined, node.id) {
+            (true, _) => Some(Start::Existing),
+            (false, 1) => Some(Start::Form),
+            (false, _) => None,
+        };
+        let started = start_stopped(places, &mut cluster, &lock, start_of)?;
+        let founder = cluster.nodes.first().filter(|_| is_new).cloned();
+        Ok(Self { cluster, started, founder })
     }
 
     /// Starts the nodes that have to join. Then waits until all nodes are voters and have applied a test write.
@@ -146,32 +144,32 @@ impl Launch {
         startup.until_all_vote(&wanted).await?;
         if !joining.is_empty() {
             let lock = Lock::take(places).await?;
-            let links = self.cluster.links;
-            for id in &joining {
-                let node = self.cluster.node_mut(*id)?;
-                if node.state() == ProcessState::Stopped {
-                    startup.started.push(spawn(node, &Start::Join(entries.clone()), links)?);
-                }
-            }
-            self.cluster.save(places, &lock)?;
+            // Another command may have started these nodes meanwhile.
+            self.cluster = LocalCluster::require(places)?;
+            let start_of = |node: &LocalNode| {
+                let start =
+                    if node.joined { Start::Existing } else { Start::Join(entries.clone()) };
+                joining.contains(&node.id).then_some(start)
+            };
+            startup.started.extend(start_stopped(places, &mut self.cluster, &lock, start_of)?);
         }
         startup.until_all_vote(&joining).await?;
         let revision = ready::write(&endpoints, deadline).await?;
         let seen = startup.until_all_applied(revision).await?;
-        self.note_joined(places).await?;
+        self.note_joined(places, &[wanted, joining].concat()).await?;
         Ok(seen)
     }
 
     /// Marks these nodes as joined, so that later starts omit the flags that form or join a cluster.
-    async fn note_joined(&mut self, places: &Places) -> Outcome<()> {
-        if self.cluster.nodes.iter().all(|node| node.joined) {
+    async fn note_joined(&mut self, places: &Places, ids: &[u64]) -> Outcome<()> {
+        if ids.is_empty() {
             return Ok(());
         }
         let lock = Lock::take(places).await?;
         // Reload the state file, because another command may have changed it while we waited for the nodes.
         let mut fresh = LocalCluster::require(places)?;
         for node in &mut fresh.nodes {
-            node.joined |= self.cluster.nodes.iter().any(|ours| ours.id == node.id);
+            node.joined |= ids.contains(&node.id);
         }
         fresh.save(places, &lock)?;
         self.cluster = fresh;
@@ -179,20 +177,23 @@ impl Launch {
     }
 
     /// Cleans up after a new cluster failed to start. Does nothing if the cluster or any node's data existed before.
-    async fn give_up(&mut self, places: &Places) {
-        if !self.is_new {
-            return;
-        }
+    async fn give_up(&mut self, places: &Places) -> Outcome<()> {
+        let Some(founder) = &self.founder else { return Ok(()) };
+        let _lock = Lock::take(places).await?;
+        // If its first node has changed, another command has finished, stopped or replaced the cluster.
+        let ours = LocalCluster::load(places)?.filter(|it| it.nodes.first() == Some(founder));
+        let Some(cluster) = ours else { return Ok(()) };
         for started in self.started.drain(..) {
             started.kill();
         }
-        network::stop(&self.cluster).await;
-        let Ok(_lock) = Lock::take(places).await else { return };
-        for node in &self.cluster.nodes {
+        down::stop_all(&cluster).await?;
+        network::stop(&cluster).await;
+        for node in &cluster.nodes {
             // Ignore errors, because the next `holdfast up` finds and reports any leftover files.
             let _left = fs::remove_dir_all(&node.data_dir);
         }
         let _left = fs::remove_file(places.state_file());
+        Ok(())
     }
 
     fn describe(&self) -> String {
@@ -201,6 +202,24 @@ impl Launch {
             count => format!("{count} nodes"),
         }
     }
+}
+
+/// Starts each stopped node for which `start_of` says how. Records each at once, because the next may fail to start.
+fn start_stopped(
+    places: &Places,
+    cluster: &mut LocalCluster,
+    lock: &Lock,
+    start_of: impl Fn(&LocalNode) -> Option<Start>,
+) -> Outcome<Vec<Started>> {
+    let mut started = Vec::new();
+    for nth in 0..cluster.nodes.len() {
+        let node = &mut cluster.nodes[nth];
+        if let Some(start) = start_of(node).filter(|_| node.state() == ProcessState::Stopped) {
+            started.push(spawn(node, &start, cluster.links)?);
+            cluster.save(places, lock)?;
+        }
+    }
+    Ok(started)
 }
 
 /// Chooses the nodes, ports and directories of a new cluster, without starting anything.

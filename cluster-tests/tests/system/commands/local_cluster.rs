@@ -137,3 +137,47 @@ async fn a_roll_restarts_every_node_and_only_a_healthy_cluster() -> anyhow::Resu
     ensure!(ended.code == Some(6) && pids()? == before, "{ended:?}");
     Ok(())
 }
+
+/// Regression: the slower `up` recorded processes that had ended at once, and `down --purge` left the real ones running.
+#[test]
+fn down_stops_all_that_two_first_starts_have_started() -> anyhow::Result<()> {
+    let local = User::new()?;
+    let ended = std::thread::scope(|scope| {
+        let other = scope.spawn(|| local.run("up --base-port 0"));
+        [local.run("up --base-port 0"), other.join().expect("it does not panic")]
+    });
+    local.ok("down --purge")?;
+    let (data, mut left) = (local.local_data().display().to_string(), Vec::new());
+    for process in std::fs::read_dir("/proc")?.flatten() {
+        let line = std::fs::read_to_string(process.path().join("cmdline"));
+        if line.is_ok_and(|line| line.contains(&data)) {
+            let pid =
+                rustix::process::Pid::from_raw(process.file_name().to_string_lossy().parse()?);
+            rustix::process::kill_process(pid.context("a pid")?, rustix::process::Signal::KILL)?;
+            left.push(pid);
+        }
+    }
+    ensure!(left.is_empty(), "{left:?} ran on");
+    for ended in ended {
+        let ended = ended?;
+        ensure!(ended.code == Some(0) || ended.stderr.contains("already-up"), "{ended:?}");
+    }
+    Ok(())
+}
+
+/// Regression: one claim that timed out ended the scene.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fail_over_outlasts_a_cluster_that_stalls() -> anyhow::Result<()> {
+    let local = std::sync::Arc::new(User::new()?);
+    local.ok("up --base-port 0 -n 1")?;
+    let user = local.clone();
+    let scene = tokio::task::spawn_blocking(move || script(&user, "failover --ttl 2s"));
+    let has_heir = async || local.ok("master show master-b --namespace _local").ok();
+    wait_for("the scene has begun", HANG, has_heir).await?;
+    local.ok("local pause n1")?;
+    // Longer than the lease of either master.
+    tokio::time::sleep(millis(10_500)).await;
+    local.ok("local resume")?;
+    ensure!(scene.await??.contains("was refused"));
+    Ok(())
+}
