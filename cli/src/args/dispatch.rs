@@ -3,32 +3,23 @@
 use std::pin::Pin;
 
 use clap::ArgMatches;
-use clap::parser::ValueSource;
 use tokio::runtime::Builder;
 
-use super::{Command, help};
+use super::{Command, empty_namespace, help};
 use crate::cluster::local::Places;
-use crate::commands::changesource::ChangesourceVerb;
-use crate::commands::master::MasterVerb;
 use crate::commands::recovery::{backup, recover, restore};
 use crate::commands::{
     changesource, clients, config, doctor, form, init, join, lock, master, members, namespace,
     object, state, status, stm, trust, ui, watch,
 };
-use crate::output::{Code, Exit, Failure, Outcome, Output};
+use crate::output::{Exit, Outcome, Output};
 use crate::playground::local::{self, down, failover, logs, network, ps, up};
 use crate::playground::{bench, demo};
 use crate::serve;
 use crate::system::{container, program};
 
 pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Outcome<Exit> {
-    if has_empty_namespace(matches) {
-        if destroys(command) {
-            let help = "name the namespace, or leave out --namespace to use the default";
-            return Err(Failure::new(Code::Usage, "--namespace is empty").help(help));
-        }
-        output.note("warning: --namespace is empty, so this command uses its default");
-    }
+    empty_namespace::check(command, matches, output)?;
     let done = |()| Exit::Done;
     match command {
         // A node creates its own async runtime, so these commands do not use the runtime that `wait` creates.
@@ -71,21 +62,6 @@ pub(crate) fn run(command: &Command, matches: &ArgMatches, output: Output) -> Ou
         Command::StandIn(args) => wait(failover::stand_in(args)),
         Command::Network(args) => wait(network::process::run(args)),
     }
-}
-
-/// Whether a command removes or overwrites so much that it must not guess its namespace.
-fn destroys(command: &Command) -> bool {
-    matches!(command, Command::State(args) if args.destroys())
-        || matches!(command, Command::Master(args) if matches!(args.verb, MasterVerb::Remove { .. }))
-        || matches!(command, Command::Changesource(args) if matches!(args.verb, ChangesourceVerb::Remove { .. }))
-}
-
-/// Whether the command line has `--namespace ""`, as an unset shell variable gives. Released scripts may rely on it.
-fn has_empty_namespace(matches: &ArgMatches) -> bool {
-    let is_empty =
-        matches!(matches.try_get_one::<String>("namespace"), Ok(Some(it)) if it.is_empty());
-    (is_empty && matches.value_source("namespace") == Some(ValueSource::CommandLine))
-        || matches.subcommand().is_some_and(|(_, inner)| has_empty_namespace(inner))
 }
 
 /// Runs a command on this thread.

@@ -5,6 +5,7 @@
 
 pub(crate) mod dispatch;
 mod early;
+mod empty_namespace;
 mod groups;
 mod help;
 pub(crate) mod usage;

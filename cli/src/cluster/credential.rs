@@ -29,7 +29,11 @@ pub(crate) fn choose(flag: Option<&Path>) -> Outcome<Option<&'static Credential>
     };
     let credential = match input::is_read_once(&path) {
         true => from_stream(&path)?,
-        false => Credential::read(path).map_err(unusable)?,
+        false => {
+            let credential = Credential::read(&path).map_err(unusable)?;
+            File::open(path).and_then(|file| input::protect(&file)).map_err(unusable)?;
+            credential
+        }
     };
     Ok(Some(CHOSEN.get_or_init(|| credential)))
 }

@@ -222,7 +222,7 @@ async fn remove(connection: &Connection, name: &str, output: Output) -> Outcome<
     if let Some(records) = connection.call(state.find_object_id(name, MASTER_CLASS)).await? {
         connection.call(removal.force_remove_object(records)).await?;
     }
-    remove::done(output, ("holdfast.master.remove/v1", "master"), name, id);
+    remove::done(connection, output, ("holdfast.master.remove/v1", "master"), name, id);
     Ok(())
 }
 

@@ -24,8 +24,17 @@ pub(super) async fn call<T>(
     })
 }
 
-/// Prints that something is gone. `member` is the JSON member with the name.
-pub(super) fn done(output: Output, (schema, member): (&str, &str), name: &str, id: i64) {
-    let json = || json!({ "schema": schema, member: name, "id": id.to_string() });
+/// Prints that something is gone, and from which namespace. `member` is the JSON member with the name.
+pub(super) fn done(
+    connection: &Connection,
+    output: Output,
+    (schema, member): (&str, &str),
+    name: &str,
+    id: i64,
+) {
+    let namespace = connection.client.namespace();
+    let json =
+        || json!({ "schema": schema, member: name, "id": id.to_string(), "namespace": namespace });
     output.answer(&format!("removed {name}"), json);
+    output.note(&format!("in namespace {namespace}"));
 }

@@ -6,6 +6,7 @@
 //! - Only regular files are ever replaced or removed. Symlinks are followed. A pipe, a character device, or a
 //!   descriptor such as `/dev/stdout` is a stream, and is written in place.
 //! - Failing to write the whole content to a stream is an error, even if the only cause is that the reader has exited.
+//! - A file that the command has opened as an input is refused, under any of its names.
 //! - Secrets are not written to a terminal.
 //! - Another user's symlink or pipe in a shared directory such as `/tmp` is refused.
 
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::input::is_dash;
+use super::input::{is_dash, is_protected};
 use super::scratch::Scratch;
 use crate::output::{Audience, Code, Failure, Outcome, Output};
 
@@ -46,6 +47,16 @@ impl Destination {
     /// Resolves a destination without changing anything. Opening a named pipe blocks until the pipe has a reader.
     pub(crate) fn open(path: &Path) -> Outcome<Destination> {
         let to = To::of(path).map_err(|error| failed(path, &error))?;
+        let found = match &to {
+            To::File(file) => file.metadata(),
+            To::Stream(stream) | To::Stdout(stream) => stream.metadata(),
+        };
+        if found.is_ok_and(|found| is_protected(&found)) {
+            let what = format!("{} is also an input of this command", name(path));
+            return Err(
+                Failure::new(Code::LocalFiles, what).help("nothing was written; name another file")
+            );
+        }
         Ok(Destination { path: path.to_owned(), to })
     }
 

@@ -5,12 +5,13 @@
 //! - Input over the size limit is refused without being read to the end. Input is never truncated.
 //! - A command can use standard input for only one of its inputs.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use crate::output::{Code, Failure, Outcome};
 
@@ -18,6 +19,22 @@ use crate::output::{Code, Failure, Outcome};
 pub(crate) const STDIN: &str = "stdin";
 
 static IS_STDIN_TAKEN: AtomicBool = AtomicBool::new(false);
+/// The regular files that this command reads. They stay open, so that no other file gets one of their inodes.
+static READ: Mutex<Vec<(File, Metadata)>> = Mutex::new(Vec::new());
+
+/// Notes a file that this command reads, so that it does not write there.
+pub(crate) fn protect(file: &File) -> io::Result<()> {
+    let about = file.metadata()?;
+    if about.is_file() {
+        READ.lock().unwrap_or_else(PoisonError::into_inner).push((file.try_clone()?, about));
+    }
+    Ok(())
+}
+
+pub(super) fn is_protected(file: &Metadata) -> bool {
+    let read = READ.lock().unwrap_or_else(PoisonError::into_inner);
+    read.iter().any(|(_, it)| (it.dev(), it.ino()) == (file.dev(), file.ino()))
+}
 
 /// Returns true if the path is `-`, which means standard input or output. A file named `-` is written `./-`.
 pub(crate) fn is_dash(path: &Path) -> bool {
@@ -46,7 +63,7 @@ impl Input {
             false => Ok(file),
         });
         let file = file.map_err(|error| Failure::file("read", path, &error))?;
-        Ok(Input { file, name: path.display().to_string() })
+        Input::of(file, path.display().to_string())
     }
 
     pub(crate) fn stdin() -> Outcome<Input> {
@@ -55,10 +72,12 @@ impl Input {
                 .help("write - only once, and name a file for the other"));
         }
         let file = io::stdin().as_fd().try_clone_to_owned();
-        Ok(Input {
-            file: file.map_err(|error| unreadable(STDIN, &error))?.into(),
-            name: STDIN.into(),
-        })
+        Input::of(file.map_err(|error| unreadable(STDIN, &error))?.into(), STDIN.into())
+    }
+
+    fn of(file: File, name: String) -> Outcome<Input> {
+        protect(&file).map_err(|error| unreadable(&name, &error))?;
+        Ok(Input { file, name })
     }
 
     /// Reads the whole input. Fails if it exceeds `bytes_max` bytes.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use holdfast_machine::changesources::{self, ChangeSource};
 use holdfast_machine::masters::{self, Master};
 use holdfast_machine::values::{self, Found, Listed, Object};
-use holdfast_machine::{Fault, State};
+use holdfast_machine::{Fault, State, removal};
 
 use super::file::{read_state, unreadable};
 use crate::serve::ServeError;
@@ -34,6 +34,11 @@ impl Contents {
         let state = read_state(&head, &mut reader).map_err(failed)?;
         reader.bodies(|_| Ok(())).map_err(failed)?;
         Ok(Contents { head, namespace, state, name: name.to_owned() })
+    }
+
+    /// Whether the backup was taken during the removal of the namespace, and so has only a part of it.
+    pub fn is_being_removed(&self) -> bool {
+        removal::is_underway(&self.state, &self.namespace)
     }
 
     /// The id of an object, if it exists.

@@ -166,13 +166,6 @@ pub(crate) struct SourceArgs {
     pub(crate) from_backup: Option<PathBuf>,
 }
 
-impl StateArgs {
-    /// Whether the command overwrites or removes many values, and so must not guess its namespace.
-    pub(crate) fn destroys(&self) -> bool {
-        matches!(self.verb, StateVerb::Import { overwrite: true, .. } | StateVerb::Drop { .. })
-    }
-}
-
 const IMPORT_HELP: &str = "\
 An export is imported with its ids, and refused if it is incomplete. To load values, write one on each line; \
 missing objects are created:

@@ -5,8 +5,9 @@
 //! Invariants:
 //! - Nothing is deleted, and masters and change sources are never written.
 //! - Values that are equal are not written, so the command can be repeated.
+//! - A missing object gets the file's id only if the file is an export of this cluster and this namespace.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::BufReader;
 use std::path::Path;
 
@@ -14,10 +15,12 @@ use holdfast_client::{Error, Row, Written};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::source::Source;
+use super::limits::Line;
+use super::old_ids;
+use super::source::{Source, is_being_removed};
 use super::transfer::{self, damaged};
 use crate::cluster::Connection;
-use crate::files::export_file::Reader;
+use crate::files::export_file::{Head, Reader};
 use crate::files::lines::{Bad, Lines};
 use crate::files::value_file;
 use crate::output::{Code, Exit, Failure, Outcome, Output};
@@ -36,13 +39,31 @@ pub(super) struct Mode {
 /// The content of a file.
 #[derive(Default)]
 struct Plan {
-    objects: Vec<(ObjectName, BTreeMap<String, Wanted>)>,
+    /// The first line of an export.
+    head: Option<Head>,
+    /// Whether the file was exported from the cluster and the namespace that it goes to.
+    is_from_here: bool,
+    objects: Vec<Object>,
     /// The index of each of the `objects`.
     places: HashMap<ObjectName, usize>,
     /// The masters, change sources and objects of an export with their lines, by each of their keys.
     identities: HashMap<Key, (u64, Identity)>,
     /// The first line that an import without `--overwrite` would refuse, and why.
     conflict: Option<(u64, String)>,
+    /// The error for the first line that breaks a limit.
+    refusal: Option<Failure>,
+}
+
+/// An object of the file.
+struct Object {
+    name: ObjectName,
+    values: BTreeMap<String, Wanted>,
+    /// Its id in an export.
+    exported_id: Option<i64>,
+    /// Its id in the cluster before the import.
+    found_id: Option<i64>,
+    /// Its id after the import; `None` while it awaits a new one.
+    id: Option<i64>,
 }
 
 /// A value of the file.
@@ -85,8 +106,24 @@ pub(super) async fn import(
 ) -> Outcome<Exit> {
     let (name, file, is_by_hand) = transfer::open(from)?;
     let (mut plan, file) = (Plan::default(), BufReader::new(file));
-    let read = if is_by_hand { plan.read_values(file) } else { plan.read_export(file) };
+    let read = if is_by_hand {
+        plan.read_values(file, &name)
+    } else {
+        plan.read_export(file, &name, mode)
+    };
     read.map_err(|bad| damaged(&name, &bad))?;
+    plan.refusal.take().map_or(Ok(()), Err)?;
+    let namespace = connection.client.namespace();
+    output.note(&format!("into namespace {namespace}"));
+    if let Some(from) = plan.namespace().filter(|from| mode.overwrite && *from != namespace) {
+        output
+            .note(&format!("warning: {name} was exported from namespace {from}, not {namespace}"));
+    }
+    if is_being_removed(connection).await? {
+        return Err(Failure::new(Code::Refused, format!("namespace {namespace} is being removed"))
+            .help("nothing was imported; holdfast namespace list shows what is left")
+            .field("reason", "BEING_REMOVED"));
+    }
     plan.compare(&Source::cluster(connection, false)).await?;
     if let Some((line, why)) = plan.conflict.as_ref().filter(|_| !mode.overwrite) {
         let what = format!("line {line} of {name} contradicts what is in the cluster");
@@ -98,32 +135,54 @@ pub(super) async fn import(
             .field("line", line));
     }
     if !mode.dry_run {
-        plan.write(connection).await.map_err(|failure| failure.and_help(transfer::GO_ON))?;
+        plan.write(connection, output)
+            .await
+            .map_err(|failure| failure.and_help(transfer::GO_ON))?;
     }
-    plan.report(mode, output);
+    plan.report(namespace, mode, output);
     Ok(Exit::Done)
 }
 
 impl Plan {
-    fn read_values(&mut self, file: impl std::io::BufRead) -> Result<(), Bad> {
+    /// The namespace that the file was exported from.
+    fn namespace(&self) -> Option<&str> {
+        self.head.as_ref().map(|head| head.namespace.as_str())
+    }
+
+    fn read_values(&mut self, file: impl std::io::BufRead, name: &str) -> Result<(), Bad> {
         let mut lines = Lines::new(file);
         while let Some(value) = value_file::next(&mut lines)? {
+            self.note_limits(Line { file: name, number: value.line }.check_value(&value));
             let place = self.place_of(value.object);
             self.want(place, value.key, value.line, value.json.into_bytes())?;
         }
         Ok(())
     }
 
-    fn read_export(&mut self, file: impl std::io::BufRead) -> Result<(), Bad> {
+    fn read_export(
+        &mut self,
+        file: impl std::io::BufRead,
+        name: &str,
+        mode: Mode,
+    ) -> Result<(), Bad> {
         let (mut rows, mut places) = (Reader::begin(file)?, HashMap::new());
+        self.head = Some(rows.head().clone());
         while let Some((line, row)) = rows.next()? {
+            let at = Line { file: name, number: line };
+            self.note_limits(if mode.overwrite {
+                at.check_texts(&row)
+            } else {
+                at.check_row(&row)
+            });
             if let Some(identity) = Identity::of(&row) {
                 self.identities.extend(identity.keys().map(|key| (key, (line, identity.clone()))));
             }
             match row {
                 Row::Master { .. } | Row::ChangeSource { .. } => {}
                 Row::Object { id, name, class_name } => {
-                    places.insert(id, self.place_of(ObjectName { class: class_name, name }));
+                    let place = self.place_of(ObjectName { class: class_name, name });
+                    self.objects[place].exported_id = Some(id);
+                    places.insert(id, place);
                 }
                 Row::Value { object, name, bytes } => {
                     let unknown =
@@ -135,15 +194,20 @@ impl Plan {
         Ok(())
     }
 
+    fn note_limits(&mut self, checked: Outcome<()>) {
+        self.refusal = self.refusal.take().or(checked.err());
+    }
+
     fn place_of(&mut self, object: ObjectName) -> usize {
         *self.places.entry(object).or_insert_with_key(|object| {
-            self.objects.push((object.clone(), BTreeMap::new()));
+            let (name, values) = (object.clone(), BTreeMap::new());
+            self.objects.push(Object { name, values, exported_id: None, found_id: None, id: None });
             self.objects.len() - 1
         })
     }
 
     fn want(&mut self, place: usize, key: String, line: u64, bytes: Vec<u8>) -> Result<(), Bad> {
-        let values = &mut self.objects[place].1;
+        let values = &mut self.objects[place].values;
         if let Some(earlier) = values.get(&key).filter(|earlier| earlier.bytes != bytes) {
             return Err(Bad {
                 line,
@@ -154,9 +218,13 @@ impl Plan {
         Ok(())
     }
 
-    /// Sets the action of each value, and finds the first conflict.
+    /// Sets the id of each object and the action of each value, and finds the first conflict.
     async fn compare(&mut self, cluster: &Source) -> Outcome<()> {
-        let ((_, mut rows), mut places) = (cluster.rows().await?, HashMap::new());
+        let ((here, mut rows), mut places) = (cluster.rows().await?, HashMap::new());
+        let is_here =
+            |from: &Head| from.cluster_id == here.cluster_id && from.namespace == here.namespace;
+        self.is_from_here = self.head.as_ref().is_some_and(is_here);
+        let mut taken = HashSet::new();
         while let Some(part) = rows.next().await? {
             for row in part {
                 if let Some(found) = Identity::of(&row) {
@@ -167,6 +235,7 @@ impl Plan {
                     Row::Object { id, name, class_name } => {
                         let place = self.places.get(&ObjectName { class: class_name, name });
                         places.extend(place.map(|place| (id, *place)));
+                        taken.insert(id);
                     }
                     Row::Value { object, name, bytes } => {
                         if let Some(place) = places.get(&object) {
@@ -175,6 +244,13 @@ impl Plan {
                     }
                 }
             }
+        }
+        for (id, place) in places {
+            self.objects[place].found_id = Some(id);
+        }
+        for object in &mut self.objects {
+            let old_id = object.exported_id.filter(|id| self.is_from_here && !taken.contains(id));
+            object.id = object.found_id.or(old_id);
         }
         Ok(())
     }
@@ -189,7 +265,7 @@ impl Plan {
     }
 
     fn compare_value(&mut self, place: usize, key: &str, found: &[u8]) {
-        let (object, values) = &mut self.objects[place];
+        let Object { name: object, values, .. } = &mut self.objects[place];
         let Some(wanted) = values.get_mut(key) else { return };
         wanted.action = (wanted.bytes != found).then_some(Action::Replace);
         if wanted.action.is_some() {
@@ -205,14 +281,17 @@ impl Plan {
         }
     }
 
-    async fn write(&mut self, connection: &Connection) -> Outcome<()> {
+    async fn write(&mut self, connection: &Connection, output: Output) -> Outcome<()> {
         let (state, mut writes) = (connection.client.state(), JoinSet::new());
-        for (object, values) in &mut self.objects {
-            // An object whose values are all there exists.
-            if !values.is_empty() && values.values().all(|wanted| wanted.action.is_none()) {
-                continue;
+        for object in &mut self.objects {
+            let (name, values) = (&object.name, &mut object.values);
+            match (object.found_id, object.id) {
+                (Some(_), _) if values.values().all(|wanted| wanted.action.is_none()) => continue,
+                (None, Some(id)) => old_ids::bring_back(connection, name, id, output).await?,
+                _ => {}
             }
-            let id = connection.call(state.get_object_id(&object.name, &object.class)).await?;
+            let id = connection.call(state.get_object_id(&name.name, &name.class)).await?;
+            object.id = Some(id);
             for (key, wanted) in values.iter_mut().filter(|(_, wanted)| wanted.action.is_some()) {
                 wait_until_fewer(WRITES_MAX, &mut writes, connection).await?;
                 let (state, key, line) = (connection.client.state(), key.clone(), wanted.line);
@@ -223,8 +302,25 @@ impl Plan {
         wait_until_fewer(1, &mut writes, connection).await
     }
 
-    fn report(&self, mode: Mode, output: Output) {
-        let values = self.objects.iter().flat_map(|(object, values)| {
+    /// The objects that a running program may know under another id.
+    fn renumbered(&self) -> Vec<String> {
+        let has_new_id = |object: &&Object| match self.is_from_here {
+            true => object.id != object.exported_id,
+            false => object.found_id.is_none(),
+        };
+        self.objects.iter().filter(has_new_id).map(|object| object.name.to_string()).collect()
+    }
+
+    fn report(&self, namespace: &str, mode: Mode, output: Output) {
+        let renumbered = if mode.overwrite { self.renumbered() } else { Vec::new() };
+        if let [first, others @ ..] = renumbered.as_slice() {
+            let more = match others.len() {
+                0 => String::new(),
+                count => format!(" and {count} more"),
+            };
+            output.note(&format!("note: new id for {first}{more}; a running program with an older id must look the name up again"));
+        }
+        let values = self.objects.iter().flat_map(|Object { name: object, values, .. }| {
             values.iter().map(move |(key, wanted)| (wanted.action, object, key))
         });
         let count = |action| values.clone().filter(|(its, ..)| *its == action).count();
@@ -246,6 +342,9 @@ impl Plan {
             json!({
                 "schema": "holdfast.import.values/v1",
                 "dry_run": mode.dry_run,
+                "namespace": namespace,
+                "from_namespace": self.namespace(),
+                "new_ids": renumbered,
                 "created": created,
                 "replaced": replaced,
                 "unchanged": unchanged,

@@ -4,6 +4,8 @@ mod args;
 mod buildbot_sql;
 mod compare;
 mod exclusive;
+mod limits;
+mod old_ids;
 mod source;
 mod transfer;
 pub(super) mod value;
@@ -21,12 +23,12 @@ use crate::output::{
     Code, Exit, Failure, Outcome, Output, Table, bytes_json, bytes_text, with_schema,
 };
 use crate::words::ObjectName;
-use args::{FenceRef, StateVerb};
+use args::FenceRef;
 use exclusive::ExclusiveArgs;
 use source::Source;
 use value::{read_value, shown};
 
-pub(crate) use args::StateArgs;
+pub(crate) use args::{StateArgs, StateVerb};
 
 /// One key of one object, which a subcommand reads or writes.
 struct ObjectKey<'a> {
@@ -111,7 +113,13 @@ async fn carry_out(connection: &Connection, verb: &StateVerb, output: Output) ->
                 true => remove::call(connection, removal.force_remove_object(id)).await?,
                 false => remove::call(connection, removal.remove_object(id)).await?,
             }
-            remove::done(output, ("holdfast.state.drop/v1", "object"), &object.to_string(), id);
+            remove::done(
+                connection,
+                output,
+                ("holdfast.state.drop/v1", "object"),
+                &object.to_string(),
+                id,
+            );
             Ok(Exit::Done)
         }
         StateVerb::Watch { object, key, from_revision } => {

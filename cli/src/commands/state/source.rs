@@ -43,7 +43,17 @@ impl Source {
         drop(progress);
         let (namespace, taken) = (&contents.namespace, clock_time(contents.head.unix_ms));
         output.note(&format!("namespace {namespace} as of {taken}"));
+        if contents.is_being_removed() {
+            output.note(&format!("warning: namespace {namespace} was being removed, so this backup has only a part of it; use an older one"));
+        }
         Ok(Source::Backup(Box::new(contents)))
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        match self {
+            Source::Cluster(connection) => connection.client.namespace(),
+            Source::Backup(contents) => &contents.namespace,
+        }
     }
 
     /// The id of an object. Fails if the object does not exist.
@@ -143,6 +153,19 @@ impl Rows<'_> {
             }
         }
     }
+}
+
+/// Whether the cluster is removing the connection's namespace.
+pub(super) async fn is_being_removed(connection: &Connection) -> Outcome<bool> {
+    let (cluster, namespace) = (connection.client.cluster(), connection.client.namespace());
+    let ask = async {
+        match cluster.namespace(namespace).await {
+            // A release without this call cannot remove anything.
+            Err(error) if error.reason() == Some("UNIMPLEMENTED") => Ok(None),
+            found => found,
+        }
+    };
+    Ok(connection.call(ask).await?.is_some_and(|it| it.is_being_removed))
 }
 
 fn objects_of(contents: &Contents) -> Outcome<Vec<Object>> {

@@ -12,7 +12,8 @@ use std::path::Path;
 use holdfast_client::{Error, Row, State};
 use serde_json::{Value, json};
 
-use super::source::Source;
+use super::limits::Line;
+use super::source::{Source, is_being_removed};
 use crate::cluster::Connection;
 use crate::files::export_file::{Counts, Head, Number, Reader, Writer};
 use crate::files::input::Replay;
@@ -44,7 +45,7 @@ pub(super) async fn export(
     let draft = destination.begin()?;
     let failed = |error| destination.failed(&error);
     let (counts, revision) =
-        write(source, only, draft.file(), destination.audience(), failed).await?;
+        write(source, only, draft.file(), destination.audience(), output, failed).await?;
     draft.finish()?;
     output.note(&format!("exported {counts} at revision {revision}"));
     Ok(Exit::Done)
@@ -56,8 +57,17 @@ pub(super) async fn write(
     only: Option<i64>,
     file: &File,
     audience: Audience,
+    output: Output,
     failed: impl Fn(io::Error) -> Failure + Copy,
 ) -> Outcome<(Counts, u64)> {
+    if let Source::Cluster(connection) = source
+        && is_being_removed(connection).await?
+    {
+        let namespace = source.namespace();
+        output.note(&format!(
+            "warning: namespace {namespace} is being removed, so this export has only a part of it"
+        ));
+    }
     let spool = file.try_clone().and_then(Spool::new).map_err(failed)?;
     let written = download(source, only, &spool, audience, failed).await;
     spool.finish().map_err(failed)?;
@@ -122,7 +132,9 @@ async fn import_values(
 ) -> Outcome<Exit> {
     let bad = |bad: Bad| damaged(name, &bad).help("nothing was imported; correct that line");
     let mut check = Lines::new(BufReader::new(&mut file));
-    while value_file::next(&mut check).map_err(bad)?.is_some() {}
+    while let Some(value) = value_file::next(&mut check).map_err(bad)? {
+        Line { file: name, number: value.line }.check_value(&value)?;
+    }
 
     file.rewind().map_err(|error| Failure::file("read", Path::new(name), &error))?;
     let mut lines = Lines::new(BufReader::new(&mut file));
@@ -165,7 +177,12 @@ pub(super) async fn import_rows(
 ) -> Outcome<Imported> {
     let bad = |bad: Bad| damaged(name, &bad);
     let mut check = Reader::begin(BufReader::new(&mut file)).map_err(bad)?;
-    while check.next().map_err(bad)?.is_some() {}
+    // Damage comes first, because it may be why a row breaks a limit. Only the last line shows it.
+    let mut within_limits = Ok(());
+    while let Some((number, row)) = check.next().map_err(bad)? {
+        within_limits = within_limits.and_then(|()| Line { file: name, number }.check_row(&row));
+    }
+    within_limits?;
     let (head, counts) = (check.head().clone(), *check.counts());
 
     file.rewind().map_err(|error| Failure::file("read", Path::new(name), &error))?;
@@ -260,9 +277,8 @@ impl<'a> Batches<'a> {
         let what = format!("line {line} of {} contradicts what is in the cluster", self.name);
         Failure::new(Code::ImportConflict, what)
             .cause(format!("the file has {}, the cluster has {}", field("row"), field("found")))
-            .help(format!(
-                "import into an empty namespace (--namespace), or correct the line; {GO_ON}"
-            ))
+            .help("import into an empty namespace (--namespace), or replace the cluster's values with those of a file (--overwrite)")
+            .and_help("earlier lines may have been imported")
             .field("line", line)
     }
 

@@ -24,11 +24,11 @@ use crate::output::{
     Code, Exit, Failure, Format, Outcome, Output, Table, bytes_json, bytes_text, print_json,
     print_line, with_schema,
 };
-use args::{CodecName, StmVerb};
+use args::CodecName;
 use key::bad_key;
 use script::plan;
 
-pub(crate) use args::StmArgs;
+pub(crate) use args::{StmArgs, StmVerb};
 
 /// Maximum size of an `stm txn` script, in bytes. Fits the largest commit: 2 × 4,096 keys of 1 KiB and 8 MiB of values.
 const SCRIPT_BYTES_MAX: u64 = 32 << 20;

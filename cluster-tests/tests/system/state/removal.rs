@@ -117,6 +117,36 @@ async fn a_full_cluster_removes_through_the_death_of_its_leader() -> anyhow::Res
     cluster.finish().await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_notice_a_removal_that_is_under_way() -> anyhow::Result<()> {
+    let cluster = Cluster::start(3, Options { network: true, ..Options::default() }).await?;
+    let (client, dir) = (cluster.client(), cluster.dir().display().to_string());
+    let run = |line: &str| cluster.run(&format!("{line} --namespace {DOOMED}"));
+    let doomed = client.with_namespace(DOOMED);
+    let object = doomed.state().get_object_id("large", "Load").await?;
+    run(&format!("state export {dir}/rows"))?.ok()?;
+    load(&client, 10_000).await?;
+    doomed.removal().remove_object(object).await?;
+    run(&format!("state import {dir}/rows --overwrite"))?.ok()?;
+    ensure!(doomed.state().find_object_id("large", "Load").await? == Some(object));
+
+    // Each step of a removal takes a round trip, and without a quorum it stands still.
+    load(&client, 10_000).await?;
+    let leader = cluster.leader().await?;
+    cluster.slow(leader, millis(200))?;
+    ensure!(!client.removal().remove_namespace(DOOMED).await?, "one step has removed it");
+    cluster.partition(&[leader]);
+    let local = format!("--local --endpoints {}", cluster.endpoint(leader));
+    run(&format!("backup {dir}/backup {local}"))?.ok()?;
+    for from in [local, format!("--from-backup {dir}/backup")] {
+        let ended = run(&format!("state export {dir}/part {from}"))?;
+        ensure!(ended.code == Some(0) && ended.stderr.contains("only a part"), "{ended:?}");
+    }
+    cluster.heal();
+    until_removed(&client).await?;
+    cluster.finish().await
+}
+
 /// A node that has not yet applied a removal must neither give out the old id, nor keep a watch on it open.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lags_knows_no_removed_id() -> anyhow::Result<()> {
@@ -126,13 +156,14 @@ async fn a_node_that_lags_knows_no_removed_id() -> anyhow::Result<()> {
     let (client, behind) = (cluster.client_only(leader), cluster.client_only(follower).state());
     let first = client.state().get_object_id("first", "Test").await?;
     let object = behind.get_object_id("job", "Test").await?;
+    client.removal().remove_object(first).await?;
     cluster.written_everywhere().await?;
 
-    // Programs for older releases rely on this lookup without a quorum, and they remove nothing.
+    // Programs for older releases rely on this lookup without a quorum, whatever others remove.
     cluster.partition(&[follower]);
+    ensure!(behind.find_object_id("job", "Test").await? == Some(object));
     ensure!(behind.get_object_id("job", "Test").await? == object);
     cluster.heal();
-    client.removal().remove_object(first).await?;
     cluster.written_everywhere().await?;
 
     let channel = connect(&cluster.endpoint(follower)).await?;

@@ -7,7 +7,7 @@
 //! Changes to locks have the path `lock/NAME`. Scripts that read all changes may not expect such lines, so locks are
 //! shown only if the prefix explicitly selects them.
 
-use std::collections::HashMap;
+mod names;
 
 use clap::Args;
 use holdfast_client::stm::Key;
@@ -19,7 +19,7 @@ use crate::output::{
     Code, Exit, Failure, Format, Outcome, Output, bytes_json, bytes_line, print_json, print_line,
     with_schema,
 };
-use crate::words::ObjectName;
+use names::Names;
 
 /// The path prefix of locks.
 const LOCK: &str = "lock/";
@@ -72,19 +72,17 @@ pub(crate) async fn follow(
     is_wanted: impl Fn(&str) -> bool,
     output: Output,
 ) -> Outcome<Exit> {
+    let has_objects = options.filters.iter().any(|it| matches!(it, WatchFilter::State { .. }));
     let mut watch = connection.call(connection.client.watch(options)).await?;
-    // List the objects only now that the watch runs. In the other order, we would miss an object created in between.
-    let objects = connection.call(connection.client.state().list_objects()).await?;
-    let mut names: HashMap<i64, ObjectName> = objects
-        .into_iter()
-        .map(|object| (object.id, ObjectName { class: object.class_name, name: object.name }))
-        .collect();
+    let mut names = match has_objects {
+        true => Names::read(connection, watch.revision() + 1).await?,
+        false => Names::default(),
+    };
     output.note(&format!("watching {what} from revision {}", watch.revision() + 1));
     loop {
         let change = connection.ok(watch.next().await).await?;
-        if let Event::ObjectCreated { object, name, class_name } = &change.event {
-            let name = ObjectName { class: class_name.clone(), name: name.clone() };
-            names.insert(*object, name);
+        if !names.take_in(&change.event) {
+            continue;
         }
         let path = path(&change.event, &names);
         if is_wanted(&path) {
@@ -160,8 +158,8 @@ fn filters(prefix: &str) -> Vec<WatchFilter> {
     kinds.into_iter().filter(|(kind, _)| is_about(prefix, kind)).map(|(_, filter)| filter).collect()
 }
 
-fn path(event: &Event, names: &HashMap<i64, ObjectName>) -> String {
-    let object = |id: &i64| match names.get(id) {
+fn path(event: &Event, names: &Names) -> String {
+    let object = |id: &i64| match names.get(*id) {
         Some(name) => name.to_string(),
         None => format!("#{id}"),
     };
@@ -276,8 +274,14 @@ mod tests {
     use super::*;
     use crate::output::one_line;
 
-    fn names() -> HashMap<i64, ObjectName> {
-        HashMap::from([(1, "demo".parse().expect("a name"))])
+    fn names() -> Names {
+        let mut names = Names::default();
+        names.take_in(&Event::ObjectCreated {
+            object: 1,
+            name: "demo".into(),
+            class_name: "cli".into(),
+        });
+        names
     }
 
     fn lines(event: Event) -> (String, String) {

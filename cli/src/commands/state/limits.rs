@@ -1,0 +1,85 @@
+//! The cluster's limits on the rows of an import. They are checked first, so that no import stops halfway for them.
+
+use holdfast_client::Row;
+
+use super::value::VALUE_BYTES_MAX;
+use crate::files::value_file;
+use crate::output::{Code, Failure, Outcome};
+
+const NAME_BYTES_MAX: usize = 1024;
+const IMPORT_ID_MAX: i64 = 1 << 53;
+
+/// A line of a file to import.
+#[derive(Clone, Copy)]
+pub(super) struct Line<'a> {
+    pub(super) file: &'a str,
+    pub(super) number: u64,
+}
+
+impl Line<'_> {
+    /// Checks a row that is imported with its id.
+    pub(super) fn check_row(self, row: &Row) -> Outcome<()> {
+        let (Row::Master { id, .. }
+        | Row::ChangeSource { id, .. }
+        | Row::Object { id, .. }
+        | Row::Value { object: id, .. }) = row;
+        if !(1..=IMPORT_ID_MAX).contains(id) {
+            let reason = if *id > 0 { "OUT_OF_BOUNDS" } else { "BAD_ID" };
+            return Err(
+                self.refuse(reason, &format!("the id is {id}; ids are 1 to {IMPORT_ID_MAX}"))
+            );
+        }
+        self.check_texts(row)
+    }
+
+    /// Checks the names and the value of a row.
+    pub(super) fn check_texts(self, row: &Row) -> Outcome<()> {
+        match row {
+            Row::Master { name, .. } => self.check_name("name", name),
+            Row::ChangeSource { name, group, .. } => {
+                self.check_name("name", name)?;
+                group.iter().try_for_each(|group| self.check_name("group", group))
+            }
+            Row::Object { name, class_name, .. } => self.check_object(name, class_name),
+            Row::Value { name, bytes, .. } => self.check_item(name, bytes.len()),
+        }
+    }
+
+    pub(super) fn check_value(self, value: &value_file::Value) -> Outcome<()> {
+        self.check_object(&value.object.name, &value.object.class)?;
+        self.check_item(&value.key, value.json.len())
+    }
+
+    fn check_object(self, name: &str, class: &str) -> Outcome<()> {
+        self.check_name("object's name", name)?;
+        self.check_name("object's class", class)
+    }
+
+    fn check_item(self, key: &str, bytes: usize) -> Outcome<()> {
+        self.check_name("key", key)?;
+        if bytes as u64 <= VALUE_BYTES_MAX {
+            return Ok(());
+        }
+        let why = format!("the value is {bytes} bytes; the limit is {VALUE_BYTES_MAX}");
+        Err(self.refuse("VALUE_TOO_LARGE", &why))
+    }
+
+    fn check_name(self, what: &str, name: &str) -> Outcome<()> {
+        match name.len() {
+            0 => Err(self.refuse("NAME_EMPTY", &format!("the {what} is empty"))),
+            1..=NAME_BYTES_MAX => Ok(()),
+            bytes => {
+                let why = format!("the {what} is {bytes} bytes; the limit is {NAME_BYTES_MAX}");
+                Err(self.refuse("NAME_TOO_LONG", &why))
+            }
+        }
+    }
+
+    /// The error that the cluster would give.
+    fn refuse(self, reason: &str, why: &str) -> Failure {
+        Failure::new(Code::BadRequest, format!("line {} of {}: {why}", self.number, self.file))
+            .help("nothing was imported; correct it, and repeat")
+            .field("reason", reason)
+            .field("line", self.number)
+    }
+}
