@@ -9,6 +9,7 @@ The operations of :class:`State` are coroutines. ``holdfast.client``, ``holdfast
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
     from holdfast.exclusive import Creator
     from holdfast.transfer import Export, Row
 
+log = logging.getLogger("holdfast")
+
 VALUE_BYTES_MAX = 1 << 20
 """Longest value, in bytes."""
 ROUNDS_AT_ONCE = 3
@@ -33,6 +36,8 @@ ROUNDS_AT_ONCE = 3
 comparison and retries at once."""
 _UPDATE_PAUSE_FIRST = 0.0005
 """Pause after a lost comparison in an update, in seconds; doubled up to 64 times this."""
+_WARNED_MAX = 256
+"""The most removed objects that a client warns of. Further warnings would only fill the log."""
 
 T = TypeVar("T")
 
@@ -146,6 +151,8 @@ class State:
     async def get(self, object_id: int, name: str, *, local: bool = False) -> Value | None:
         """Returns the value of a key, or None if the key or the object does not exist.
 
+        The first read with the id of a removed object logs a warning.
+
         Args:
             object_id: the id of the object.
             name: the name of the key.
@@ -159,6 +166,15 @@ class State:
             name=name,
         )
         got = await self._context.read(calls.GET_STATE, request)
+        warned = self._context.engine.runtime.removed_objects
+        if got.is_object_gone and request.object_id not in warned and len(warned) < _WARNED_MAX:
+            warned.add(request.object_id)
+            log.warning(
+                "object %d was removed, or is not of namespace %s, so it has no values; "
+                "look its name up again",
+                request.object_id,
+                request.namespace or "default",
+            )
         return Value(got.value, got.mod_revision, got.header.revision) if got.found else None
 
     async def get_many(self, object_id: int, names: Sequence[str]) -> list[StateItem]:

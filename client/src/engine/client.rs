@@ -1,5 +1,6 @@
 //! `Client`: the connections and sessions that all service APIs share, and the methods that send reads and writes.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use crate::ground::{BootTime, ClientConfig, Deadline, Error, locked};
 
 /// Maximum number of spare sessions. The client keeps the session of a closed lock lease for a new lease to reuse.
 const SPARES_MAX: usize = 16;
+/// Maximum number of removed objects that a client warns of. Further warnings would only fill the log.
+const WARNED_MAX: usize = 256;
 
 /// A client of one cluster. Clones are cheap, and share connections and the session.
 ///
@@ -56,12 +59,15 @@ struct Shared {
     closing: watch::Sender<()>,
     /// When the client first noticed a runtime shutdown. The sign is that the runtime drops a lock-freeing task.
     exit_began: OnceLock<BootTime>,
+    /// The removed objects that the client has warned of. A std lock, held only for an insert.
+    warned: Mutex<BTreeSet<i64>>,
 }
 
 impl Shared {
     fn new(pool: Arc<Pool>, sessions: Sessions, queue: Arc<KeyQueue>) -> Arc<Shared> {
         let (spares, closing) = (Mutex::default(), watch::Sender::new(()));
-        Arc::new(Shared { pool, sessions, queue, spares, closing, exit_began: OnceLock::new() })
+        let (exit_began, warned) = (OnceLock::new(), Mutex::default());
+        Arc::new(Shared { pool, sessions, queue, spares, closing, exit_began, warned })
     }
 }
 
@@ -116,6 +122,12 @@ impl Client {
     #[must_use]
     pub fn with_local_reads(&self) -> Client {
         Client { reads_locally: true, ..self.clone() }
+    }
+
+    /// Notes a read with the id of a removed object. Returns whether to warn of it.
+    pub(crate) fn note_removed(&self, object: i64) -> bool {
+        let mut warned = locked(&self.shared.warned);
+        warned.len() < WARNED_MAX && warned.insert(object)
     }
 
     /// Returns a client that shares this client's connections, but has a separate session for itself and its clones.

@@ -69,6 +69,8 @@ class Runtime:
             self.pool.loop.call_when_freed(self, self.pool.close)
         self.sessions = Sessions(self, session_idle)
         self.ends = Ends()
+        self.removed_objects: set[int] = set()
+        """The ids of the removed objects that reads have warned of."""
         self._token_changes = self.pool.token_changes
 
     def is_astray(self, cluster: str | None) -> bool:

@@ -115,6 +115,7 @@ impl State {
     }
 
     /// Returns the value of a key, or `None` if the key or the object does not exist. Linearizable.
+    /// The first read with the id of a [removed](crate::Removal) object logs a warning.
     ///
     /// # Errors
     /// The common read errors (see `Client`).
@@ -326,6 +327,12 @@ impl State {
             name: name.to_owned(),
         };
         let response = self.client.read(request).await?;
+        if response.is_object_gone && self.client.note_removed(object) {
+            tracing::warn!(
+                "object {object} was removed, or is not of namespace {}, so it has no values; look its name up again",
+                self.client.namespace()
+            );
+        }
         Ok(response.found.then(|| Value {
             bytes: response.value,
             mod_revision: response.mod_revision,

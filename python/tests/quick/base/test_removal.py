@@ -24,6 +24,16 @@ def test_removed_object_ends_its_watch_and_frees_its_name(client, object_id):
     assert client.state.get_object_id("a", "A") > object_id
 
 
+def test_read_with_a_removed_id_warns_once(client, object_id, caplog):
+    def warnings():
+        assert client.state.get(object_id, "key") is None
+        return caplog.text.count(f"object {object_id} was removed")
+
+    assert warnings() == 0
+    client.removal.remove_object(object_id)
+    assert [warnings(), warnings()] == [1, 1]
+
+
 def test_what_a_lease_uses_stays(client, namespace, object_id):
     removal, source = client.removal, client.changesources.find_id("source")
     with client.hold_lease("master", Instance.random(), 60.0) as lease:
