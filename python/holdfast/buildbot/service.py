@@ -9,9 +9,10 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, Callable, ClassVar
 
 from buildbot import config
+from buildbot.process.buildstep import BuildStep
 from buildbot.util import ComparableMixin
 from buildbot.util.service import BuildbotService
 from twisted.internet import defer
@@ -57,6 +58,7 @@ class Holdfast(BuildbotService, Plugin):
             in seconds: 0.5 to 86,400.
         watchdog: the master ends its lease when its reactor has not responded for this many
             seconds; with a database for each master, also when that has not. 0: never.
+            ``holdfast-buildbot`` kills the master instead, and its default is 1,800.
         poll_limit: a change source moves to another master when a poll has run for this many
             seconds; allow for a first clone. None: it stays, and is reported after 600 seconds.
         database: ``'separate'`` if each master has its own database; the masters then share their
@@ -67,8 +69,9 @@ class Holdfast(BuildbotService, Plugin):
             longest wait for the commands of a dead master.
         resume: the names of the builders whose builds, after their master has died, stopped or lost
             the worker, skip the steps that had succeeded or warned. Only on a shared database.
-        repeatable: the names of steps that give the same result when they run again after an
-            interruption. Most plain shell steps, checkouts, transfers and tests need no entry.
+        repeatable: the names or classes of steps that give the same result when they run again
+            after an interruption. A class includes its subclasses. Most plain shell steps,
+            checkouts, transfers and tests need no entry.
         silence: the warnings of ``buildbot checkconfig`` to hide, each as ``'KIND'`` or
             ``'KIND:NAME'``.
         standby: of the masters with this setting, one is active, and the others wait to take over.
@@ -94,38 +97,33 @@ class Holdfast(BuildbotService, Plugin):
         database: str = "separate",
         build_grace: float | None = None,
         resume: Sequence[str] = (),
-        repeatable: Sequence[str] = (),
+        repeatable: Sequence[str | type] = (),
         silence: Sequence[str] = (),
         standby: bool = False,
         everywhere: Sequence[str] = (),
     ) -> None:
         """Checks the arguments without connecting."""
         super().checkConfig()
-        nodes = endpoints.split(",") if isinstance(endpoints, str) else endpoints or ()
-        if endpoints is not None and not list(nodes):
-            config.error("Holdfast: endpoints is empty; name a node as 'host:port'")
-        for node in map(hide_tokens, nodes):
-            host, colon, port = node.strip().rpartition(":")
-            if not (host and colon and port.isdigit() and 0 < int(port) < 65536):
-                config.error(f"Holdfast: endpoint {node.strip()!r} is not 'host:port'")
+        _check_endpoints(endpoints)
         if credential is not None and (
             not isinstance(credential, (str, os.PathLike)) or is_secret(os.fspath(credential))
         ):
             config.error(f"Holdfast: {NOT_A_PATH}")
-        if not LEASE_MIN_S <= lease <= LEASE_MAX_S:
-            config.error(f"Holdfast: lease must be {LEASE_MIN_S} to {LEASE_MAX_S} s, is {lease}")
-        if watchdog < 0:
-            config.error(f"Holdfast: watchdog must be 0 or more seconds, is {watchdog}")
+        if not _is_within(lease, LEASE_MIN_S, LEASE_MAX_S):
+            config.error(
+                f"Holdfast: lease must be {LEASE_MIN_S} to {LEASE_MAX_S} s, {_given(lease)}"
+            )
+        if not (isinstance(watchdog, (int, float)) and watchdog >= 0):
+            config.error(f"Holdfast: watchdog must be 0 or more seconds, {_given(watchdog)}")
         for setting, name in (("namespace", namespace), ("master_name", master_name)):
-            if name is not None and not 0 < len(name.encode()) <= NAME_BYTES_MAX:
-                config.error(f"Holdfast: {setting} must have 1 to {NAME_BYTES_MAX} bytes: {name!r}")
+            _check_name(setting, name)
         if poll_limit is not None and not _is_within(poll_limit, 0.001, 1e9):
             config.error(f"Holdfast: poll_limit must be None or seconds above 0, is {poll_limit!r}")
         _check_layout(database, build_grace)
         _check_standby(database, standby)
         self.is_shared = database == "shared"
         self.resumed_builders = _listed("resume", resume)
-        self.repeatable = _listed("repeatable", repeatable)
+        self.repeatable = _listed("repeatable", repeatable, "names or step classes", _names_steps)
         self.everywhere = _listed("everywhere", everywhere)
         self._silenced = _listed("silence", silence)
 
@@ -241,20 +239,55 @@ class Holdfast(BuildbotService, Plugin):
         await super().stopService()
 
 
+def _check_endpoints(endpoints: Any) -> None:
+    nodes = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+    if nodes is None:
+        return
+    if not _is_list_of(nodes, lambda node: isinstance(node, str)):
+        config.error("Holdfast: endpoints must be 'host:port,host:port' or a list of 'host:port'")
+        return
+    if not nodes:
+        config.error("Holdfast: endpoints is empty; name a node as 'host:port'")
+    for node in map(hide_tokens, nodes):
+        host, colon, port = node.strip().rpartition(":")
+        if not (host and colon and port.isdigit() and 0 < int(port) < 65536):
+            config.error(f"Holdfast: endpoint {node.strip()!r} is not 'host:port'")
+
+
+def _check_name(setting: str, name: Any) -> None:
+    if name is not None and not isinstance(name, str):
+        config.error(f"Holdfast: {setting} must be a string, is {name!r:.80}")
+    elif name is not None and not 0 < len(name.encode()) <= NAME_BYTES_MAX:
+        config.error(f"Holdfast: {setting} must have 1 to {NAME_BYTES_MAX} bytes: {name!r}")
+
+
 def _check_layout(database: Any, build_grace: Any) -> None:
     if database not in ("separate", "shared"):
         config.error(f"Holdfast: database must be 'separate' or 'shared', is {_shown(database)}")
     elif build_grace is not None and not _is_within(build_grace, 0, GRACE_MAX_S):
-        config.error(f"Holdfast: build_grace must be 0 to {GRACE_MAX_S:,} s, is {build_grace!r}")
+        config.error(f"Holdfast: build_grace must be 0 to {GRACE_MAX_S:,} s, {_given(build_grace)}")
 
 
-def _listed(setting: str, names: Any) -> frozenset[str]:
-    is_list = isinstance(names, Collection) and not isinstance(names, str)
-    if is_list and all(isinstance(name, str) for name in names):
-        return frozenset(names)
-    if names is not None:
-        config.error(f"Holdfast: {setting} must be a list of names, is {names!r:.80}")
+def _listed(
+    setting: str,
+    entries: Any,
+    form: str = "names",
+    fits: Callable[[Any], bool] = lambda entry: isinstance(entry, str),
+) -> frozenset[Any]:
+    if _is_list_of(entries, fits):
+        return frozenset(entries)
+    if entries is not None:
+        config.error(f"Holdfast: {setting} must be a list of {form}, is {entries!r:.80}")
     return frozenset()
+
+
+def _is_list_of(entries: Any, fits: Callable[[Any], bool]) -> bool:
+    is_list = isinstance(entries, Collection) and not isinstance(entries, str)
+    return is_list and all(map(fits, entries))
+
+
+def _names_steps(entry: Any) -> bool:
+    return isinstance(entry, str) or (isinstance(entry, type) and issubclass(entry, BuildStep))
 
 
 def _check_standby(database: Any, standby: Any) -> None:
@@ -267,6 +300,11 @@ def _check_standby(database: Any, standby: Any) -> None:
 def _shown(database: Any) -> str:
     """A URL given here may contain a password."""
     return "a URL, which belongs into c['db']" if "://" in str(database) else repr(database)
+
+
+def _given(seconds: Any) -> str:
+    form = "" if isinstance(seconds, (int, float)) else "; write a number without quotes or a unit"
+    return f"is {seconds!r:.80}{form}"
 
 
 def _is_within(seconds: Any, least: float, most: float) -> bool:

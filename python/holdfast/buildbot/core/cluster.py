@@ -90,7 +90,7 @@ class Plugin:
 
     everywhere: frozenset[str] = frozenset()
     """The services that also run on a standby."""
-    repeatable: frozenset[str] = frozenset()
+    repeatable: frozenset[str | type] = frozenset()
     """The steps that the site has marked as repeatable."""
     supervision: Supervision | None = None
     """Set if ``holdfast-buildbot`` has started the master."""

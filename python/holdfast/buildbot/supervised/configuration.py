@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import difflib
 import inspect
 import os
@@ -81,11 +82,20 @@ def _read(site: dict[str, Any]) -> dict[str, Any]:
     found = {
         name: value
         for name, value in variables.items()
-        if not (name[0] == "_" or name == "c" or inspect.ismodule(value) or callable(value))
+        if not (name[0] == "_" or name == "c" or inspect.ismodule(value))
+        if name in _NAMES or not callable(value)
     }
+    if unset := sorted(_annotated(SETTINGS.read_bytes()) - variables.keys()):
+        raise ConfigErrors([f"{SETTINGS}: '{x}: …' sets nothing; write {x} = …" for x in unset])
     if unknown := sorted(found.keys() - _NAMES):
         raise ConfigErrors([_unknown(name) for name in unknown])
     return found
+
+
+def _annotated(source: bytes) -> set[str]:
+    """Python takes ``name: value`` for the name's type."""
+    targets = (one.target for one in ast.parse(source).body if isinstance(one, ast.AnnAssign))
+    return {one.id for one in targets if isinstance(one, ast.Name) and one.id[0] != "_"}
 
 
 def _unknown(name: str) -> str:

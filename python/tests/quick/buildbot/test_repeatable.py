@@ -6,6 +6,7 @@ import pytest
 from buildbot.plugins import steps, util
 from buildbot.process.logobserver import BufferLogObserver
 
+from holdfast.buildbot import Holdfast
 from holdfast.buildbot.shared.retries.repeatable import is_repeatable
 
 
@@ -66,3 +67,9 @@ OTHERS = [
 def test_only_known_kinds_are_repeatable(step):
     made = step.get_step_factory().buildStep()
     assert is_repeatable(made) == any(step is one for one in REPEATABLE)
+
+
+def test_class_in_the_setting_marks_its_steps_whatever_their_names():
+    marked = Holdfast(database="shared", repeatable=["a name", steps.Test]).repeatable
+    assert is_repeatable(OwnTest(name="generated", maxWarnCount=3), marked)
+    assert not is_repeatable(Mixed().get_step_factory().buildStep(), marked)

@@ -69,6 +69,13 @@ def test_only_the_plugin_in_master_cfg_finds_a_cluster_in_the_environment(argume
     [
         ("resum = []", None, "resum is not a setting; did you mean resume"),
         ("standby = False", None, "always True"),
+        ("resume: ['nightly']", None, "sets nothing; write resume = "),
+        ("resume = lambda name: True", None, "resume must be a list of names"),
+        ("repeatable = [dict]", None, "repeatable must be a list of names or step classes"),
+        ("lease = '30s'", None, "lease must be .* is '30s'; write a number"),
+        ("watchdog = None", None, "watchdog must be .* write a number"),
+        ("namespace = 1", None, "namespace must be a string"),
+        ("endpoints = [('ci', 7480)]", None, "endpoints must be 'host:port"),
         ("lease = 0", None, "lease must be"),
         ("\nresume = [build]", None, r"NameError.*holdfast.cfg, line 2"),
         ("", {}, "database='shared', standby=True, or remove it"),

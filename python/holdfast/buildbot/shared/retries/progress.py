@@ -49,11 +49,15 @@ class Progress:
         build: the build.
         records: where its record goes.
         definition: hashes of the builder's parts, by their names for users.
-        repeatable: the names of the steps that the site has marked as repeatable.
+        repeatable: the names and classes of the steps that the site has marked as repeatable.
     """
 
     def __init__(
-        self, build: Any, records: Records, definition: dict[str, str], repeatable: Collection[str]
+        self,
+        build: Any,
+        records: Records,
+        definition: dict[str, str],
+        repeatable: Collection[str | type],
     ) -> None:
         self._build = build
         self._master = build.master
@@ -169,7 +173,7 @@ class Progress:
 
     async def _unless_repeatable(self, index: int) -> str | None:
         """Returns the obstacle that an interruption of a planned step is."""
-        if index == len(self._planned) or is_repeatable(self._planned[index]):
+        if index == len(self._planned) or is_repeatable(self._planned[index], self._repeatable):
             return None
         name = await self._build.render(self._planned[index].name)
         if name in self._repeatable:

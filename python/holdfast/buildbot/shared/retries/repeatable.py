@@ -7,6 +7,7 @@ that judges its output could pass the second time, where an undisturbed run fail
 from __future__ import annotations
 
 import inspect
+from collections.abc import Iterable
 from typing import Any
 
 from buildbot.steps import shell, transfer
@@ -30,9 +31,9 @@ _DO_ALL_AGAIN = (
 )
 
 
-def is_repeatable(step: Any) -> bool:
-    """Whether a step that has not started is of a kind that is known to be repeatable."""
-    if isinstance(step, _DO_ALL_AGAIN):
+def is_repeatable(step: Any, marked: Iterable[str | type] = ()) -> bool:
+    """Whether a step that has not started is of a kind that is known or marked to be repeatable."""
+    if isinstance(step, (*_DO_ALL_AGAIN, *(one for one in marked if isinstance(one, type)))):
         return True
     # Tests all run again, but their command may first compile them. A renderable counts as set.
     if isinstance(step, shell.Test) and not (

@@ -38,7 +38,7 @@ class Resumption:
         self._returns = Returns(master, self._records, grace_s)
         self._definitions: dict[str, dict[str, str]] = {}
         self._mask: Mask = str
-        self._repeatable: set[str] = set()
+        self._repeatable: set[str | type] = set()
         self._running: dict[int, Progress] = {}
         """By the id of the build."""
         self._has_records = True
