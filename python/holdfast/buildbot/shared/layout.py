@@ -26,6 +26,7 @@ from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.database.configured import Bookkeeping, Configured
 from holdfast.buildbot.shared.database.feed import Feed
 from holdfast.buildbot.shared.database.heartbeat import Heartbeat
+from holdfast.buildbot.shared.database.ids import Ceilings
 from holdfast.buildbot.shared.database.leftovers import Remains
 from holdfast.buildbot.shared.database.members import Membership
 from holdfast.buildbot.shared.database.role import RoleRows
@@ -215,7 +216,8 @@ class Shared:
         epoch = self._supervision.epoch if self._supervision else None
         self._membership = Membership(master, master.masterid, members, fences, remains.bury, epoch)
         self._membership.configure(self._settings)
-        self._transactions = Transactions(master.db.pool, self._membership)
+        ceilings = Ceilings(master.db, await Rows.named(master, "ceilings"))
+        self._transactions = Transactions(master.db.pool, self._membership, ceilings)
         self._heartbeat = Heartbeat(master.reactor, self._membership, self)
         self._peers = Peers(has_standby=self._settings.standby, supervision=self._supervision)
         self._senders = Senders()
@@ -223,7 +225,7 @@ class Shared:
         self._takeovers = Takeovers(
             master, self._membership, self._peers, self._senders, self._claims, lambda: self._link
         )
-        self._feed = Feed(master, ledgers)
+        self._feed = Feed(master, ledgers, ceilings)
         self._skipped = Skipped(master, await Rows.named(master, "skipped"))
         self._feeding = Loop(master.reactor, "looking for changes", self._feed_schedulers)
         books = Bookkeeping(master.db, registry, members, ledgers, self._marks, self._skipped.rows)

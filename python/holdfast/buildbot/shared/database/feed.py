@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import sqlalchemy as sa
 from twisted.internet import defer
 
+from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.shared.database.ledger import Cursor, Ledger
 from holdfast.buildbot.shared.database.scope import patiently
 
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 
     from buildbot.master import BuildMaster
 
-    from holdfast.buildbot.shared.database.fence import FencedConnection
+    from holdfast.buildbot.shared.database.ids import Ceilings
     from holdfast.buildbot.shared.database.rows import Rows
 
 MESSAGES_KEPT = 100
@@ -42,13 +43,16 @@ class Feed:
     Args:
         master: the master.
         ledgers: one row for each scheduler, by its id.
+        ceilings: lie above all ids that the ledgers may have.
     """
 
-    def __init__(self, master: BuildMaster, ledgers: Rows) -> None:
+    def __init__(self, master: BuildMaster, ledgers: Rows, ceilings: Ceilings) -> None:
         self._master = master
         self.ledgers = ledgers
-        model = master.db.model
-        self._columns = {"changes": model.changes.c.changeid, "buildsets": model.buildsets.c.id}
+        self.warnings: list[str] = []
+        """Names the tables in which schedulers may have missed rows."""
+        self._ceilings = ceilings
+        self._columns = ceilings.columns
         self._messages: dict[tuple[str, int], Any] = {}
         self._newest = dict.fromkeys(self._columns, 0)
         self._loading = defer.DeferredLock()
@@ -56,17 +60,20 @@ class Feed:
     async def list(self, ledgers: Collection[Ledger]) -> Mapping[str, Listing]:
         """Lists, by table, all ids that any of these ledgers may not have handled."""
 
-        def read(conn: FencedConnection) -> dict[str, Listing]:
+        def read(conn: sa.Connection) -> dict[str, Listing]:
             listings = {}
             for table, column in self._columns.items():
                 floor, now = min(one.cursors[table].floor for one in ledgers), int(time.time())
                 ids = conn.scalars(sa.select(column).where(column > floor).order_by(column)).all()
                 listings[table] = Listing(floor, ids, now)
-            newest = {table: max(one.ids, default=0) for table, one in listings.items()}
-            if any(id_ > self._newest[table] for table, id_ in newest.items()):
+            newest = {
+                table: max([_top(ledgers, table), *one.ids[-1:]]) for table, one in listings.items()
+            }
+            if risen := [table for table, id_ in newest.items() if id_ > self._newest[table]]:
                 # Ledgers will remember ids that another master has committed. If the database
                 # loses those, it loses this later commit too, and this master notices.
-                conn.pass_fence()
+                for table in risen:
+                    self._ceilings.lift(conn, table, newest[table])
                 conn.commit()
                 self._newest = {
                     table: max(id_, newest[table]) for table, id_ in self._newest.items()
@@ -88,12 +95,13 @@ class Feed:
     async def open_ledgers(self, schedulerids: Collection[int]) -> None:
         """Creates the missing scheduler ledgers, starting at the newest change."""
 
-        def create(conn: sa.Connection) -> None:
-            missing = set(map(str, schedulerids)) - set(self.ledgers.all(conn))
-            if missing:
-                self.ledgers.add(conn, dict.fromkeys(sorted(missing), self._fresh(conn).text))
+        def create(conn: sa.Connection) -> dict[str, int]:
+            texts, fresh = self.ledgers.all(conn), self._fresh(conn)
+            if missing := set(map(str, schedulerids)) - set(texts):
+                self.ledgers.add(conn, dict.fromkeys(sorted(missing), fresh.text))
+            return self._cover(conn, [fresh, *map(Ledger.parse, texts.values())], fresh)
 
-        def create_or_retry(conn: sa.Connection) -> None:
+        def create_or_retry(conn: sa.Connection) -> dict[str, int]:
             while True:
                 try:
                     with conn.begin():
@@ -102,7 +110,12 @@ class Feed:
                     # Another master has created one of them meanwhile.
                     continue
 
-        await self._master.db.pool.do(create_or_retry)
+        for table, top in (await self._master.db.pool.do(create_or_retry)).items():
+            self.warnings.append(
+                f"{table} may have been skipped: the schedulers had reached the id {top} when the "
+                f"newest {table} were deleted. Check those that came since; new ones are scheduled"
+            )
+            note(f"warning: {self.warnings[-1]}")
 
     def read_ledger(self, conn: sa.Connection, schedulerid: int, name: str) -> Ledger:
         """Reads a scheduler's ledger. Blocks.
@@ -132,6 +145,19 @@ class Feed:
             changes.sourcestampid == sources.sourcestampid, sources.buildsetid.in_(unrecorded)
         )
         return ledger.skipped("buildsets", bsid).skipped("changes", conn.scalar(built) or 0)
+
+    def _cover(
+        self, conn: sa.Connection, ledgers: Collection[Ledger], fresh: Ledger
+    ) -> dict[str, int]:
+        """Lifts the ceilings, which release 0.5.0 lacks. Returns the cursors above all ids."""
+        self._ceilings.create(conn)
+        ahead = {}
+        for table in self._columns:
+            if (top := _top(ledgers, table)) > self._ceilings.of(conn, table):
+                self._ceilings.lift(conn, table, top)
+                if top > fresh.cursors[table].top:
+                    ahead[table] = top
+        return ahead
 
     def _fresh(self, conn: sa.Connection) -> Ledger:
         return Ledger(
@@ -164,3 +190,7 @@ async def completed(master: BuildMaster, bsids: Collection[int]) -> Mapping[int,
         return found
 
     return await master.db.pool.do(read, sorted(bsids)) if bsids else {}
+
+
+def _top(ledgers: Collection[Ledger], table: str) -> int:
+    return max(one.cursors[table].top for one in ledgers)

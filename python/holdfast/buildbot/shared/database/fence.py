@@ -22,6 +22,7 @@ from holdfast.buildbot.adapter.connection import ObservedConnection
 from holdfast.buildbot.core.outage import Outage, cause_of, outage_of
 
 if TYPE_CHECKING:
+    from holdfast.buildbot.shared.database.ids import Ceilings
     from holdfast.buildbot.shared.database.members import Membership
     from holdfast.buildbot.shared.database.scope import Scope
 
@@ -46,6 +47,7 @@ class FencedConnection(ObservedConnection):
     Args:
         engine: Buildbot's engine.
         membership: has the fence rows.
+        ceilings: keep deleted ids from coming back.
         fence: the row that only this connection writes.
         scope: the caller's.
         idle_s: how long a transaction may be idle after its first write, in seconds.
@@ -56,6 +58,7 @@ class FencedConnection(ObservedConnection):
         self,
         engine: sa.Engine,
         membership: Membership,
+        ceilings: Ceilings,
         fence: str,
         scope: Scope,
         idle_s: float,
@@ -66,6 +69,7 @@ class FencedConnection(ObservedConnection):
         except (sa.exc.DBAPIError, OSError) as error:
             raise Interrupted(error, Outage.UNREACHABLE, is_write=False) from error
         self._membership = membership
+        self._ceilings = ceilings
         self._fence = fence
         self._scope = scope
         self._idle_s = idle_s
@@ -80,11 +84,12 @@ class FencedConnection(ObservedConnection):
 
     def execute(self, statement: Any, *args: Any, **kwargs: Any) -> Any:
         """Runs a statement; a write passes the fence first."""
+        execute = super().execute
         if self._is_fencing or not _is_write(statement):
-            return super().execute(statement, *args, **kwargs)
+            return execute(statement, *args, **kwargs)
         try:
             self.pass_fence()
-            result = super().execute(statement, *args, **kwargs)
+            result = self._ceilings.write(self, statement, lambda x: execute(x, *args, **kwargs))
             after = self._scope.after_write
             if after is not None and statement.is_dml and statement.table is after.table:
                 after.function(self, result)

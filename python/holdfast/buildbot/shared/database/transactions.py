@@ -26,6 +26,7 @@ from holdfast.buildbot.shared.database.fence import FencedConnection, Interrupte
 from holdfast.buildbot.shared.database.scope import Scope, current
 
 if TYPE_CHECKING:
+    from holdfast.buildbot.shared.database.ids import Ceilings
     from holdfast.buildbot.shared.database.members import Membership
 
 T = TypeVar("T")
@@ -73,9 +74,11 @@ class Transactions:
     Args:
         pool: Buildbot's pool of database threads.
         membership: has the fence rows, one for each thread.
+        ceilings: keep deleted ids from coming back.
     """
 
-    def __init__(self, pool: Any, membership: Membership) -> None:
+    def __init__(self, pool: Any, membership: Membership, ceilings: Ceilings) -> None:
+        self._ceilings = ceilings
         self._pool = pool
         self._membership = membership
         self._fences: queue.SimpleQueue[str] = queue.SimpleQueue()
@@ -165,7 +168,9 @@ class Transactions:
             return self._until_reached(call, lambda: self._read_count(fence))
 
         idle_s = self._membership.idle_s * 2 ** min(call.doublings, DOUBLINGS_MAX)
-        conn = FencedConnection(engine, self._membership, fence, call.scope, idle_s, read_count)
+        conn = FencedConnection(
+            engine, self._membership, self._ceilings, fence, call.scope, idle_s, read_count
+        )
         try:
             with conn:
                 return call.query(conn)
