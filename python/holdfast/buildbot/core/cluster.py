@@ -20,6 +20,7 @@ from holdfast._engine.credential import namespace_of, path_of
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core import tether
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.timers import steady
 from holdfast.changesources import ChangeSources, Fence
 from holdfast.client import Client
 from holdfast.errors import AccessDenied, HoldfastError, Refused
@@ -178,7 +179,7 @@ class Cluster:
         Raises:
             twisted.internet.defer.TimeoutError: no answer arrived; the lease will expire.
         """
-        return self._deferred(lease.close()).addTimeout(BRIEF_S, self.reactor)
+        return self._deferred(lease.close()).addTimeout(BRIEF_S, steady(self.reactor))
 
     def abandon(self, lease: LeaseHolder) -> None:
         """Ends a lease and all its claims. Blocks, so do not call it on the reactor thread."""

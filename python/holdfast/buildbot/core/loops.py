@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from twisted.internet import defer, task
 
 from holdfast.buildbot.core.notes import note_failure
+from holdfast.buildbot.core.timers import steady
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -26,16 +27,17 @@ def spawn(work: Coroutine[Any, Any, Any], doing: str) -> defer.Deferred[Any]:
 
 async def wait_at_most(reactor: Any, seconds: float, work: defer.Deferred[Any]) -> None:
     """Waits for work that cannot fail, and lets it go on if it takes longer."""
-    limit: defer.Deferred[None] = task.deferLater(reactor, seconds)
+    limit: defer.Deferred[None] = task.deferLater(steady(reactor), seconds)
     await defer.DeferredList([work, limit], fireOnOneCallback=True, consumeErrors=True)
     limit.cancel()
 
 
 async def wait_until(reactor: Any, is_met: Callable[[], bool], seconds: float = math.inf) -> None:
     """Waits for a condition that Buildbot announces to nobody, or until the time is over."""
-    until = reactor.seconds() + seconds
-    while not is_met() and reactor.seconds() < until:
-        await task.deferLater(reactor, 0.05)
+    clock = steady(reactor)
+    until = clock.seconds() + seconds
+    while not is_met() and clock.seconds() < until:
+        await task.deferLater(clock, 0.05)
 
 
 class Loop:
@@ -55,7 +57,7 @@ class Loop:
         run: Callable[[], Coroutine[Any, Any, None]],
         period: float | None = SWEEP_S,
     ) -> None:
-        self._reactor = reactor
+        self._clock = steady(reactor)
         self._doing = doing
         self._run = run
         self.period = period
@@ -89,7 +91,7 @@ class Loop:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if self._is_on and seconds is not None:
-            self._timer = self._reactor.callLater(seconds, lambda: spawn(self._once(), self._doing))
+            self._timer = self._clock.callLater(seconds, lambda: spawn(self._once(), self._doing))
 
     async def _once(self) -> None:
         try:

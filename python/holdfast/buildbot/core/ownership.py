@@ -26,6 +26,7 @@ from twisted.internet import defer, task
 from holdfast.buildbot.core.claim import Claim
 from holdfast.buildbot.core.cluster import RETRY_S
 from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.core.timers import steady
 from holdfast.errors import (
     AccessDenied,
     HoldfastError,
@@ -230,7 +231,7 @@ class Ownership:
                 raise
             except Exception as error:
                 note_failure(defer.fail(error), "holding a lease and watching")
-            await task.deferLater(self._cluster.reactor, REFUSED_S)
+            await task.deferLater(steady(self._cluster.reactor), REFUSED_S)
 
     async def _hold(self) -> None:
         while True:
@@ -262,7 +263,7 @@ class Ownership:
                 self._lost(lease, await self._cluster.lost(lease))
                 continue
             self._answer_first()
-            await task.deferLater(self._cluster.reactor, pause)
+            await task.deferLater(steady(self._cluster.reactor), pause)
 
     def _note_trouble(self, text: str) -> None:
         """Logs a problem only once until the master has a lease again."""
@@ -362,7 +363,7 @@ class Ownership:
                     self._owns(wish.source, fence, lease)
                 wish.answer()
                 return
-            await task.deferLater(self._cluster.reactor, pause)
+            await task.deferLater(steady(self._cluster.reactor), pause)
 
     def _owns(self, source: str, fence: Fence, lease: LeaseHolder) -> None:
         """Handles a change source that was granted to this lease."""
@@ -390,7 +391,7 @@ class Ownership:
                 except HoldfastError as error:
                     pause = REFUSED_S if isinstance(error, Refused) else RETRY_S
                     note(f"{source!r} is not released yet, retrying: {error}")
-                    await task.deferLater(self._cluster.reactor, pause)
+                    await task.deferLater(steady(self._cluster.reactor), pause)
                 else:
                     return
 
@@ -410,7 +411,7 @@ class Ownership:
                 self._note_trouble(f"the watch has ended, opening another one: {error}")
             finally:
                 self._is_watching = False
-            await task.deferLater(self._cluster.reactor, pause)
+            await task.deferLater(steady(self._cluster.reactor), pause)
 
     def _now_watching(self) -> None:
         self._is_watching = True
@@ -435,7 +436,7 @@ class Ownership:
 
 async def _at_most(seconds: float, deferred: defer.Deferred[None], reactor: Any) -> None:
     """Waits up to ``seconds`` for a Deferred."""
-    deferred.addTimeout(seconds, reactor)
+    deferred.addTimeout(seconds, steady(reactor))
     try:
         await deferred
     except defer.TimeoutError:

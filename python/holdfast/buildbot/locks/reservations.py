@@ -17,6 +17,7 @@ import sqlalchemy as sa
 from twisted.internet import defer
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.locks.calls import Need
 from holdfast.buildbot.locks.ticket import Ticket
 
@@ -116,7 +117,7 @@ class Reservations:
 
     def sweep(self) -> None:
         """Closes the reservations that no builder can use."""
-        botmaster, now = self._master.botmaster, self._master.reactor.seconds()
+        botmaster, now = self._master.botmaster, steady(self._master.reactor).seconds()
         for key, one in list(self._all.items()):
             one.builders &= botmaster.builders.keys()
             is_unused = one.granted_at is not None and now - one.granted_at > UNUSED_S
@@ -184,7 +185,7 @@ class Reservations:
         if self._is_patient:
             one.quick = defer.Deferred()
             try:
-                await one.quick.addTimeout(QUICK_S, self._master.reactor)
+                await one.quick.addTimeout(QUICK_S, steady(self._master.reactor))
             except defer.TimeoutError:
                 self._is_patient = False
             finally:
@@ -192,7 +193,7 @@ class Reservations:
 
     def _changed(self, key: Key) -> None:
         one = self._all[key]
-        one.granted_at = self._master.reactor.seconds()
+        one.granted_at = steady(self._master.reactor).seconds()
         if not (one.ticket.is_held and self._master.botmaster.brd.can_distribute):
             self._close(key)
         elif one.quick is not None:

@@ -17,6 +17,7 @@ from holdfast.buildbot.core.cluster import BRIEF_S, RETRY_S, is_final
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import cause_of
+from holdfast.buildbot.core.timers import steady
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -152,7 +153,7 @@ class Ticket:
     async def _add(self, need: Need, patience: float) -> bool:
         """Waits for one more lock; returns whether it released other locks meanwhile."""
         had = len(self._grants)
-        timer = self._master.reactor.callLater(patience, self._give_back)
+        timer = steady(self._master.reactor).callLater(patience, self._give_back)
         try:
             self._grants[need.name] = await self._take(need)
         finally:
@@ -191,7 +192,7 @@ class Ticket:
             self._grants.popitem()[1].free()
 
     def _sleep(self, seconds: float) -> defer.Deferred[None]:
-        return task.deferLater(self._master.reactor, seconds)
+        return task.deferLater(steady(self._master.reactor), seconds)
 
 
 async def _waiting_builds(db: Any, bsid: int) -> set[int]:

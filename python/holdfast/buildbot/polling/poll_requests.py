@@ -22,6 +22,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import BRIEF_S, RETRY_S
 from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.core.timers import steady
 from holdfast.errors import HoldfastError, Refused
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ class PollRequests:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._reactor = cluster.reactor
+        self._clock = steady(cluster.reactor)
         self._services: dict[str, tuple[Any, Callable[[], Any], Patches]] = {}
         """The pollers with their original ``force``, by name."""
         self._waiting: dict[str, int] = {}
@@ -98,7 +99,7 @@ class PollRequests:
                 await self._cluster.follow_values(object_id, self._seen)
             except HoldfastError as error:
                 self._note_trouble(error)
-                await task.deferLater(self._reactor, _pause_after(error))
+                await task.deferLater(self._clock, _pause_after(error))
 
     def _seen(self, source: str, value: bytes | None, revision: int) -> None:
         self._is_in_trouble = False
@@ -119,7 +120,7 @@ class PollRequests:
                 note_failure(defer.maybeDeferred(force), f"polling {source!r} on request")
                 self._send()
         if self._waiting.keys() & self._services.keys():
-            self._timer = self._reactor.callLater(LOOK_S, self._serve)
+            self._timer = self._clock.callLater(LOOK_S, self._serve)
 
     def _send(self) -> None:
         if self._watching is not None and (self._sending is None or self._sending.called):
@@ -139,7 +140,7 @@ class PollRequests:
                 if served is None or source not in self._unsent:
                     self._unsent[source] = served
             # Requests that arrive meanwhile are sent as one.
-            await task.deferLater(self._reactor, pause)
+            await task.deferLater(self._clock, pause)
 
     async def _write(self, source: str, served: int | None) -> None:
         cluster = self._cluster

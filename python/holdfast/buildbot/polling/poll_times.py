@@ -22,6 +22,7 @@ from twisted.internet import defer, task
 
 from holdfast.buildbot.core.cluster import BRIEF_S
 from holdfast.buildbot.core.notes import note, note_failure
+from holdfast.buildbot.core.timers import steady
 from holdfast.errors import HoldfastError
 
 if TYPE_CHECKING:
@@ -64,6 +65,7 @@ class PollTimes:
     def __init__(self, cluster: Cluster, limit: float | None) -> None:
         self._cluster = cluster
         self._reactor = cluster.reactor
+        self._clock = steady(cluster.reactor)
         self._is_enforced = limit is not None
         self.limit = LIMIT_S if limit is None else limit
         """The time after which a poll is overdue, in seconds."""
@@ -83,7 +85,7 @@ class PollTimes:
         a poll does not count as finished, nor does one that raises.
         """
         began = self._reactor.seconds()
-        alarm = self._reactor.callLater(self.limit, self._report, service, began, overdue)
+        alarm = self._clock.callLater(self.limit, self._report, service, began, overdue)
         try:
             await poll()
             if alarm.active() or not self._is_enforced:
@@ -128,7 +130,7 @@ class PollTimes:
             note(f"{what}; set poll_limit to hand such a change source to another master")
 
     def _write_at(self, source: str, when: float) -> None:
-        when = max(when, self._reactor.seconds())
+        when = max(when, self._clock.seconds())
         self._due[source] = min(when, self._due.get(source, when))
         if not self._is_stopped and (self._writing is None or self._writing.called):
             self._writing = defer.Deferred.fromCoroutine(self._write_all())
@@ -137,19 +139,19 @@ class PollTimes:
     async def _write_all(self) -> None:
         while self._due:
             source = min(self._due, key=self._due.__getitem__)
-            wait = self._due[source] - self._reactor.seconds()
+            wait = self._due[source] - self._clock.seconds()
             if wait > 0:
                 # Cap the delay, because an urgent record may arrive meanwhile.
-                await task.deferLater(self._reactor, min(wait, BRIEF_S / 2))
+                await task.deferLater(self._clock, min(wait, BRIEF_S / 2))
                 continue
             del self._due[source]
             is_written = await self._write(source, self._times[source])
             if not is_written:
-                self._due.setdefault(source, self._reactor.seconds())
-            await task.deferLater(self._reactor, GAP_S if is_written else BRIEF_S)
+                self._due.setdefault(source, self._clock.seconds())
+            await task.deferLater(self._clock, GAP_S if is_written else BRIEF_S)
 
     async def _write(self, source: str, times: _Times) -> bool:
-        times.written_at = self._reactor.seconds()
+        times.written_at = self._clock.seconds()
         cluster = self._cluster
         try:
             if times.object_id is None:

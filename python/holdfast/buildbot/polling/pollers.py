@@ -29,6 +29,7 @@ from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import PAUSE_S, Withheld, cause_of, is_outage
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.polling import ancestry
 from holdfast.errors import HoldfastError
 
@@ -103,7 +104,7 @@ class _Gerrit(Poller):
                 if is_first:
                     note(f"{service.name!r}: an event waits for the database: {cause_of(error)}")
                 is_first = False
-            await task.deferLater(service.master.reactor, PAUSE_S)
+            await task.deferLater(steady(service.master.reactor), PAUSE_S)
 
     async def _store_if_possible(self, store_time: Callable[[], Any]) -> None:
         try:

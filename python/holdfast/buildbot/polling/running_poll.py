@@ -8,6 +8,7 @@ from twisted.internet import defer
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import PAUSE_S
+from holdfast.buildbot.core.timers import steady
 
 if TYPE_CHECKING:
     from buildbot.util.service import ClusteredBuildbotService
@@ -22,9 +23,9 @@ class RunningPoll:
 
     def __init__(self, service: ClusteredBuildbotService, cancelled: Callable[[], None]) -> None:
         self._name = service.name
-        self._reactor = service.master.reactor
+        self._clock = steady(service.master.reactor)
         self._cancelled = cancelled
-        self._began = self._reactor.seconds()
+        self._began = self._clock.seconds()
         self._polling: defer.Deferred[Any] | None = None
         self._timer: Any = None
         self._is_cancelled = False
@@ -37,8 +38,8 @@ class RunningPoll:
     def cancel_after(self, seconds: float) -> None:
         """Cancels the poll once it has run for the given time."""
         self.end()
-        left = max(0.0, self._began + seconds - self._reactor.seconds())
-        self._timer = self._reactor.callLater(left, self._cancel)
+        left = max(0.0, self._began + seconds - self._clock.seconds())
+        self._timer = self._clock.callLater(left, self._cancel)
 
     def end(self) -> None:
         """Clears the cancellation timer."""
@@ -47,11 +48,11 @@ class RunningPoll:
 
     def _cancel(self) -> None:
         if not self._is_cancelled:
-            took = self._reactor.seconds() - self._began
+            took = self._clock.seconds() - self._began
             note(f"{self._name!r}: cancelling its poll after {took:.0f} s")
         self._is_cancelled = True
         self._cancelled()
         # The poller may catch the error, and hang in its next step.
-        self._timer = self._reactor.callLater(PAUSE_S, self._cancel)
+        self._timer = self._clock.callLater(PAUSE_S, self._cancel)
         if self._polling is not None:
             self._polling.cancel()

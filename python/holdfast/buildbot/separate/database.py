@@ -23,6 +23,7 @@ from twisted.internet import defer, task
 
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import cause_of, is_outage
+from holdfast.buildbot.core.timers import steady
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -128,14 +129,16 @@ class Database:
 
     async def _watch(self) -> None:
         while True:
-            await task.deferLater(self._master.reactor, self._period)
+            await task.deferLater(steady(self._master.reactor), self._period)
             await self.look()
 
     async def _look(self) -> None:
         async with self._looking:
             waiting, self._waiting = self._waiting, []
             if self._alarm is None and self._silence > 0:
-                self._alarm = self._master.reactor.callLater(self._silence, self._fall_silent)
+                self._alarm = steady(self._master.reactor).callLater(
+                    self._silence, self._fall_silent
+                )
             has_answered = False
             try:
                 masters = await self._master.db.pool.do(self._thd_look)

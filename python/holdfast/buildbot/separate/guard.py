@@ -32,6 +32,7 @@ from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.cluster import RETRY_S, is_final
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_outage
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.polling.pollers import poller_of
 from holdfast.buildbot.polling.running_poll import LIMITS_MAX, RunningPoll
 from holdfast.buildbot.separate.poll import Poll, current, run_in
@@ -103,7 +104,9 @@ class Guard:
     def claim_later(self, seconds: float) -> None:
         """Schedules another claim after a pause. Buildbot would wait five minutes."""
         self._cancel_claim()
-        self._claim_timer = self.service.master.reactor.callLater(seconds, self._claim_again)
+        self._claim_timer = steady(self.service.master.reactor).callLater(
+            seconds, self._claim_again
+        )
 
     def step_down(self) -> defer.Deferred[None]:
         """Deactivates the change source, which then claims again.

@@ -27,6 +27,7 @@ from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import PAUSE_S, cause_of, is_outage
 from holdfast.buildbot.core.ownership import Ownership
 from holdfast.buildbot.core.status import needing_owners
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.core.watchdog import Watchdog
 from holdfast.buildbot.polling.poll_requests import PollRequests
 from holdfast.buildbot.polling.poll_times import PollTimes
@@ -85,7 +86,7 @@ class Separate:
         self._connectors = Patches()
         self._is_in_place = False
         self._all_stopped: defer.Deferred[None] | None = None
-        self._patient_until = master.reactor.seconds() + START_S
+        self._patient_until = steady(master.reactor).seconds() + START_S
         self._cluster = Cluster(self._settings, master)
         self._ownership = Ownership(self._cluster, self)
         limit = self._settings.watchdog
@@ -242,7 +243,7 @@ class Separate:
                 if not is_outage(error):
                     raise
                 note(f"the work of other masters is not taken over yet: {cause_of(error)}")
-                await task.deferLater(self.master.reactor, PAUSE_S)
+                await task.deferLater(steady(self.master.reactor), PAUSE_S)
             else:
                 return
 
@@ -285,7 +286,7 @@ class Separate:
             self._give_up(source)
             guard.claim_later(PAUSE_S)
             raise ChangeSourceAlreadyClaimedError(f"{source} waits for this master's database")
-        patience = self._patient_until - self.master.reactor.seconds()
+        patience = self._patient_until - steady(self.master.reactor).seconds()
         if not await self._ownership.claim(source, max(0.0, patience)):
             raise ChangeSourceAlreadyClaimedError(f"{source} is waited for")
         note_failure(defer.Deferred.fromCoroutine(self._database.look()), f"owning {source!r}")

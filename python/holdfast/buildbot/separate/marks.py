@@ -27,6 +27,7 @@ from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.cluster import is_final, pause_after
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.stored import MARKS_CLASS
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.polling.identity import key_of
 from holdfast.errors import (
     HoldfastError,
@@ -129,7 +130,7 @@ class Marks:
                     note(f"{self._source!r}: change is not marked: {error}")
                     return
                 note(f"{self._source!r}: a change is not marked yet, retrying: {error}")
-                await task.deferLater(self._cluster.reactor, pause_after(error))
+                await task.deferLater(steady(self._cluster.reactor), pause_after(error))
             else:
                 self._keys.add(key)
                 return

@@ -32,6 +32,7 @@ from holdfast.buildbot.core.claim import ClaimLost
 from holdfast.buildbot.core.cluster import BRIEF_S, is_final, pause_after
 from holdfast.buildbot.core.notes import note, note_failure
 from holdfast.buildbot.core.outage import is_outage
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.separate.mirror import ABSENT, Mirror
 from holdfast.buildbot.separate.poll import current
 from holdfast.errors import (
@@ -138,7 +139,7 @@ class OwnedState(StateConnector):
                         poll.is_partial = True
                         break
                     note(f"{poll.claim.source!r}: trying again to store {key!r}: {error}")
-                    await task.deferLater(self.master.reactor, pause_after(error))
+                    await task.deferLater(steady(self.master.reactor), pause_after(error))
                     poll.check()
 
     async def _get(self, objectid: int, key: str, default: Any) -> Any:
@@ -266,7 +267,7 @@ class OwnedState(StateConnector):
     async def _send(self) -> None:
         """Writes the changed copies when the cluster answers again."""
         while self._unsent:
-            await task.deferLater(self.master.reactor, BRIEF_S)
+            await task.deferLater(steady(self.master.reactor), BRIEF_S)
             while self._unsent and not self._is_away():
                 objectid, key = self._unsent.pop()
                 try:

@@ -14,6 +14,7 @@ from twisted.internet.error import CannotListenError
 from twisted.web.http import HTTPChannel
 
 from holdfast.buildbot import adapter
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.supervisor import sockets
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ class Ports:
         for port in filter(_is_open, self._names):
             port.startReading() if is_accepting else port.stopReading()
         if not is_accepting:
-            task.deferLater(self._reactor, LAST_REQUEST_S, self._close_kept_connections)
+            task.deferLater(steady(self._reactor), LAST_REQUEST_S, self._close_kept_connections)
 
     def _listen_tcp(self, listen: Call, port: Any) -> None:
         if adapter.supervised.has_socket(port):

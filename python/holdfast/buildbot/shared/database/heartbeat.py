@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import threading
+import time
 from typing import TYPE_CHECKING, Any, Callable, Protocol
 
 from holdfast.buildbot.core.notes import note
@@ -85,7 +86,8 @@ class Heartbeat:
             if not self._listener.is_hung():
                 with self._counting:
                     self._tick()
-            self._stopped.wait(self._period)
+            # Before Python 3.11, the wait for an event follows the wall clock.
+            time.sleep(self._period)
 
     def _tick(self) -> None:
         if self._is_answering and self._unanswered_s >= self._lease_s:

@@ -22,6 +22,7 @@ from twisted.internet import defer, task
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Outage, Withheld, outage_of
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.database.fence import FencedConnection, Interrupted
 from holdfast.buildbot.shared.database.scope import Scope, current
 
@@ -110,7 +111,7 @@ class Transactions:
     async def settled(self) -> None:
         """Waits until no call is running. Calls that begin afterwards would wait forever."""
         while self._calls:
-            await task.deferLater(self._pool.reactor, 0.02)
+            await task.deferLater(steady(self._pool.reactor), 0.02)
         # The thread of a cancelled call may still run.
         for _ in self._membership.fences:
             await self._pool.do_with_engine(lambda _engine: self._fences.get())
@@ -148,7 +149,7 @@ class Transactions:
             result = await self._pool.do_with_engine(self._in_thread, call)
             if isinstance(result, Interrupted):
                 # Pausing in turn limits the rate of failures, and does not slow the recovery.
-                await task.deferLater(self._pool.reactor, _pause_s(tries))
+                await task.deferLater(steady(self._pool.reactor), _pause_s(tries))
         return result
 
     def _in_thread(self, engine: sa.Engine, call: _Call) -> Any:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Withheld
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.database.scope import guarded
 from holdfast.buildbot.shared.failover.cleanup import clean_up
 
@@ -110,7 +111,7 @@ class Takeovers:
             note(f"{seen.member.name} is back, or another master takes over from it")
         finally:
             # The row would look unchanged until the next beat.
-            self._master.reactor.callLater(1.0, self._busy.discard, masterid)
+            steady(self._master.reactor).callLater(1.0, self._busy.discard, masterid)
 
     async def _take_claims(self, seen: Sighting) -> None:
         member = seen.member

@@ -17,6 +17,7 @@ from twisted.internet import defer, task
 from holdfast.buildbot.core.cluster import BRIEF_S, pause_after
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.messages import batches
 from holdfast.errors import HoldfastError, Refused
 
@@ -56,7 +57,7 @@ class Bus:
         deliver: Callable[[batches.Key, Any], None],
     ) -> None:
         self._cluster = cluster
-        self._reactor = cluster.reactor
+        self._clock = steady(cluster.reactor)
         self._site = site
         self._me = me
         self._senders = senders
@@ -73,7 +74,7 @@ class Bus:
     def send(self, key: batches.Key, body: Any) -> None:
         """Sends a message to the other masters. Never waits, and never fails."""
         try:
-            self._outbox.put(key, batches.encode(body), self._reactor.seconds())
+            self._outbox.put(key, batches.encode(body), self._clock.seconds())
         except (TypeError, ValueError) as error:
             note(f"message {key!r} is not sent to other masters: {error}")
             return
@@ -86,14 +87,14 @@ class Bus:
         self._listening.cancel()
         self._tidying.cancel()
         self._outbox.is_urgent = True
-        await self._sending.addTimeout(BRIEF_S, self._reactor, lambda *_: None)
+        await self._sending.addTimeout(BRIEF_S, self._clock, lambda *_: None)
         self._is_sending = True
         forgetting = spawn(self.forget(_masterid(self._me)), "deleting the last messages")
-        await forgetting.addTimeout(BRIEF_S, self._reactor, lambda *_: None)
+        await forgetting.addTimeout(BRIEF_S, self._clock, lambda *_: None)
 
     def deliver_held(self) -> None:
         """Delivers the batches whose senders were just seen to beat, and logs new strangers."""
-        released, strangers = self._senders.release(self._reactor.seconds())
+        released, strangers = self._senders.release(self._clock.seconds())
         for sender, value in released:
             self._unpack(sender, value)
         for sender in strangers:
@@ -123,10 +124,10 @@ class Bus:
     async def _send_all(self) -> None:
         try:
             while not self._senders.is_settled:
-                await task.deferLater(self._reactor, GATHER_S)
+                await task.deferLater(self._clock, GATHER_S)
             while self._outbox:
                 await self._gather()
-                taken_at = self._reactor.seconds()
+                taken_at = self._clock.seconds()
                 for value in self._outbox.take(taken_at):
                     await self._write(value, taken_at + batches.AGE_MAX_S)
                 if self._outbox.dropped and not self._is_in_trouble:
@@ -137,12 +138,12 @@ class Bus:
 
     async def _gather(self) -> None:
         for _ in range(round(LAZY_S / GATHER_S)):
-            await task.deferLater(self._reactor, 0 if self._outbox.is_full else GATHER_S)
+            await task.deferLater(self._clock, 0 if self._outbox.is_full else GATHER_S)
             if self._outbox.is_urgent or self._outbox.is_full:
                 return
 
     async def _write(self, value: bytes, until: float) -> None:
-        while self._reactor.seconds() < until:
+        while self._clock.seconds() < until:
             try:
                 objects = await self._objects()
                 target = objects.legacy if self._senders.has_legacy else objects.current
@@ -168,12 +169,12 @@ class Bus:
         # Another cluster may have replaced this one.
         self._ids = None
         seconds = BRIEF_S if isinstance(error, Refused) else pause_after(error)
-        await task.deferLater(self._reactor, seconds)
+        await task.deferLater(self._clock, seconds)
 
     def _seen(self, sender: str, value: bytes | None) -> None:
         if value is None:
             self._inboxes.pop(sender, None)
-        elif sender != self._me and self._senders.admit(sender, value, self._reactor.seconds()):
+        elif sender != self._me and self._senders.admit(sender, value, self._clock.seconds()):
             self._unpack(sender, value)
 
     def _unpack(self, sender: str, value: bytes) -> None:

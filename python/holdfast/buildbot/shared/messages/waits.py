@@ -10,6 +10,7 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import SWEEP_S, Loop
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.database.feed import completed
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ class Waits:
         try:
             while not await defer.maybeDeferred(check_callback):
                 try:
-                    got = await arrived.get().addTimeout(pause, self._master.reactor)
+                    got = await arrived.get().addTimeout(pause, steady(self._master.reactor))
                 except defer.TimeoutError:
                     pause = min(pause * 1.5, RECHECK_MAX_S)
                     continue

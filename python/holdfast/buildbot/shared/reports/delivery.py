@@ -19,6 +19,7 @@ from twisted.internet import defer, task
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import Loop, spawn
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.database.configured import REPORTS_CLASS, Configured, Filter
 from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.messages import batches
@@ -112,10 +113,10 @@ class Reports:
         """Delivers queued events for a limited time, and leaves the rest to other masters."""
         reactor = self._master.reactor
         await self.loop.stop()
-        until = reactor.seconds() + seconds
+        until = steady(reactor).seconds() + seconds
         await self._sweep()
-        while not self._is_idle and reactor.seconds() < until:
-            await task.deferLater(reactor, 0.05)
+        while not self._is_idle and steady(reactor).seconds() < until:
+            await task.deferLater(steady(reactor), 0.05)
             await self._sweep()
 
     def _callback(self, objectid: int, key: batches.Key) -> Callable[..., Any] | None:

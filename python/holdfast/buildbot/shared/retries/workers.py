@@ -11,6 +11,7 @@ from twisted.internet import defer, error
 from twisted.python.failure import Failure
 from twisted.spread import pb
 
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.retries.records import Unsafe
 
 ANSWER_S = 60.0
@@ -54,7 +55,7 @@ async def ask(build: Any, name: str, arguments: dict[str, Any]) -> Any:
     lost = connection.notifyOnDisconnect(lambda: command.interrupt(why))
     try:
         running = command.run(None, connection, build.builder.name)
-        await running.addTimeout(ANSWER_S, build.master.reactor)
+        await running.addTimeout(ANSWER_S, steady(build.master.reactor))
     except (error.ConnectionLost, pb.PBConnectionLost, pb.DeadReferenceError) as cause:
         raise Disconnected from cause
     except defer.TimeoutError as cause:

@@ -16,6 +16,7 @@ from twisted.internet import task
 
 from holdfast.buildbot.core.loops import spawn
 from holdfast.buildbot.core.notes import note
+from holdfast.buildbot.core.timers import steady
 from holdfast.buildbot.shared.standby import latent
 
 if TYPE_CHECKING:
@@ -58,16 +59,26 @@ class Leftovers:
         self._removals: dict[tuple[str, str], bool | None] = {}
         """Whether the instance of an epoch and a worker is known to be gone; None meanwhile."""
         self._logins: dict[tuple[str, str], float] = {}
-        """When the worker of an epoch was first seen here, by the database's clock."""
+        """When the worker of an epoch was first seen here."""
+        self._graces: dict[str, float] = {}
+        """When each leftover's grace ends. The database's clock is read only once for that."""
+        self._clock = steady(master.reactor)
 
     async def settle(self, view: View, *, is_active: bool) -> bool:
         """Deletes the leftovers that are over; returns whether there were any."""
         keys = {(one.epoch, one.worker) for one in view.leftovers.values()}
         self._removals = {key: done for key, done in self._removals.items() if key in keys}
         self._logins = {key: seen for key, seen in self._logins.items() if key in keys}
+        self._graces = {
+            name: self._graces.get(name, self._clock.seconds() + one.until - view.now)
+            for name, one in view.leftovers.items()
+        }
         for one in view.leftovers.values():
             self._begin_removal(one, is_active)
-        ends = {name: self._end(one, view, is_active) for name, one in view.leftovers.items()}
+        ends = {
+            name: self._end(one, self._graces[name], is_active)
+            for name, one in view.leftovers.items()
+        }
         over = [name for name, why in ends.items() if why is not None]
         if over:
             await self._master.db.pool.do_with_transaction(self._delete, over)
@@ -81,7 +92,7 @@ class Leftovers:
         for name in names:
             self._rows.delete(conn, name)
 
-    def _end(self, one: Leftover, view: View, is_active: bool) -> str | None:
+    def _end(self, one: Leftover, until: float, is_active: bool) -> str | None:
         """Returns why the wait for a leftover is over, or None."""
         key, worker = (one.epoch, one.worker), self._master.workers.workers.get(one.worker)
         if self._removals.get(key):
@@ -90,13 +101,14 @@ class Leftovers:
             return None
         if self._is_supervised and isinstance(worker, LocalWorker):
             return "the supervisor has ended its commands"
+        now = self._clock.seconds()
         if worker and not latent.is_latent(worker) and isinstance(worker.conn, pb.Connection):
-            self._logins.setdefault(key, view.now)
+            self._logins.setdefault(key, now)
         if key in self._logins:
-            has_stopped = view.now >= self._logins[key] + one.stop_s
+            has_stopped = now >= self._logins[key] + one.stop_s
             return "the worker has logged in here" if has_stopped else None
         is_removing = self._removals.get(key, False) is None
-        is_late = view.now >= one.until + (REMOVAL_S if is_removing else 0)
+        is_late = now >= until + (REMOVAL_S if is_removing else 0)
         if one.instance and (is_late or self._removals.get(key) is False):
             return "its removal is not confirmed. If it still runs, remove it by hand"
         return "build_grace has passed" if is_late else None
@@ -121,5 +133,5 @@ class Leftovers:
                 return
             except Exception as error:
                 note(f"cannot remove the old instance of {worker.name!r}: {error!r}")
-            await task.deferLater(self._master.reactor, PAUSE_S)
+            await task.deferLater(self._clock, PAUSE_S)
         self._removals[key] = False

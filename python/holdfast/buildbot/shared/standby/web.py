@@ -15,6 +15,7 @@ from twisted.web.http import HTTPChannel
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.core.loops import wait_until
+from holdfast.buildbot.core.timers import steady
 
 if TYPE_CHECKING:
     from buildbot.master import BuildMaster
@@ -42,7 +43,7 @@ async def close(master: BuildMaster) -> None:
 
 async def answered(reactor: Any) -> None:
     """Waits until no ``POST`` is being handled. The port must have stopped accepting."""
-    await task.deferLater(reactor, ARRIVAL_S)
+    await task.deferLater(steady(reactor), ARRIVAL_S)
     await wait_until(reactor, lambda: not any(map(_is_posting, reactor.getReaders())), ANSWER_S)
 
 
