@@ -14,6 +14,7 @@ _BUILD.uses(Use.SHARED | Use.LOCKS, "stopped finished steps currentStep workerfo
 _BUILD.uses(Use.SHARED, "stopped_reason executedSteps terminate env sources")
 _BUILD.sets(Use.SHARED, "text conn results finished")
 _STEP.uses(Use.LOCKS, "cmd")
+_STEP.sets(Use.SHARED, "statistics results")
 _PROPERTIES.uses(Use.SHARED, "runtime")
 Part("buildbot.steps.shell:WarningCountingShellCommand").uses(Use.SHARED, "warnCount maxWarnCount")
 

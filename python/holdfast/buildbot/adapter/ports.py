@@ -13,6 +13,7 @@ _DISPATCHER = Part("buildbot.worker.protocols.manager.base:BaseDispatcher")
 
 Part("buildbot.master:BuildMaster").uses(Use.STANDBY, "pbmanager msgmanager")
 Part("buildbot.www.service:WWWService").sets(Use.STANDBY, "port_service")
+Part("twisted.spread.pb:Broker").sets(Use.STANDBY, "knownDialects")
 
 _LISTENS_ITSELF = hasattr(_DISPATCHER.find(), "start_listening_port")
 """True in Buildbot 4.3. Later, a child service listens; see :func:`prepare`."""

@@ -10,6 +10,8 @@ _MANAGER = Part("buildbot.util.service:BuildbotServiceManager")
 _SERVICE = Part("buildbot.util.service:BuildbotService")
 _IRC = Part("buildbot.reporters.irc:IrcStatusFactory")
 
+_MANAGER.sets(Use.ALWAYS, "namedServices")
+_SERVICE.sets(Use.ALWAYS, "configured objectid")
 _IRC.uses(Use.SHARED, "shutdown p")
 
 ADD = Part("buildbot.util.service:AsyncMultiService").hook(Use.SHARED, "addService(service)")
