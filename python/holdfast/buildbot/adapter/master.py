@@ -22,6 +22,8 @@ LOAD_SERVICES = Part("buildbot.config.master:MasterConfig").hook(
 """A service cannot see the rest of the configuration when it is checked."""
 APPLY = _MASTER.hook(Use.SHARED, "reconfigServiceWithBuildbotConfig(new_config)")
 """Other masters learn of new schedulers before they run."""
+RECONFIGURE = _MASTER.hook(Use.STANDBY | Use.SUPERVISED, "doReconfig()")
+"""A standby follows a reconfiguration, and one that hangs must not keep the role."""
 TERMINATE = _MASTER.hook(Use.ALWAYS, "disownServiceParent()")
 """The handler of SIGTERM calls this in the context of the code that it interrupts."""
 STOP = _MASTER.hook(Use.SHARED, "stopService()")

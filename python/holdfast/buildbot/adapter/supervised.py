@@ -29,8 +29,6 @@ FIND_MASTER_ID = Part("buildbot.db.masters:MastersConnectorComponent").hook(
     Use.SUPERVISED, "findMasterId(name)"
 )
 """Twins differ only in the database. Latent instances keep the names that they have on stock."""
-RECONFIGURE = Part("buildbot.master:BuildMaster").hook(Use.SUPERVISED, "doReconfig()")
-"""The standby follows a reconfiguration, also one that the site's own code has started."""
 LISTEN_TCP = _TCP.hook(Use.SUPERVISED, "startListening()")
 """The socket comes from the supervisor. TLS wraps the factory, so it passes here too."""
 LISTEN_UNIX = _UNIX.hook(Use.SUPERVISED, "startListening()")

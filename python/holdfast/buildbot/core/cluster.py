@@ -103,6 +103,8 @@ class Plugin:
         # A change of these needs no new lease.
         for name in ("everywhere", "repeatable", "resume", "silence"):
             given.pop(name, None)
+        if self.supervision is not None:
+            given.setdefault("watchdog", self.supervision.watchdog_s)
         settings = replace(ClusterSettings(*args, **given), supervision=self.supervision)
         return settings if self.supervision is None else self.supervision.complete(settings)
 
@@ -165,7 +167,9 @@ class Cluster:
             LeaseHeld: another installation holds a live lease under this name.
         """
         asked = (self._context, self.master_name, self._instance, self._settings.lease)
-        if self._settings.standby and self._settings.lease > tether.GRACE_S:
+        # Only twins use the embedded node, and their supervisor tells them of each death.
+        is_watched = self._settings.standby and not self._settings.is_embedded
+        if is_watched and self._settings.lease > tether.GRACE_S:
             return self._deferred(tether.open_lease(*asked))
         return self._deferred(LeaseHolder.open(*asked, 0.0))
 

@@ -61,6 +61,8 @@ class Loop:
         self._doing = doing
         self._run = run
         self.period = period
+        self.is_needless: Callable[[], bool] = lambda: False
+        """Whether a round that nobody has asked for can be left out."""
         self._timer: Any = None
         self._is_on = False
         self._is_woken = False
@@ -91,7 +93,13 @@ class Loop:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         if self._is_on and seconds is not None:
-            self._timer = self._clock.callLater(seconds, lambda: spawn(self._once(), self._doing))
+            self._timer = self._clock.callLater(seconds, self._begin)
+
+    def _begin(self) -> None:
+        if not self._is_woken and self.is_needless():
+            self._schedule(self.period)
+        else:
+            spawn(self._once(), self._doing)
 
     async def _once(self) -> None:
         try:

@@ -1,7 +1,7 @@
 """What the plug-in needs of ``holdfast-buildbot``, in a master that this command has started.
 
 Masters of one directory are *twins*. The supervisor knows which of them live, so neither beats nor
-leases decide that, and it kills a twin that is frozen.
+leases decide that, and it kills a twin that is stopped or hung.
 """
 
 from __future__ import annotations
@@ -28,6 +28,10 @@ class Standing(NamedTuple):
     configuration: str | None
     """The digest of its configuration."""
     warnings: list[str]
+    has_machines: bool
+    """Whether it has a latent instance or machine, which would outlive it."""
+    starting_services: list[str]
+    failed_services: dict[str, BaseException]
 
 
 class Supervision(Protocol):
@@ -39,6 +43,8 @@ class Supervision(Protocol):
     """Buildbot's own name for the master: its host and directory."""
     instance_file: str
     """Takes the place of the file that a master keeps in its directory."""
+    watchdog_s: float
+    """The default of ``watchdog``."""
 
     def complete(self, settings: ClusterSettings) -> ClusterSettings:
         """Adds this master's name, and the embedded node unless the site has a cluster."""

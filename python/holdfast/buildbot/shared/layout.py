@@ -18,7 +18,7 @@ from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.gate import Gate
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import plugins_in
-from holdfast.buildbot.core.loops import Loop, spawn
+from holdfast.buildbot.core.loops import SWEEP_S, Loop, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.status import NAMES_MAX, needing_owners
 from holdfast.buildbot.shared import subscriptions
@@ -33,6 +33,7 @@ from holdfast.buildbot.shared.database.role import RoleRows
 from holdfast.buildbot.shared.database.rows import Rows
 from holdfast.buildbot.shared.database.scope import AfterWrite, extended, patiently
 from holdfast.buildbot.shared.database.skipped import Skipped
+from holdfast.buildbot.shared.database.stillness import Stillness
 from holdfast.buildbot.shared.database.transactions import Transactions
 from holdfast.buildbot.shared.failover import lost_workers
 from holdfast.buildbot.shared.failover.cleanup import clean_up, retry_running_builds
@@ -69,6 +70,10 @@ STOP_S = 20.0
 """How long a stopping master waits for an unreachable database, in seconds."""
 REPORTS_S = 5.0
 """How long a stopping master sends its last reports, in seconds."""
+STATUS_S = 0.5
+"""How often the status for operators is brought up to date, in seconds."""
+AWAKE_S = 10.0
+"""How long the sweeps of SQLite go on after a write, in seconds. Some work needs several."""
 _NEEDS_RESTART = "Holdfast: a reconfiguration cannot turn standby on or off; restart the master"
 
 
@@ -172,6 +177,19 @@ class Shared:
         """Whether the cluster serves this master. None while the master does not ask it."""
         return self.lease() is not None if self._is_database_answering else None
 
+    @property
+    def warnings(self) -> list[str]:
+        """What the start has found wrong with the database."""
+        return self._feed.warnings
+
+    def database_wait_s(self) -> float:
+        """Returns how long this master has been waiting for an answer of its database."""
+        return self._transactions.longest_wait_s()
+
+    def look_at_twins(self) -> None:
+        """Takes over from those that the supervisor has reported as ended."""
+        self._takeovers.loop.wake()
+
     def is_hung(self) -> bool:
         """See :class:`.heartbeat.Listener`."""
         return self._link.is_hung
@@ -220,7 +238,7 @@ class Shared:
         self._transactions = Transactions(master.db.pool, self._membership, ceilings)
         self._heartbeat = Heartbeat(master.reactor, self._membership, self)
         self._peers = Peers(has_standby=self._settings.standby, supervision=self._supervision)
-        self._senders = Senders()
+        self._senders = Senders(self._peers.is_living_twin)
         self._claims = Claims(master, claims)
         self._takeovers = Takeovers(
             master, self._membership, self._peers, self._senders, self._claims, lambda: self._link
@@ -244,6 +262,8 @@ class Shared:
         self._migration = migration.Migration(
             master, site, self._marks, lambda: self._link, is_pending=is_migrating
         )
+        # With the embedded node, operators ask the supervisor.
+        status_s = SWEEP_S if self._settings.is_embedded else STATUS_S
         self._loops = [
             self._claims.loop,
             self._takeovers.loop,
@@ -255,7 +275,7 @@ class Shared:
             self._waits.loop,
             self._backlog.loop,
             self._migration.loop,
-            Loop(master.reactor, "storing this master's status", self._describe, 0.5),
+            Loop(master.reactor, "storing this master's status", self._describe, status_s),
         ]
         if self._settings.standby:
             rows = RoleRows(
@@ -274,6 +294,12 @@ class Shared:
         if self._supervision is not None:
             twins = Twins(master, self._supervision, books, self._registry, self._peers)
             self._loops.append(twins.loop)
+            self._spare_idle_database()
+
+    def _spare_idle_database(self) -> None:
+        sweepers = (self._claims, self._skipped, self._registry, self._backlog, self._reports)
+        for loop in (self._feeding, *(one.loop for one in sweepers)):
+            loop.is_needless = Stillness(self._master.db.pool.engine, AWAKE_S).lasts
 
     def _new_link(self) -> Link:
         return Link(self._master, self._settings, self._site, self._membership.epoch, self._senders)
@@ -435,6 +461,10 @@ class Shared:
     async def _set_master_state(self, set_state: Call, masterid: int, active: bool) -> Any:
         if masterid != self._master.masterid:
             return await set_state(masterid, active)
+        is_spare = self._membership.is_quiet and self._role is not None and self._role.stands_by
+        if active and self._was_active and is_spare:
+            # Buildbot's heartbeat: no member expires a twin, and stock writes only one a minute.
+            return False
         copying = AfterWrite(self._master.db.model.masters, self._membership.copy_last_active)
         has_changed = await extended(copying, set_state, masterid, active)
         if active and has_changed and self._was_active:
@@ -488,3 +518,5 @@ class Shared:
         if self._is_joined:
             await spawn(self._leave(), "leaving")
         await stop()
+        if self._role is not None:
+            self._role.stopped()

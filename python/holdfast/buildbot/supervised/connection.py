@@ -1,11 +1,12 @@
 """A master's connections to its supervisor.
 
-Threads send the reports and read the orders, so that a busy reactor does not look frozen.
+Threads send the reports and read the orders, also while the reactor is busy.
 """
 
 from __future__ import annotations
 
 import contextlib
+import faulthandler
 import os
 import socket
 import threading
@@ -37,12 +38,16 @@ class Connection:
             # A daemon that a build starts must not keep the directory's lock.
             with contextlib.suppress(OSError):
                 os.set_inheritable(descriptor, descriptor <= 2)
-        self.report = Report(version=__version__)
+        self.report = Report(version=__version__, pulse=0)
         self.attach(on_orders=lambda: None, is_hung=lambda: False)
         self._changing = threading.RLock()
         self._sending = threading.Lock()
         self._changed = threading.Event()
         self.orders: Orders = self._next_orders()
+        if self.orders.stacks is not None:
+            # These handlers run also while one call of C holds Python's lock.
+            faulthandler.register(wire.SHOW_REACTOR, self.orders.stacks, all_threads=False)
+            faulthandler.register(wire.SHOW_THREADS, self.orders.stacks, all_threads=True)
         for run in (self._send_reports, self._read_orders):
             threading.Thread(target=run, name="holdfast-supervisor", daemon=True).start()
 

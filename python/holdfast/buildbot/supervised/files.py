@@ -46,6 +46,7 @@ class Loaded:
 
 def describe(error: BaseException) -> str:
     """Describes an error, with the last place in the site's own files."""
+    error = first_cause(error)
     listed = getattr(error, "errors", None)
     if isinstance(listed, list) and listed:
         return "\n".join(map(str, listed))
@@ -53,6 +54,13 @@ def describe(error: BaseException) -> str:
     own = [one for one in frames if not _is_installed(one.filename)]
     place = f" ({os.path.basename(own[-1].filename)}, line {own[-1].lineno})" if own else ""
     return f"{type(error).__name__}: {error}{place}"
+
+
+def first_cause(error: BaseException) -> BaseException:
+    """Unwraps the error of several Deferreds."""
+    while hasattr(error, "subFailure"):
+        error = error.subFailure.value
+    return error
 
 
 def _is_installed(path: str) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import functools
 import os
 from typing import TYPE_CHECKING, Any, Callable
 
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 Event = dict[str, Any]
 
 STANDBY_LOGS_KEPT = 2
+BOUNDS = {"rotateLength": 10_000_000, "maxRotatedFiles": 10}
+"""Those of ``buildbot create-master``, for a ``twistd.log`` that only repeats standard output."""
 
 
 def share(patches: Patches) -> None:
@@ -32,15 +35,23 @@ def share(patches: Patches) -> None:
     patches.wrap(BaseLogFile, adapter.supervised.WRITE_LOG, _write)
 
 
-def route(application: Any, is_main: Callable[[], bool], see: Callable[[Event], None]) -> None:
+def route(
+    application: Any,
+    is_main: Callable[[], bool],
+    see: Callable[[Event], None],
+    *,
+    is_foreground: bool,
+) -> None:
     """Sends each event to the site's own observer if ``is_main``, or else to the standby's log."""
     own: Any = application.getComponent(logger.ILogObserver) or application.getComponent(
         legacy.ILogObserver
     )
     if own is None:
-        own = _observer_of(str(directory.LOG))
+        file = _observer_of(str(directory.LOG), **(BOUNDS if is_foreground else {}))
+        own = functools.partial(_print_and_pass, file)
     elif not logger.ILogObserver.providedBy(own):
         own = logger.LegacyLogObserverWrapper(own)
+    directory.make_home()
     aside = _observer_of(str(directory.STANDBY_LOG), maxRotatedFiles=STANDBY_LOGS_KEPT)
 
     @provider(logger.ILogObserver)
@@ -49,6 +60,13 @@ def route(application: Any, is_main: Callable[[], bool], see: Callable[[Event], 
         (own if is_main() else aside)(event)
 
     application.setComponent(logger.ILogObserver, observe)
+
+
+def _print_and_pass(observe: Callable[[Event], None], event: Event) -> None:
+    # Not ``sys.stdout``, which twistd leads into the log. A daemon's goes nowhere.
+    with contextlib.suppress(OSError), open(1, "wb", closefd=False) as output:
+        output.write((logger.formatEventAsClassicLogText(event) or "").encode(errors="replace"))
+    observe(event)
 
 
 def _observer_of(path: str, **options: Any) -> Any:
@@ -84,5 +102,6 @@ def _catch_up(log: Any) -> None:
         is_current = False
     if is_current:
         log.size = opened.st_size
-    else:
+    # While a deploy has deleted its folder, Twisted would close the log for good.
+    elif os.path.isdir(log.directory):
         log.reopen()

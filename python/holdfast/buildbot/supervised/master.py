@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
 import os
+import re
 import time
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Callable
@@ -25,17 +24,17 @@ from holdfast.buildbot.adapter.parts import Use
 from holdfast.buildbot.adapter.patches import Patches
 from holdfast.buildbot.core.cluster import plugins_in
 from holdfast.buildbot.core.loops import Loop, spawn
+from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.locks.service import LockService
 from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.standby import web
 from holdfast.buildbot.shared.standby.builds import running_builds
-from holdfast.buildbot.supervised import configuration, files, logs
+from holdfast.buildbot.supervised import configuration, files, logs, namesakes, turns
+from holdfast.buildbot.supervised.connection import ERRORS_MAX
 from holdfast.buildbot.supervised.ports import Ports
 from holdfast.buildbot.supervisor import directory, wire
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from holdfast.buildbot.core.cluster import ClusterSettings
     from holdfast.buildbot.core.supervision import Standing
     from holdfast.buildbot.supervised.connection import Connection
@@ -45,8 +44,8 @@ Call = Callable[..., Any]
 SLOT_MARK = "#twin-"
 """Separates Buildbot's name for the master from its slot."""
 BUILDS_SHOWN_MAX = 10
-TURN_S = 60.0
-"""How long a master waits while another one runs ``master.cfg``, in seconds."""
+ERROR_MAX = 500
+"""How many characters of a service's error are reported. The log has all of it."""
 
 
 def run(application: Any, connection: Connection) -> None:
@@ -60,7 +59,7 @@ def run(application: Any, connection: Connection) -> None:
     patches = Patches()
     logs.share(patches)
     twin = Supervised(masters[0], connection, patches)
-    logs.route(application, twin.is_main, twin.see)
+    logs.route(application, twin.is_main, twin.see, is_foreground=connection.orders.is_foreground)
     patches.set(app, adapter.supervised.GET_APPLICATION, lambda *_: application)
     twistd.run()  # type: ignore[no-untyped-call]
 
@@ -73,6 +72,7 @@ class Supervised:
         self.epoch = f"{orders.run}-{orders.nth}"
         self.home: str = master.name
         self.instance_file = str((directory.HOME / f"instance-{orders.slot}").absolute())
+        self.watchdog_s = wire.WATCHDOG_S
         self._master = master
         self._connection = connection
         self._suffix = f"{SLOT_MARK}{orders.slot}"
@@ -87,11 +87,21 @@ class Supervised:
         self._reconfig = 0
         """The order's count that the last reconfiguration was started for."""
         self._is_applied = False
-        self._loop = Loop(reactor, "following the supervisor", self._round, wire.REPORT_S)
+        self._renewals = orders.renewals
+        self._is_waiting = False
+        """Whether its start is at a step that only waits for the database or another master."""
+        self._began: dict[int, float] = {}
+        """When each running build was first seen, by its id."""
+        self._half_active: dict[str, str] = {}
+        """A warning for each failed activation since the last configuration, by name."""
+        self._has_own_log = orders.is_first
+        """Whether the site's log has the warnings of this master's start."""
+        self._loop = Loop(reactor, "following the supervisor", self._round, None)
+        self._pulse = Loop(reactor, "reporting to the supervisor", self._beat, wire.PULSE_S)
         patches.wrap(MasterConfig, adapter.supervised.LOAD_DICT, self._load_dict)
         patches.wrap(master.config_loader, adapter.master.LOAD, self._load)
         patches.wrap(master, adapter.master.APPLY, self._apply)
-        patches.wrap(master, adapter.supervised.RECONFIGURE, self._reconfigure)
+        patches.wrap(master, adapter.master.RECONFIGURE, self._reconfigure)
         patches.wrap(master.db, adapter.supervised.SET_UP_DATABASE, self._set_up_database)
         patches.wrap(master.db.masters, adapter.supervised.FIND_MASTER_ID, self._find_id)
         connection.attach(
@@ -99,6 +109,7 @@ class Supervised:
             is_hung=lambda: self._standing is not None and self._layout.is_hung(),
         )
         self._loop.start()
+        self._pulse.start()
 
     def complete(self, settings: ClusterSettings) -> ClusterSettings:
         """See :class:`..core.supervision.Supervision`."""
@@ -126,7 +137,14 @@ class Supervised:
 
     def follow(self, standing: Standing) -> None:
         """See :class:`..core.supervision.Supervision`."""
+        if standing == self._standing:
+            return
         self._standing = standing
+        if standing.role == wire.ACTIVE and not self._has_own_log:
+            self._has_own_log = True
+            for warning in self._layout.warnings:
+                note(f"warning: {warning}")
+        self._loop.wake()
         is_open = standing.role == wire.ACTIVE and not (standing.is_stopping or self._is_finishing)
         self._ports.accept(is_open)
         self._report()
@@ -153,14 +171,28 @@ class Supervised:
         failure = event.get("failure")
         if failure is not None and event.get("why") in _FAILED:
             self._fail(failure.value)
+        elif failure is not None and (found := _HALF_ACTIVE.fullmatch(str(event.get("why")))):
+            cause = files.describe(failure.value)[:ERROR_MAX]
+            self._half_active[found[1]] = f"{found[1]!r} has failed in its activation: {cause}"
         elif self._standing is None:
             self._connection.tell(last_line=logger.formatEvent(event)[:200])
 
+    async def _beat(self) -> None:
+        pulse = (self._connection.report.pulse or 0) + 1
+        if self._standing is not None:
+            self._report(pulse=pulse)
+        else:
+            is_late = self._layout is not None and self._layout.database_wait_s() > wire.PULSE_S
+            self._connection.tell(pulse=pulse, is_waiting=self._is_waiting or is_late)
+
     async def _round(self) -> None:
         master, orders = self._master, self._connection.orders
-        if self._standing is None or self._standing.is_stopping:
+        if self._standing is None:
             return
-        self._report()
+        self._layout.look_at_twins()
+        if self._standing.is_stopping:
+            return
+        self._loop.period = None if orders.endpoint == self._endpoint else wire.PULSE_S
         if orders.endpoint != self._endpoint and not master.initLock.locked:
             async with master.initLock:
                 self._endpoint = orders.endpoint
@@ -169,29 +201,47 @@ class Supervised:
         if orders.reconfig > self._reconfig:
             self._reconfig = orders.reconfig
             spawn(_awaited(master.reconfig()), "reconfiguring")
+        if orders.renewals != self._renewals:
+            self._renewals = orders.renewals
+            self._ports.renew()
 
-    def _report(self) -> None:
+    def _report(self, **more: Any) -> None:
         standing, layout = self._standing, self._layout
         assert standing is not None, "only a configured master reports"
-        builds = [one for one in running_builds(self._master) if one.number is not None]
+        now, running = time.monotonic(), running_builds(self._master)
+        builds = sorted((x for x in running if x.number is not None), key=lambda x: x.buildid)
+        self._began = {one.buildid: self._began.get(one.buildid, now) for one in builds}
+        failures = [
+            f"the service {name!r} {wire.FAILED_TO_START}{files.describe(error):.{ERROR_MAX}}"
+            for name, error in standing.failed_services.items()
+        ]
+        failures += list(self._half_active.values())[:ERRORS_MAX]
+        if not standing.is_stopping:
+            # The heir gets the ports that a stopping master closes.
+            more["ports"] = self._ports.in_use()
         self._connection.tell(
             role=standing.role,
             is_ready=standing.is_ready,
             is_stopping=standing.is_leaving,
             has_rival=standing.has_rival,
             builds=[f"{one.builder.name} #{one.number}" for one in builds[:BUILDS_SHOWN_MAX]],
-            build_count=len(running_builds(self._master)),
-            ports=self._ports.in_use(),
-            has_lease=layout.has_lease,
-            warnings=standing.warnings,
+            ages_s=[int(now - self._began[one.buildid]) for one in builds[:BUILDS_SHOWN_MAX]],
+            build_count=len(running),
+            has_machines=standing.has_machines,
+            has_lease=None if standing.is_stopping else layout.has_lease,
+            warnings=[*failures, *layout.warnings, *standing.warnings],
+            starting_services=standing.starting_services,
             files={**self._loaded.digests, wire.CONFIGURATION: standing.configuration or ""},
             last_line="",
+            **more,
         )
 
     def _load(self, load: Call) -> Any:
         """Runs in a thread."""
+        self._set_waiting(True)
         try:
-            with _turn():
+            with turns.turn():
+                self._set_waiting(False)
                 loaded = load()
         except ConfigErrors as error:
             # A traceback in the log has said it better.
@@ -203,13 +253,22 @@ class Supervised:
         self._loaded.digests.setdefault(str(directory.SETTINGS), "")
         return loaded
 
+    def _set_waiting(self, is_waiting: bool) -> None:
+        self._is_waiting = is_waiting
+        self._connection.tell(is_waiting=is_waiting)
+        # The site's code comes next, and may keep all other threads from running.
+        self._connection.flush()
+
     def _load_dict(self, load: Call, config_dict: dict[str, Any], filename: str) -> Any:
         return load(configuration.with_plugin(config_dict, self), filename)
 
     async def _apply(self, apply: Call, new_config: Any) -> None:
         plugin: Any = plugins_in(new_config)[0]
         self._layout = self._layout or plugin.layout
-        self._connection.tell(needs_node=plugin.settings().is_embedded)
+        settings, self._half_active = plugin.settings(), {}
+        self._connection.tell(needs_node=settings.is_embedded, watchdog_s=settings.watchdog)
+        if self._standing is None:
+            self._set_waiting(False)
         try:
             await apply(new_config)
         except Exception as error:
@@ -221,16 +280,21 @@ class Supervised:
         connection, count = self._connection, self._reconfig
         self._is_applied = False
         connection.tell(errors=[], error_code=wire.Report.error_code)
+        # It may exit before the end, and the active master checks the configuration itself.
+        is_passed_on = connection.report.role == wire.DRAINING
+        connection.tell(updates=connection.report.updates + is_passed_on)
         await reconfigure()
         if self._is_applied:
             connection.tell(errors=[])
         elif not connection.report.errors:
             connection.add_error("Buildbot has refused the configuration")
         self._report()
-        connection.tell(reconfig=count, updates=connection.report.updates + self._is_applied)
+        is_news = self._is_applied and not is_passed_on
+        connection.tell(reconfig=count, updates=connection.report.updates + is_news)
 
     async def _set_up_database(self, set_up: Call, *args: Any, **kwargs: Any) -> None:
         connection, db = self._connection, self._master.db
+        self._set_waiting(True)
         try:
             await set_up(*args, **kwargs)
         except DatabaseNotReadyError:
@@ -241,6 +305,11 @@ class Supervised:
         place = f"{url.get_backend_name()}://{url.host or ''}:{url.port or ''}/{url.database}"
         if connection.orders.database not in ("", place):
             raise ConfigErrors([_OTHER_DATABASE])
+        if connection.orders.is_first and await namesakes.are_alive(
+            self._master, self.home, self.epoch
+        ):
+            connection.tell(error_code="already-running")
+            raise ConfigErrors([f"another site runs on this database as {self.home}"])
         connection.tell(database=place)
         if connection.orders.is_trial:
             if why := await db.pool.do(
@@ -255,33 +324,17 @@ class Supervised:
         return find(name + self._suffix if name == self.home else name)
 
     def _fail(self, error: BaseException) -> None:
-        while hasattr(error, "subFailure"):
-            error = error.subFailure.value
-        if isinstance(error, CannotListenError):
+        if isinstance(files.first_cause(error), CannotListenError):
             self._connection.tell(error_code="port-in-use")
         self._connection.add_error(files.describe(error))
 
 
 _FAILED = ("error while parsing config file:", "while starting BuildMaster", "during reconfig:")
 """What Buildbot logs with the error of a start or reconfiguration."""
+_HALF_ACTIVE = re.compile(r"WARNING: ClusteredService\((.*)\) is only partially active")
+"""The same for a scheduler, a change source or a ``HoldfastOne``. Its start succeeds anyway."""
 _OTHER_DATABASE = "the running masters use another database; this change needs a stop and a start"
 
 
 async def _awaited(work: Any) -> None:
     await work
-
-
-@contextlib.contextmanager
-def _turn() -> Iterator[None]:
-    """``master.cfg`` may write files, so one master runs it at a time."""
-    with directory.LOAD_LOCK.open("ab") as lock:
-        for _ in range(round(TURN_S / 0.05)):
-            with contextlib.suppress(BlockingIOError):
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            time.sleep(0.05)
-        try:
-            yield
-        finally:
-            # A process that the file has forked shares the lock.
-            fcntl.flock(lock, fcntl.LOCK_UN)

@@ -59,6 +59,19 @@ class Ports:
         if not is_accepting:
             task.deferLater(steady(self._reactor), LAST_REQUEST_S, self._close_kept_connections)
 
+    def renew(self) -> None:
+        """Exchanges the Unix sockets for those that the supervisor has now."""
+        for port, name in list(self._names.items()):
+            if name and isinstance(port, unix.Port) and _is_open(port):
+                self._exchange(port, self._connection.borrow(name, port.mode, self.in_use()))
+
+    def _exchange(self, port: Any, lent: socket.socket) -> None:
+        port.stopReading()
+        with lent:
+            os.dup2(lent.fileno(), port.fileno(), inheritable=False)
+        if self._is_accepting:
+            port.startReading()
+
     def _listen_tcp(self, listen: Call, port: Any) -> None:
         if adapter.supervised.has_socket(port):
             self._start(listen, port, None)

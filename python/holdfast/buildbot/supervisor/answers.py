@@ -2,46 +2,58 @@
 
 from __future__ import annotations
 
+import math
+import os
 import signal
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING, Any, Optional
 
 from holdfast.buildbot.supervisor import status
-from holdfast.buildbot.supervisor.wire import STARTING, Failure
+from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, REPORT_S, STARTING, Failure
 
 if TYPE_CHECKING:
     from holdfast.buildbot.supervisor.site import Site
+    from holdfast.buildbot.supervisor.twin import Twin
 
 Answer = Generator[Optional[str], None, dict[str, Any]]
 """Yields what it waits for, returns the result, or raises a :class:`.Failure`."""
+Waiting = Generator[Optional[str], None, None]
+
+SERVICES_S = 60.0
+"""How long a command waits for services that are still starting, in seconds."""
+LINGERING_S = 30.0
+"""After this time, a command names a master that should have exited, in seconds."""
 
 
 def to(request: dict[str, Any], site: Site) -> Answer:
     """Carries out a request."""
-    command = request.get("command")
+    command, patience_s = request.get("command"), request.get("patience_s") or math.inf
     if command == "status":
         return status.of(site)
     if command == "stop":
         site.stop(signal.SIGUSR1 if request.get("is_clean") else signal.SIGTERM)
         while request.get("waits") and not site.is_over:
             builds = sum(one.report.build_count for one in site.twins)
-            yield f"running builds: {builds}"
+            slow = (one for one in site.twins if one.vigil.blocked_s > LINGERING_S)
+            more = "".join(f"; {status.holding_up(one)}: kill -9 {one.pid} ends it" for one in slow)
+            yield f"running builds: {builds}{more}"
         return _said("Stopped." if site.is_over else "Stopping.")
     if command == "start":
-        return (yield from _start(site))
+        return (yield from _start(site, patience_s))
     if command == "restart":
-        return (yield from _restart(site, waits=bool(request.get("waits"))))
+        return (yield from _restart(site, request, patience_s))
     if command == "reconfig":
-        return (yield from _reconfigure(site))
+        return (yield from _reconfigure(site, patience_s))
     raise Failure("usage", f"the running supervisor does not know the command {command!r}")
 
 
-def _start(site: Site) -> Answer:
+def _start(site: Site, patience_s: float) -> Answer:
     while site.generation == 0:
         if site.refused is not None and site.is_over:
             raise site.refused[1]
         if site.refused is None:
             _refuse_if_stopping(site)
+            _refuse_if_stalled(site, patience_s)
         yield _starting(site)
     while not (site.active or any(one.report.has_rival for one in site.twins)):
         _refuse_if_stopping(site)
@@ -49,53 +61,79 @@ def _start(site: Site) -> Answer:
     while not (site.standby or site.failure):
         _refuse_if_stopping(site)
         yield _starting(site)
+    yield from _services_started(site)
     return status.of(site)
 
 
-def _restart(site: Site, *, waits: bool) -> Answer:
+def _restart(site: Site, request: dict[str, Any], patience_s: float) -> Answer:
     _refuse_if_stopping(site)
-    generation = site.restart()
+    environment, warnings = site.environment.asked(request, os.getpid())
+    is_urgent = bool(request.get("is_urgent"))
+    waits = is_urgent or bool(request.get("waits"))
+    generation = site.restart(environment, is_urgent=is_urgent)
+    yield from _accepted(site, generation, patience_s)
+    if site.environment != environment:
+        raise Failure("replaced", "a later restart with another environment has replaced this one")
+    while site.active is None or site.active.generation < generation:
+        _refuse_if_failed(site, generation)
+        old = _older(site, generation)
+        # If the active master is leaving, the drain is this restart's own.
+        is_behind = site.active and not site.active.is_leaving and old and _is_slow(old[0])
+        if is_behind and not waits:
+            why = status.holding_up(old[0])
+            line = f"The configuration is good, and the restart is queued: {why}."
+            return _said(line, status.HURRY, status.newer_version(site), warnings=warnings)
+        yield _starting(site) or _held_up(old)
+    active = site.active
+    yield from _services_started(site)
+    while waits and (old := _older(site, generation)):
+        yield _held_up(old)
+    counts = filter(None, (one.report.build_count for one in _older(site, generation)))
+    rest = "".join(f" The old master finishes {status.builds(count)}." for count in counts)
+    line = f"Restarted: {active} is active.{rest}"
+    return _said(line, status.newer_version(site), warnings=warnings)
+
+
+def _accepted(site: Site, generation: int, patience_s: float) -> Waiting:
     while site.generation < generation:
         _refuse_if_stopping(site)
         if not site.is_trying and site.refused is not None:
             failure = site.refused[1]
             what = "the new master does not start; the old ones go on"
             raise Failure(failure.code, what, failure.cause, failure.advice)
+        _refuse_if_stalled(site, patience_s)
         yield _starting(site)
-    while site.active is None or site.active.generation < generation:
-        _refuse_if_stopping(site)
-        if site.failure is not None:
-            raise site.failure
-        draining = site.draining
-        # If the active master is leaving, the drain is this restart's own.
-        if draining and site.active and not (site.active.is_leaving or waits):
-            return _said(
-                f"The configuration is good, and the restart is queued: {draining} still "
-                f"finishes {_builds(draining.report.build_count)}.",
-                status.newer_version(site),
-            )
-        yield f"{draining} drains" if draining else _starting(site)
-    active = site.active
-    while waits and any(one.generation < generation for one in site.twins):
-        yield f"running builds: {site.draining.report.build_count if site.draining else 0}"
-    old = [one for one in site.twins if one.generation < generation and one.report.build_count]
-    rest = "".join(f" The old master finishes {_builds(x.report.build_count)}." for x in old)
-    return _said(f"Restarted: {active} is active.{rest}", status.newer_version(site))
 
 
-def _reconfigure(site: Site) -> Answer:
+def _services_started(site: Site) -> Waiting:
+    if (active := site.active) is None:
+        return
+    until_s = active.vigil.running_s + SERVICES_S
+    while names := ", ".join(map(repr, active.report.starting_services)):
+        if active not in site.twins or active.vigil.running_s > until_s:
+            what = f"a service has not finished its start: {names}"
+            cause = f"{active} stays active" if active in site.twins else f"{active} has ended"
+            raise Failure("service-failed", what, cause, "see holdfast-buildbot status")
+        yield f"services are starting: {names}"
+    status.refuse_failed_services(active.report.warnings)
+
+
+def _reconfigure(site: Site, patience_s: float) -> Answer:
     number = site.reconfigure()
     while site.reconfigs_done < number:
         if site.stop_signal is not None and site.active is None:
             _refuse_if_stopping(site)
-        yield "the active master reconfigures" if site.active else "no master is active"
+        if (active := site.active) is None:
+            yield "no master is active"
+        elif active.vigil.blocked_s > patience_s + REPORT_S:
+            raise _no_progress(active, patience_s)
+        else:
+            yield "the active master reconfigures. If that hangs, holdfast-buildbot restart ends it"
     if site.reconfig_failure is not None:
         raise site.reconfig_failure
-    while (
-        late := [x for x in site.twins if x.report.reconfig < x.orders.reconfig]
-    ) and site.active:
+    while (late := list(filter(_is_following, site.twins))) and site.active:
         yield f"{late[0]} follows"
-    return _said("Reconfigured.", *(f"warning: {one}" for one in status.of(site)["warnings"]))
+    return _said("Reconfigured.", warnings=status.of(site)["warnings"])
 
 
 def _refuse_if_stopping(site: Site) -> None:
@@ -104,14 +142,50 @@ def _refuse_if_stopping(site: Site) -> None:
         raise Failure("stopping", "the site is stopping", advice=advice)
 
 
+def _refuse_if_failed(site: Site, generation: int) -> None:
+    _refuse_if_stopping(site)
+    if site.failure is not None:
+        raise site.failure
+    if site.crash is not None and site.crash[0] >= generation:
+        what = "the new master has ended before it became active, and is started again"
+        raise Failure("bad-configuration", what, site.crash[1], "see holdfast-buildbot status")
+
+
+def _refuse_if_stalled(site: Site, patience_s: float) -> None:
+    for twin in site.twins:
+        if twin.generation == site.asked and twin.vigil.stalled_s > patience_s:
+            raise _no_progress(twin, patience_s)
+
+
+def _no_progress(twin: Twin, seconds: float) -> Failure:
+    what = f"{twin} has shown no progress for {seconds:g} s"
+    advice = "it goes on; see holdfast-buildbot status"
+    return Failure("time-out", what, twin.report.last_line, advice)
+
+
+def _older(site: Site, generation: int) -> list[Twin]:
+    """Returns the masters that must end, first the one that the others wait for."""
+    old = (one for one in site.twins if one.generation < generation)
+    return sorted(old, key=lambda one: (one.role != DRAINING, one.role == ACTIVE))
+
+
+def _is_slow(twin: Twin) -> bool:
+    is_busy = twin.report.build_count > 0 or twin.vigil.lingering_s > LINGERING_S
+    return twin.role == DRAINING and is_busy
+
+
+def _is_following(twin: Twin) -> bool:
+    return twin.report.reconfig < twin.orders.reconfig and not twin.is_leaving
+
+
+def _held_up(old: list[Twin]) -> str:
+    return f"{status.holding_up(old[0])}. {status.HURRY}" if old else "no master is active"
+
+
 def _starting(site: Site) -> str | None:
     starting = (one for one in site.twins if one.role == STARTING)
     return next((f"{one} is starting. {one.report.last_line}" for one in starting), None)
 
 
-def _builds(count: int) -> str:
-    return "1 build" if count == 1 else f"{count} builds"
-
-
-def _said(*lines: str | None) -> dict[str, Any]:
-    return {"lines": list(filter(None, lines))}
+def _said(*lines: str | None, warnings: Iterable[str] = ()) -> dict[str, Any]:
+    return {"lines": [*filter(None, lines), *(f"warning: {one}" for one in warnings)]}

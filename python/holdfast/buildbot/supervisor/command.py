@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import json
 import os
+import signal
 import socket
 import sys
 import time
 from typing import TYPE_CHECKING, Any, TextIO
 
-from holdfast import __version__
-from holdfast.buildbot.supervisor import directory, status
+from holdfast.buildbot.supervisor import directory, legacy, neighbours, status
+from holdfast.buildbot.supervisor.arguments import has_buildbot, parser, pass_on
+from holdfast.buildbot.supervisor.occupancy import Occupancy
 from holdfast.buildbot.supervisor.server import Server
 from holdfast.buildbot.supervisor.wire import Channel, Failure
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 STATUS_S = 10.0
 """How long ``status`` waits for the supervisor, in seconds."""
+REPAIR_S = 5.0
+"""How long a command waits for a supervisor to make its deleted socket again, in seconds."""
 EXIT_CODES = {
     "usage": 2,
     "not-running": 3,
@@ -30,22 +33,26 @@ EXIT_CODES = {
     "stopping": 9,
 }
 """By the code of a failure. All others exit with 1."""
-_EPILOG = """exit codes:
-  0  done; for status: running with a standby    4  status: no master is active
-  1  the configuration does not load             6  status: running without a standby
-  2  wrong usage                                 8  the database needs buildbot upgrade-master
-  3  not running                                 9  already running, stopping, or a port is in use
-"""
+_STOP_AND_START = "holdfast-buildbot stop --clean, then holdfast-buildbot start"
 
 
 def main() -> int:
     """Runs the command, and returns its exit code."""
-    arguments = _parser().parse_args()
+    pass_on(sys.argv[1:])
+    arguments = parser().parse_args()
+    runs = {
+        "start": _start,
+        "restart": _restart,
+        "reconfig": _reconfigure,
+        "stop": _stop,
+        "status": _status,
+    }
     # The node is found beside this program, also from the master's directory.
     sys.argv[0] = os.path.abspath(sys.argv[0])
     try:
+        arguments.path = neighbours.path_as_named(arguments.directory)
         directory.enter(arguments.directory)
-        code: int = arguments.run(arguments)
+        code = runs[arguments.command](arguments)
     except OSError as error:
         return _report(_unusable(error))
     except Failure as failure:
@@ -56,82 +63,39 @@ def main() -> int:
     return code
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        "holdfast-buildbot",
-        description="Runs a Buildbot master with a standby, in its own directory and on its ports.",
-        epilog=_EPILOG,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    parser.add_argument("--version", action="version", version=f"%(prog)s {__version__}")
-    commands = parser.add_subparsers(required=True, metavar="COMMAND")
-
-    def add(name: str, run: Any, about: str, **flags: str) -> argparse.ArgumentParser:
-        one = commands.add_parser(name, help=about, description=about)
-        one.set_defaults(run=run, nodaemon=False)
-        one.add_argument("directory", nargs="?", default=".", help="the master's; default: .")
-        one.add_argument("-q", "--quiet", action="store_true", help="print only errors")
-        for flag, meaning in flags.items():
-            one.add_argument(f"--{flag.replace('_', '-')}", action="store_true", help=meaning)
-        return one
-
-    add(
-        "start",
-        _start,
-        "start a master and its standby, in place of buildbot start",
-        nodaemon="stay in the foreground, for systemd or a container",
-    )
-    add(
-        "restart",
-        _restart,
-        "load new code and configuration, and let running builds finish; starts a stopped site",
-        wait="return only when the old master has finished its builds",
-        clean="accepted as in buildbot restart; every restart is clean",
-    )
-    add("reconfig", _reconfigure, "reconfigure the active master, and then its standby")
-    add(
-        "stop",
-        _stop,
-        "stop the site; its running builds start again after the next start",
-        clean="let the running builds finish first",
-        no_wait="return at once",
-    )
-    showing = add("status", _status, "show the masters, the node, and what is wrong")
-    showing.add_argument("-o", "--output", choices=("text", "json", "jsonl"), default="text")
-    return parser
-
-
 def _start(arguments: argparse.Namespace) -> int:
     began = time.monotonic()
-    if importlib.util.find_spec("buildbot") is None:
+    if not has_buildbot():
         advice = "install holdfast-cluster in the Python environment of the master"
         raise Failure("usage", f"Buildbot is not installed for {sys.executable}", advice=advice)
     if not arguments.nodaemon:
         # As twistd does for a daemon. The umask of buildbot.tac applies after it.
         os.umask(0o077)
-    lock, door = directory.occupy()
+    if end := _connect(arguments):
+        end.close()
+    occupancy = Occupancy(is_foreground=arguments.nodaemon)
     if arguments.nodaemon:
         directory.ERROR_LOG.unlink(missing_ok=True)
-        Server(lock, door).run()
+        Server(occupancy, arguments.path).run()
         return 0
     # Connected first, so that even a supervisor that ends at once has a caller to tell.
     end = directory.connect()
     assert end is not None, "this process listens"
-    with directory.ERROR_LOG.open("wb") as errors:
+    with directory.ERROR_LOG.open("ab") as errors:
+        errors.truncate(0)
         if (child := os.fork()) == 0:
             end.close()
-            _be_daemon(lock, door, errors.fileno())
+            _be_daemon(occupancy, arguments.path, errors.fileno())
     os.waitpid(child, 0)
-    os.close(lock)
-    door.close()
-    found = _ask(end, arguments, command="start")
+    occupancy.let_go()
+    found = _ask(end, arguments, command="start", patience_s=arguments.patience_s)
     if not arguments.quiet:
         first, *rest = status.text(found)
         _print([f"Started in {time.monotonic() - began:.1f} s. {first}", *rest], sys.stdout)
     return 0
 
 
-def _be_daemon(lock: int, door: socket.socket, errors: int) -> None:
+def _be_daemon(occupancy: Occupancy, path: str, errors: int) -> None:
     """Does not return."""
     code = 1
     try:
@@ -140,7 +104,7 @@ def _be_daemon(lock: int, door: socket.socket, errors: int) -> None:
             nothing = os.open(os.devnull, os.O_RDWR)
             for source, target in ((nothing, 0), (nothing, 1), (errors, 2)):
                 os.dup2(source, target)
-            Server(lock, door).run()
+            Server(occupancy, path).run()
         code = 0
     except Failure:
         # The caller and the log have it.
@@ -153,39 +117,107 @@ def _be_daemon(lock: int, door: socket.socket, errors: int) -> None:
 
 
 def _restart(arguments: argparse.Namespace) -> int:
-    end = directory.connect()
+    end = None if arguments.nodaemon else _connect(arguments)
     if end is None:
         return _start(arguments)
-    return _say(_ask(end, arguments, command="restart", waits=arguments.wait), arguments)
+    supervisor = _ask(end, arguments, command="status")["supervisor"]
+    is_giving = arguments.replace_env or os.environ.get("MAINPID") == str(supervisor["pid"])
+    variables = {name: x for name, x in os.environ.items() if is_giving or name == "PYTHONPATH"}
+    request = {
+        "command": "restart",
+        "waits": arguments.wait,
+        "is_urgent": arguments.now,
+        "patience_s": arguments.patience_s,
+        "python": sys.executable if has_buildbot() else None,
+        "variables": variables,
+        "replaces_variables": arguments.replace_env,
+    }
+    if "python" in supervisor:
+        return _say(_ask(_running(arguments), arguments, **request), arguments)
+    found = neighbours.supervisor(arguments.path)
+    running = None if found is None else legacy.environment_of(found)
+    warnings = legacy.check(request, running, supervisor["pid"])
+    lines = _ask(_running(arguments), arguments, **request)["lines"]
+    after = _ask(_running(arguments), arguments, command="status")
+    if after["restart"] is None:
+        status.refuse_failed_services(after["warnings"])
+    return _say({"lines": [*lines, *(f"warning: {one}" for one in warnings)]}, arguments)
 
 
 def _reconfigure(arguments: argparse.Namespace) -> int:
-    end = directory.connect()
-    if end is None:
-        directory.refuse_stock_master()
-        raise Failure("not-running", "the site is not running", advice="holdfast-buildbot start")
-    return _say(_ask(end, arguments, command="reconfig"), arguments)
+    request = {"command": "reconfig", "patience_s": arguments.patience_s}
+    return _say(_ask(_running(arguments), arguments, **request), arguments)
 
 
 def _stop(arguments: argparse.Namespace) -> int:
-    end = directory.connect()
+    try:
+        end = _connect(arguments)
+    except _OutOfReach as lost:
+        return _stop_by_signal(lost.pid, arguments)
     if end is None:
-        directory.refuse_stock_master()
+        neighbours.refuse_stock_master()
         return _say({"lines": ["Not running."]}, arguments)
     request = {"command": "stop", "is_clean": arguments.clean, "waits": not arguments.no_wait}
     return _say(_ask(end, arguments, **request), arguments)
 
 
+def _stop_by_signal(pid: int, arguments: argparse.Namespace) -> int:
+    os.kill(pid, signal.SIGUSR1 if arguments.clean else signal.SIGTERM)
+    # A zombie has no working directory.
+    while not arguments.no_wait and os.path.exists(f"/proc/{pid}/cwd"):
+        time.sleep(0.1)
+    return _say({"lines": ["Stopping." if arguments.no_wait else "Stopped."]}, arguments)
+
+
 def _status(arguments: argparse.Namespace) -> int:
-    end = directory.connect()
+    before = os.getcwd()
+    end = _connect(arguments)
     if end is not None:
         end.settimeout(STATUS_S)
     found = status.of_stopped() if end is None else _ask(end, arguments, command="status")
+    if os.getcwd() != before:
+        found["warnings"].append(f"the directory was replaced; the site runs in {os.getcwd()}")
     if arguments.output != "text":
         print(json.dumps(found, indent=2 if arguments.output == "json" else None))
     elif not arguments.quiet:
         _print(status.text(found), sys.stdout)
     return status.VERDICTS[found["verdict"]][0]
+
+
+class _OutOfReach(Failure):
+    """A supervisor runs, and has no socket."""
+
+    def __init__(self, pid: int) -> None:
+        cause = f"{directory.CONTROL} was deleted, and process {pid} has not made it again"
+        what = "the site is running, but its supervisor cannot be reached"
+        super().__init__("already-running", what, cause, _STOP_AND_START)
+        self.pid = pid
+
+
+def _connect(arguments: argparse.Namespace) -> socket.socket | None:
+    """Returns a connection to the supervisor, or None if none runs."""
+    deadline = time.monotonic() + REPAIR_S
+    while (end := directory.connect()) is None and (found := neighbours.supervisor(arguments.path)):
+        if found.is_displaced:
+            place = f"/proc/{found.pid}/cwd"
+            if arguments.command not in ("status", "stop"):
+                what = f"{arguments.path} was replaced by another directory while its site runs"
+                cause = f"process {found.pid} runs the site in {os.readlink(place)}"
+                advice = f"{_STOP_AND_START}\nto keep builds, deploy into one lasting directory"
+                raise Failure("already-running", what, cause, advice)
+            os.chdir(place)
+        elif time.monotonic() > deadline:
+            raise _OutOfReach(found.pid)
+        time.sleep(0.1)
+    return end
+
+
+def _running(arguments: argparse.Namespace) -> socket.socket:
+    end = _connect(arguments)
+    if end is None:
+        neighbours.refuse_stock_master()
+        raise Failure("not-running", "the site is not running", advice="holdfast-buildbot start")
+    return end
 
 
 def _ask(end: socket.socket, arguments: argparse.Namespace, **request: Any) -> dict[str, Any]:

@@ -6,7 +6,6 @@ So the path of the control socket stays within the limit of 107 bytes.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 import socket
@@ -28,13 +27,6 @@ SETTINGS = Path("holdfast.cfg")
 TAC = Path("buildbot.tac")
 PID_FILE = Path("twistd.pid")
 LOG = Path("twistd.log")
-
-LOCK_S = 5.0
-"""How long a start waits for the processes of a killed supervisor to end, in seconds."""
-_IN_FOREGROUND = re.compile(
-    rb"[^\0]*python.*[/\0](buildbot\0(re)?start\0.*--nodaemon|twistd\0.*buildbot\.tac)\0"
-)
-"""Matches the command line of a stock master under systemd or in a container."""
 
 
 def enter(directory: str) -> None:
@@ -65,64 +57,20 @@ def connect() -> socket.socket | None:
     return end
 
 
-def occupy() -> tuple[int, socket.socket]:
-    """Locks the directory. Returns the lock, which the masters inherit, and the control socket."""
+def make_home() -> None:
+    """Makes the folder, which a deploy may have deleted."""
     HOME.mkdir(mode=0o700, exist_ok=True)
-    HOME.chmod(0o700)
-    lock = os.open(HOME, os.O_RDONLY)
-    _lock(lock)
-    refuse_stock_master()
-    (HOME / ".gitignore").write_text("*\n")
-    CONTROL.unlink(missing_ok=True)
-    door = socket.socket(socket.AF_UNIX)
-    door.bind(str(CONTROL))
-    door.listen()
-    return lock, door
 
 
-def write_pid() -> None:
-    """Makes this process the one that Buildbot's commands signal."""
-    # Buildbot's commands fail on an empty file, which a full disk would leave.
-    aside = HOME / PID_FILE
-    aside.write_text(str(os.getpid()))
-    aside.replace(PID_FILE)
-
-
-def leave() -> None:
-    """Removes the files that say that the site runs."""
-    CONTROL.unlink(missing_ok=True)
-    if _pid() == os.getpid():
-        PID_FILE.unlink()
-
-
-def stock_master() -> int | None:
-    """Returns the pid of a master that runs in this directory without the supervisor.
-
-    The pid file may be stale, or a copy of another directory's. With ``--nodaemon`` there is none.
-    """
-    named = _pid()
-    for pid in set(map(int, filter(str.isdigit, os.listdir("/proc")))) - {os.getpid()}:
-        with contextlib.suppress(OSError):
-            if os.path.samefile(f"/proc/{pid}/cwd", "."):
-                command = Path(f"/proc/{pid}/cmdline").read_bytes()
-                if (pid == named and b"twistd" in command) or _IN_FOREGROUND.match(command):
-                    return pid
+def named_pid() -> int | None:
+    """Returns the content of the pid file, which may be stale."""
+    with contextlib.suppress(OSError, ValueError):
+        return int(PID_FILE.read_bytes())
     return None
 
 
-def refuse_stock_master() -> None:
-    """Raises a failure if Buildbot runs here without the supervisor."""
-    if pid := stock_master():
-        raise Failure(
-            "already-running",
-            "Buildbot runs in this directory without the supervisor",
-            f"it is process {pid}",
-            "stop it, for example with buildbot stop --clean, then run holdfast-buildbot start",
-        )
-
-
 def note(text: str) -> None:
-    """Logs a line in ``twistd.log`` and on standard error. A full disk must not stop the site."""
+    """Logs a line in ``twistd.log`` and on standard output. A full disk must not stop the site."""
     line = f"{time.strftime('%Y-%m-%d %H:%M:%S%z')} [holdfast-buildbot] {text}\n"
     with contextlib.suppress(OSError), LOG.open("a", encoding="utf-8", errors="replace") as log:
         log.write(line)
@@ -136,25 +84,3 @@ def last_line(path: Path) -> str:
         log.seek(max(0, log.seek(0, os.SEEK_END) - 2000))
         return log.read().decode(errors="replace").strip().rpartition("\n")[2]
     return ""
-
-
-def _lock(lock: int) -> None:
-    for _ in range(round(LOCK_S / 0.05)):
-        with contextlib.suppress(BlockingIOError):
-            return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        if end := connect():
-            end.close()
-            break
-        time.sleep(0.05)
-    raise Failure(
-        "already-running",
-        "the site is already running",
-        f"its supervisor is process {_pid() or 'unknown'}",
-        "holdfast-buildbot restart loads new code, and holdfast-buildbot status shows the masters",
-    )
-
-
-def _pid() -> int | None:
-    with contextlib.suppress(OSError, ValueError):
-        return int(PID_FILE.read_bytes())
-    return None

@@ -21,6 +21,7 @@ from holdfast.buildbot.supervisor.directory import NODE, NODE_LOG, note
 
 if TYPE_CHECKING:
     import subprocess
+    from collections.abc import Sequence
 
 UNHEARD_S = 15.0
 """The node is killed if it has granted no master a lease for this long, in seconds."""
@@ -36,8 +37,11 @@ _OPTIONS = [
 class Node:
     """The node, whether it runs or not."""
 
-    def __init__(self, lock: int) -> None:
-        self._lock = lock
+    def __init__(self, locks: Sequence[int]) -> None:
+        self._locks = locks
+        self.python = sys.executable
+        """That of the masters. Its environment has a program if the supervisor's was deleted."""
+        self._has_formed = False
         self._process: subprocess.Popen[bytes] | None = None
         self._backoff = processes.Backoff()
         self._is_wanted = False
@@ -56,10 +60,13 @@ class Node:
         """Starts or kills the node. ``is_serving`` is None if no master asks it for a lease."""
         self._is_wanted = is_wanted
         if self._process is None:
-            if is_wanted and self._backoff.is_due:
+            # The folder is missing for a moment after a deploy has deleted it.
+            if is_wanted and self._backoff.is_due and directory.CONTROL.exists():
                 self._start()
         elif not is_wanted:
             self._kill(None)
+        elif self._has_lost_files():
+            self._kill("its files were deleted")
         elif shutil.disk_usage(".").free < FREE_BYTES_MIN:
             self._served_s = 0.0
             self._kill("the disk is nearly full")
@@ -79,8 +86,9 @@ class Node:
             self._complain(f"it {processes.describe_end(code)}; see {NODE_LOG}")
         # A lease outlives a node for a while, so a short time proves nothing.
         is_sound = self._served_s >= processes.SOUND_S
-        self._backoff.ended(was_sound=is_sound)
-        if not (is_sound and self._is_wanted):
+        is_deleted = self._has_lost_files()
+        self._backoff.ended(was_sound=is_sound or is_deleted)
+        if is_deleted or not (is_sound and self._is_wanted):
             self._forget()
 
     def status(self) -> dict[str, Any] | None:
@@ -90,8 +98,14 @@ class Node:
         credential = str(directory.CREDENTIAL.absolute())
         return {"pid": self.pid, "endpoint": self.endpoint, "credential": credential}
 
+    def _has_lost_files(self) -> bool:
+        is_there = directory.CREDENTIAL.exists()
+        self._has_formed |= is_there
+        return self._has_formed and not is_there
+
     def _forget(self) -> None:
         """Deletes the data. The new address tells the masters that this is another cluster."""
+        self._has_formed = False
         shutil.rmtree(NODE, ignore_errors=True)
         with socket.socket() as client, socket.socket() as peer:
             for one in (client, peer):
@@ -106,12 +120,20 @@ class Node:
         try:
             if shutil.disk_usage(".").free < (FREE_BYTES_MIN if NODE.exists() else START_BYTES_MIN):
                 raise OSError(f"it needs {START_BYTES_MIN >> 20} MiB of free disk space")
-            command = [_program(), "serve", "--data-dir", str(NODE.absolute()), *_OPTIONS]
+            command = [
+                _program(self.python),
+                "serve",
+                "--data-dir",
+                str(NODE.absolute()),
+                *_OPTIONS,
+            ]
             command += ["--client-addr", self.endpoint, "--peer-addr", self._peer]
             command += [] if NODE.exists() else ["--form"]
-            with NODE_LOG.open("ab" if NODE.exists() else "wb") as log:
+            if not NODE.exists():
+                NODE_LOG.unlink(missing_ok=True)
+            with NODE_LOG.open("ab") as log:
                 self._process = processes.spawn(
-                    command, env=env, stdout=log, stderr=log, pass_fds=[self._lock]
+                    command, env=env, stdout=log, stderr=log, pass_fds=self._locks
                 )
         except OSError as error:
             self._complain(str(error))
@@ -121,7 +143,7 @@ class Node:
         assert self._process is not None, "only a started node is killed"
         if why is not None:
             self._complain(why)
-        os.kill(self._process.pid, signal.SIGKILL)
+        processes.send(self._process.pid, signal.SIGKILL)
 
     def _complain(self, why: str) -> None:
         if why != self.trouble:
@@ -129,8 +151,8 @@ class Node:
         self.trouble = why
 
 
-def _program() -> str:
-    places = [str(Path(sys.argv[0]).parent), sysconfig.get_path("scripts")]
+def _program(python: str) -> str:
+    places = [str(Path(sys.argv[0]).parent), sysconfig.get_path("scripts"), os.path.dirname(python)]
     found = shutil.which("holdfast", path=os.pathsep.join([*places, *os.get_exec_path()]))
     if found is None:
         raise OSError("the program holdfast is not installed; the Linux wheel has it")

@@ -11,8 +11,9 @@ import ctypes
 import os
 import signal
 import subprocess
+import tempfile
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -49,12 +50,12 @@ class Backoff:
 class Sweeper:
     """A process that ends the masters' sessions if the supervisor is killed."""
 
-    def __init__(self, lock: int) -> None:
-        """Forks. The child keeps the directory's lock until its work is done."""
+    def __init__(self, locks: Sequence[int]) -> None:
+        """Forks. The child keeps the directory's locks until its work is done."""
         reading, self._writing = os.pipe()
         if os.fork() == 0:
             try:
-                _sweep(reading, lock)
+                _sweep(reading, locks)
             finally:
                 os._exit(0)
         os.close(reading)
@@ -90,6 +91,39 @@ def reaped() -> Iterator[tuple[int, int]]:
             yield ended[0], os.waitstatus_to_exitcode(ended[1])
 
 
+def send(pid: int, number: int) -> None:
+    """Signals a child that has not been reaped."""
+    os.kill(pid, number)
+
+
+def is_stopped(pid: int) -> bool:
+    """Whether a signal or a debugger holds a process. Only the kernel can tell that from work."""
+    try:
+        return stat_of(pid)[0] in (b"T", b"t")
+    except OSError:
+        # ``hidepid`` may hide it. The watchdog then decides.
+        return False
+
+
+def stat_of(pid: int) -> list[bytes]:
+    """Returns a process's state, its parent, and the later fields of proc_pid_stat(5)."""
+    with open(f"/proc/{pid}/stat", "rb") as stat:
+        return stat.read().rpartition(b") ")[2].split()
+
+
+def everyone() -> set[int]:
+    """Returns the ids of all other processes."""
+    return set(map(int, filter(str.isdigit, os.listdir("/proc")))) - {os.getpid()}
+
+
+def file_in_memory() -> BinaryIO:
+    """Returns a file without a name or a buffer."""
+    # A Python that was built for an old C library lacks the call.
+    if hasattr(os, "memfd_create"):
+        return open(os.memfd_create("holdfast"), "r+b", buffering=0)
+    return tempfile.TemporaryFile(buffering=0)
+
+
 def describe_end(code: int) -> str:
     """Says how a process has ended."""
     return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
@@ -108,21 +142,20 @@ def end_session(session: int) -> None:
 
 
 def _members(session: int) -> Iterator[int]:
-    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+    for pid in everyone():
         # It may have ended meanwhile, or belong to another user.
         with contextlib.suppress(OSError):
             if os.getsid(pid) == session:
                 os.kill(pid, 0)
-                with open(f"/proc/{pid}/stat", "rb") as stat:
-                    if stat.read().rpartition(b") ")[2][:1] != b"Z":
-                        yield pid
+                if stat_of(pid)[0] != b"Z":
+                    yield pid
 
 
-def _sweep(reading: int, lock: int) -> None:
+def _sweep(reading: int, locks: Sequence[int]) -> None:
     os.setsid()
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
         signal.signal(number, signal.SIG_IGN)
-    for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {reading, lock}:
+    for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {reading, *locks}:
         with contextlib.suppress(OSError):
             os.close(descriptor)
     sessions: list[bytes] = []

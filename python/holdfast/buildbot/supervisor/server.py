@@ -18,7 +18,9 @@ from holdfast.buildbot.supervisor.wire import Channel, Failure
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-STEP_S = 0.25
+    from holdfast.buildbot.supervisor.occupancy import Occupancy
+
+STEP_S = 0.5
 """The longest wait for an event, in seconds."""
 STEP_MAX_S = 1.0
 """A longer step counts as this long: the masters may have been suspended with the supervisor."""
@@ -36,15 +38,15 @@ class _Caller:
 
 
 class Server:
-    """Runs a site. ``lock`` and ``door`` are from :func:`.directory.occupy`."""
+    """Runs a site. ``path`` is its directory as the start has named it."""
 
-    def __init__(self, lock: int, door: socket.socket) -> None:
-        self._site = Site(lock)
-        self._door = door
+    def __init__(self, occupancy: Occupancy, path: str) -> None:
+        self._site = Site(occupancy.locks, path, is_foreground=occupancy.is_foreground)
+        self._occupancy = occupancy
         self._callers: list[_Caller] = []
         self._signals, self._signalling = socket.socketpair()
         self._has_notified = False
-        for end in (door, self._signals, self._signalling):
+        for end in (self._signals, self._signalling):
             end.setblocking(False)
         signal.set_wakeup_fd(self._signalling.fileno())
         for name in ("SIGCHLD", "SIGHUP", "SIGINT", "SIGTERM", "SIGUSR1"):
@@ -54,18 +56,19 @@ class Server:
         """Returns when the site has stopped. Raises the failure of its start."""
         site, stepped_at = self._site, time.monotonic()
         try:
-            directory.write_pid()
+            self._occupancy.announce()
             while not site.is_over:
                 self._wait()
                 now = time.monotonic()
-                site.step(min(now - stepped_at, STEP_MAX_S))
-                stepped_at = now
+                seconds, stepped_at = min(now - stepped_at, STEP_MAX_S), now
+                self._occupancy.keep(seconds)
+                site.step(seconds)
                 self._notify()
                 if not site.is_over:
                     self._answer()
         finally:
             site.sockets.close()
-            directory.leave()
+            self._occupancy.leave()
         self._answer()
         if site.generation == 0 and site.refused is not None:
             raise site.refused[1]
@@ -85,7 +88,7 @@ class Server:
     def _sources(self) -> Iterator[tuple[socket.socket, Callable[[], None]]]:
         sources: list[tuple[socket.socket, Any]] = [(self._signals, self._read_signals)]
         if len(self._callers) < CALLERS_MAX:
-            sources.append((self._door, self._accept))
+            sources.append((self._occupancy.door, self._accept))
         for twin in self._site.twins:
             sources.append((twin.reports.socket, twin.read_reports))
             sources.append((twin.loans.socket, lambda twin=twin: twin.lend(self._site.sockets)))
@@ -102,7 +105,7 @@ class Server:
 
     def _accept(self) -> None:
         with contextlib.suppress(BlockingIOError, ConnectionError):
-            end = self._door.accept()[0]
+            end = self._occupancy.door.accept()[0]
             end.setblocking(False)
             self._callers.append(_Caller(Channel(end), told_at=time.monotonic()))
 

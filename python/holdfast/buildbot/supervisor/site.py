@@ -7,35 +7,64 @@ because it could win the role, and then the active master, which drains.
 Invariants:
 
 - At most three masters run, and only one of them drains.
+- Only a candidate runs in an environment that no master has started in.
 - A master counts as dead only when it has been reaped.
 """
 
 from __future__ import annotations
 
+import os
 import secrets
 import signal
+import sys
 from typing import TYPE_CHECKING, Callable
 
 from holdfast.buildbot.supervisor import processes
-from holdfast.buildbot.supervisor.directory import note
+from holdfast.buildbot.supervisor.directory import STANDBY_LOG, note
+from holdfast.buildbot.supervisor.environment import Environment
 from holdfast.buildbot.supervisor.node import Node
 from holdfast.buildbot.supervisor.sockets import Sockets, inherited
-from holdfast.buildbot.supervisor.twin import FROZEN_S, Twin
+from holdfast.buildbot.supervisor.twin import Twin
 from holdfast.buildbot.supervisor.wire import ACTIVE, DRAINING, STANDBY, STARTING, Failure, Orders
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
 MASTERS_MAX = 3
 """A draining master, the active one, and its standby."""
+START_MIN_S = 60.0
+"""The shortest limit of a replacement's start, in seconds."""
+CANDIDATE_S = 10.0
+"""How long a missing standby waits for a candidate, which would make it needless, in seconds."""
+EXIT_S = 5.0
+"""How long a hand-over waits for the exit of a standby that is known to leave, in seconds."""
+HURRY_S = 15.0
+"""How long ``restart --now`` lets an old master stop in order, in seconds."""
 
 
 class Site:
-    """The masters, the node and the sockets. ``lock`` is the directory's, and children keep it."""
+    """The masters, the node and the sockets.
 
-    def __init__(self, lock: int) -> None:
-        self._sweeper = processes.Sweeper(lock)
-        self._shared = [lock, *inherited()]
+    Args:
+        locks: those of the directory, which the children keep.
+        path: the directory as the start has named it.
+        is_foreground: whether the start had ``--nodaemon``.
+    """
+
+    def __init__(self, locks: Sequence[int], path: str, *, is_foreground: bool) -> None:
+        self._sweeper = processes.Sweeper(locks)
+        self._shared = [*locks, *inherited()]
+        self._path = path
+        self._is_foreground = is_foreground
+        self._start_limit_s = START_MIN_S
+        self._trying_s = 0.0
+        self._is_urgent = False
+        self._hurried_below = 0
+        """The masters of lower generations do not finish their builds."""
+        self.environment = self._wanted = Environment(sys.executable, dict(os.environ))
+        """That of the newest generation that has started."""
+        self.crash: tuple[int, str] | None = None
+        """The generation of the last master that has ended unasked after its start, and how."""
         self._run = secrets.token_hex(6)
         self._started = 0
         self._backoff = processes.Backoff()
@@ -45,7 +74,7 @@ class Site:
         self._updates: dict[int, int] = {}
         """The successful reconfigurations of each master that the others were told of."""
         self._reconfiguring: Twin | None = None
-        self.node = Node(lock)
+        self.node = Node(locks)
         self.sockets = Sockets()
         self.twins: list[Twin] = []
         self.generation = 0
@@ -71,14 +100,8 @@ class Site:
     @property
     def standby(self) -> Twin | None:
         """A master that would take the role at once."""
-        return next(
-            (x for x in self._with(STANDBY) if x.report.is_ready and not x.is_leaving), None
-        )
-
-    @property
-    def draining(self) -> Twin | None:
-        """The master that has handed over its role, and still builds."""
-        return next((one for one in self._with(DRAINING) if one.report.build_count), None)
+        ready = (x for x in self._with(STANDBY) if x.report.is_ready and not x.is_leaving)
+        return next((one for one in ready if one.vigil.is_responsive), None)
 
     @property
     def is_trying(self) -> bool:
@@ -90,8 +113,11 @@ class Site:
         """Whether the site has stopped."""
         return self.stop_signal is not None and not self.twins and self.node.pid is None
 
-    def restart(self) -> int:
-        """Asks for new code, and returns its generation."""
+    def restart(self, environment: Environment, *, is_urgent: bool = False) -> int:
+        """Asks for new code, and returns its generation. An urgent one waits for no build."""
+        # It takes the place of a restart that is being tried.
+        self._is_urgent = is_urgent or (self._is_urgent and self.is_trying)
+        self._wanted = environment
         self.asked += 1
         return self.asked
 
@@ -121,8 +147,9 @@ class Site:
             self._watch(twin, seconds)
         if self.stop_signal is None:
             self._try_candidate()
+            self._hurry(seconds)
             self._retire()
-            self._replenish()
+            self._replenish(seconds)
         else:
             self._wind_down(self.stop_signal)
         self._follow_reconfigurations()
@@ -132,13 +159,24 @@ class Site:
         return (one for one in self.twins if one.role in roles)
 
     def _watch(self, twin: Twin, seconds: float) -> None:
-        twin.patience_s -= seconds
-        twin.running_s += seconds if twin.role != STARTING else 0
-        if (twin.patience_s <= 0 or twin.report.is_hung) and twin.signalled is not signal.SIGKILL:
-            why = "its reactor is blocked" if twin.report.is_hung else f"silent for {FROZEN_S:g} s"
-            note(f"killing {twin}: {why}")
+        vigil = twin.vigil
+        if twin.role != STARTING and not vigil.running_s and not twin.orders.is_trial:
+            self._start_limit_s = max(START_MIN_S, 3 * vigil.starting_s)
+        twin.watch(seconds, has_heir=self.active not in (None, twin))
+        if twin.signalled is signal.SIGKILL:
+            return
+        why = vigil.verdict(twin.report)
+        # A candidate has a caller who sees what it does, and who can replace it.
+        is_limited = twin.role == STARTING and twin.generation <= self.generation
+        if is_limited and vigil.starting_s > self._start_limit_s:
+            why = f"it has not started within {self._start_limit_s:.0f} s"
+            cause = f"{why}. Its last line: {twin.report.last_line or 'none'}"
+            advice = f"it is tried again with twice the time; see {STANDBY_LOG}"
+            self.failure = Failure("bad-configuration", "a master does not start", cause, advice)
+            self._start_limit_s *= 2
+        if why is not None:
             self._has_lost_one = True
-            twin.ask_to_end(signal.SIGKILL)
+            _kill(twin, why)
 
     def _ended(self, twin: Twin, code: int) -> None:
         twin.ended(code)
@@ -155,9 +193,11 @@ class Site:
         else:
             note(f"{twin} {processes.describe_end(code)}, and is started again")
             self._has_lost_one = True
-            self._backoff.ended(was_sound=twin.running_s >= processes.SOUND_S)
+            self._backoff.ended(was_sound=twin.vigil.running_s >= processes.SOUND_S)
             if twin.role == STARTING:
                 self.failure = twin.failure("a master does not start")
+            else:
+                self.crash = (twin.generation, f"{twin} {processes.describe_end(code)}")
 
     def _try_candidate(self) -> None:
         candidates = [one for one in self.twins if one.generation > self.generation]
@@ -167,10 +207,13 @@ class Site:
             elif twin.role == STARTING and twin.generation < self.asked:
                 twin.ask_to_end(signal.SIGKILL)
         if self.is_trying and not candidates:
-            self._start(self.asked, self._refuse, is_trial=len(self.twins) >= MASTERS_MAX)
+            self._start(self.asked, self._refuse, is_trial=not self._free_slots())
 
     def _accept(self, twin: Twin) -> None:
         self.generation, self.deployed = twin.generation, twin.report.files
+        self.environment, self.node.python = twin.environment, twin.environment.python
+        if self._is_urgent and twin.generation == self.asked:
+            self._hurried_below = twin.generation
         self.failure = self.reconfig_failure = None
         self._has_lost_one = False
         self._backoff = processes.Backoff()
@@ -181,6 +224,18 @@ class Site:
         if self.generation == 0:
             self.stop_signal = signal.SIGTERM
 
+    def _hurry(self, seconds: float) -> None:
+        """Builds are interrupted only when a new master is there to retry them."""
+        heirs = filter(None, (self.active, self.standby))
+        has_heir = any(one.generation >= self._hurried_below for one in heirs)
+        for twin in (one for one in self.twins if one.generation < self._hurried_below):
+            if twin.signalled is signal.SIGTERM:
+                twin.vigil.hurried_s += seconds
+                if twin.vigil.hurried_s > HURRY_S:
+                    _kill(twin, f"it has not stopped within {HURRY_S:g} s of restart --now")
+            elif has_heir or not (twin.role == ACTIVE or twin.report.build_count):
+                twin.ask_to_end(signal.SIGTERM)
+
     def _retire(self) -> None:
         old = [one for one in self.twins if one.generation < self.generation]
         for twin in old:
@@ -188,21 +243,27 @@ class Site:
             if twin.role in (STARTING, STANDBY) and not twin.is_leaving:
                 twin.ask_to_end(signal.SIGUSR1)
         active, heir = self.active, self.standby
-        if old == [active] and active and heir and not active.is_leaving:
+        rivals = [one for one in old if not _has_withdrawn(one)]
+        if rivals == [active] and active and heir and not active.is_leaving:
             note(f"{active} hands over to {heir}")
             active.ask_to_end(signal.SIGUSR1)
 
-    def _replenish(self) -> None:
+    def _replenish(self, seconds: float) -> None:
         def failed(failure: Failure) -> None:
             self.failure = failure
             self._backoff.ended(was_sound=False)
 
-        staying = [one for one in self.twins if not one.is_leaving]
-        if any(self._with(STARTING)) or self.is_trying:
+        self._trying_s = self._trying_s + seconds if self.is_trying else 0.0
+        if self.is_trying and (
+            not self.generation or (self.active and self._trying_s < CANDIDATE_S)
+        ):
             return
-        if len(staying) >= 2:
+        accepted = [one for one in self.twins if one.generation <= self.generation]
+        if any(one.role == STARTING for one in accepted):
+            return
+        if sum(not one.is_leaving for one in accepted) >= 2:
             self.failure = None
-        elif len(self.twins) < MASTERS_MAX and self._backoff.is_due:
+        elif self._free_slots() and self._backoff.is_due:
             self._start(self.generation, failed)
 
     def _wind_down(self, how: signal.Signals) -> None:
@@ -210,26 +271,32 @@ class Site:
         for twin in list(self._with(STARTING, STANDBY)) or self.twins:
             twin.ask_to_end(how)
 
+    def _free_slots(self) -> set[int]:
+        return set(range(1, MASTERS_MAX + 1)) - {one.orders.slot for one in self.twins}
+
     def _start(
         self, generation: int, failed: Callable[[Failure], None], *, is_trial: bool = False
     ) -> None:
         self._started += 1
-        slots = set(range(1, MASTERS_MAX + 1)) - {one.orders.slot for one in self.twins}
         orders = Orders(
             self._run,
             self._started,
-            min(slots, default=0),
+            min(self._free_slots(), default=0),
             is_trial=is_trial,
             is_first=self.generation == 0,
             endpoint=self.node.endpoint,
             database=next(filter(None, (one.report.database for one in self.twins)), ""),
+            is_foreground=self._is_foreground,
+            renewals=self.sockets.renewals,
         )
+        environment = self._wanted if generation > self.generation else self.environment
         try:
-            twin = Twin(orders, generation, self._shared)
+            twin = Twin(orders, generation, self._shared, environment, self._path)
         except OSError as error:
             failed(Failure("system", "a master cannot be started", str(error)))
             return
         twin.is_replacement = self._has_lost_one and generation == self.generation
+        twin.reconfigs_before = self.reconfigs_asked
         self.twins.append(twin)
         self._sweeper.watch([one.pid for one in self.twins])
 
@@ -247,17 +314,27 @@ class Site:
                 for other in self._with(STARTING, STANDBY):
                     other.order(reconfig=other.orders.reconfig + 1)
             self._updates[twin.pid] = twin.report.updates
-        twin_, active = self._reconfiguring, self.active
-        if twin_ in self.twins and twin_ is not None:
-            if twin_.report.reconfig < twin_.orders.reconfig:
+        self._ask_to_reconfigure()
+
+    def _ask_to_reconfigure(self) -> None:
+        active = self.active
+        # One that hands over would only be held up, so its heir is asked.
+        if active is None or (active.is_leaving and self.standby):
+            return
+        if active is self._reconfiguring:
+            if active.report.reconfig < active.orders.reconfig:
                 return
-            # If it has lost the role meanwhile, its heir is asked.
-            if twin_ is active:
-                self.reconfigs_done = self._reconfig_serves
-                if twin_.report.errors:
-                    self.reconfig_failure = twin_.failure("the reconfiguration has failed")
+            self.reconfigs_done = self._reconfig_serves
+            if active.report.errors:
+                self.reconfig_failure = active.failure("the reconfiguration has failed")
         self._reconfiguring = None
-        if self.reconfigs_done < self.reconfigs_asked and active is not None:
+        if self.reconfigs_done == self.reconfigs_asked:
+            return
+        staying = (one for one in self.twins if one is active or not one.is_leaving)
+        if all(one.reconfigs_before == self.reconfigs_asked for one in staying):
+            # They have read the files after the request.
+            self.reconfigs_done = self.reconfigs_asked
+        else:
             self._reconfiguring, self._reconfig_serves = active, self.reconfigs_asked
             active.order(reconfig=active.orders.reconfig + 1)
 
@@ -274,4 +351,19 @@ class Site:
             self.sockets.prune({name for names in used for name in names}, seconds)
         living = [one.orders.nth for one in self.twins]
         for twin in self.twins:
-            twin.order(started=self._started, living=living, endpoint=self.node.endpoint)
+            twin.order(
+                started=self._started,
+                living=living,
+                endpoint=self.node.endpoint,
+                renewals=self.sockets.renewals,
+            )
+
+
+def _kill(twin: Twin, why: str) -> None:
+    note(f"killing {twin}: {why}")
+    twin.ask_to_end(signal.SIGKILL)
+
+
+def _has_withdrawn(twin: Twin) -> bool:
+    """Whether a standby is slow to exit, but would not take the role."""
+    return twin.role == STANDBY and twin.report.is_stopping and twin.vigil.lingering_s > EXIT_S

@@ -39,6 +39,8 @@ class Sockets:
     def __init__(self) -> None:
         self._open: dict[str, socket.socket] = {}
         self._unused_s: dict[str, float] = {}
+        self.renewals = 0
+        """How often a deleted Unix socket was made again."""
 
     def lend(self, name: str, mode: int, needed: Collection[str] | None) -> socket.socket:
         """Returns a socket, which is opened if necessary. ``mode`` is that of a Unix socket.
@@ -48,8 +50,12 @@ class Sockets:
         Raises:
             OSError: the address cannot be used.
         """
+        family, address, port = json.loads(name)
+        if name in self._open and _is_file(family, address) and not os.path.lexists(address):
+            deleted, self._open[name] = self._open[name], _listen(family, address, port, mode)
+            deleted.close()
+            self.renewals += 1
         if name not in self._open:
-            family, address, port = json.loads(name)
             try:
                 self._open[name] = _listen(family, address, port, mode)
             except OSError as error:

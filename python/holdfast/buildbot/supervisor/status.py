@@ -8,10 +8,10 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from holdfast import __version__
-from holdfast.buildbot.supervisor import directory, wire
+from holdfast.buildbot.supervisor import directory, neighbours, vigil, wire
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from holdfast.buildbot.supervisor.site import Site
     from holdfast.buildbot.supervisor.twin import Twin
@@ -24,6 +24,7 @@ VERDICTS = {
     "not-running": (3, "Not running."),
 }
 """The exit code and the first line of each."""
+HURRY = "holdfast-buildbot restart --now ends the old masters, and retries their builds."
 FILES_SHOWN_MAX = 5
 FULL_BYTES = 1 << 20
 
@@ -35,7 +36,11 @@ def of(site: Site) -> dict[str, Any]:
     is_queued = active is not None and active.generation < site.generation
     return {
         **_empty(verdict),
-        "supervisor": {"pid": os.getpid(), "version": __version__},
+        "supervisor": {
+            "pid": os.getpid(),
+            "version": __version__,
+            "python": site.environment.python,
+        },
         "masters": [_master(one) for one in site.twins if not one.orders.is_trial],
         "node": site.node.status(),
         "restart": "starting" if site.is_trying else "queued" if is_queued else None,
@@ -46,7 +51,7 @@ def of(site: Site) -> dict[str, Any]:
 
 def of_stopped() -> dict[str, Any]:
     """Returns the status of a directory without a supervisor."""
-    pid = directory.stock_master()
+    pid = neighbours.stock_master()
     warnings = [f"Buildbot runs here without the supervisor, as process {pid}"] if pid else []
     return {**_empty("not-running"), "warnings": warnings}
 
@@ -62,13 +67,44 @@ def newer_version(site: Site) -> str | None:
     return None
 
 
+def holding_up(twin: Twin) -> str:
+    """Says why an old master has not ended."""
+    report = twin.report
+    if twin.vigil.blocked_s > 2 * wire.REPORT_S:
+        return _blocked(twin)
+    if twin.role == wire.ACTIVE:
+        return "; ".join([f"{twin} has yet to hand over", *report.warnings])
+    if not report.build_count:
+        return "; ".join([f"{twin} has no builds, and has yet to exit", *report.warnings])
+    aged = [f"{name} (for {_duration(age)})" for name, age in zip(report.builds, report.ages_s)]
+    more = ", …" if report.build_count > len(report.builds) else ""
+    names = ", ".join(aged or report.builds) + more
+    return f"{twin} still finishes {builds(report.build_count)}: {names}"
+
+
+def builds(count: int) -> str:
+    """Counts builds."""
+    return "1 build" if count == 1 else f"{count} builds"
+
+
+def refuse_failed_services(warnings: Iterable[str]) -> None:
+    """Raises a failure if the warnings of a new active master name such a service."""
+    if failed := [one for one in warnings if wire.FAILED_TO_START in one]:
+        raise wire.Failure(
+            "service-failed",
+            "a service has failed to start; the new master stays active without it",
+            "\n".join(failed),
+            f"correct it and run holdfast-buildbot restart; {directory.LOG} has the details",
+        )
+
+
 def text(status: dict[str, Any]) -> Iterator[str]:
     """Yields the lines for people."""
     yield VERDICTS[status["verdict"]][1]
     for one in status["masters"]:
-        count, builds = one["running_builds"], ", ".join(one["builds"])
+        count, names = one["running_builds"], ", ".join(one["builds"])
         more = ", …" if count > len(one["builds"]) else ""
-        doing = f"  building {count}: {builds}{more}" if count else ""
+        doing = f"  building {count}: {names}{more}" if count else ""
         role = one["role"] + (", stopping" if one["is_stopping"] else "")
         yield f"  master {one['slot']}  {role:9}  pid {one['pid']}  since {one['started']}{doing}"
     if node := status["node"]:
@@ -78,6 +114,7 @@ def text(status: dict[str, Any]) -> Iterator[str]:
         yield "The site is stopping."
     elif status["restart"] == "queued":
         yield "A restart is queued: it continues when a standby is ready and no master drains."
+        yield HURRY
     elif status["restart"]:
         yield "A new master is starting."
     yield from (f"warning: {warning}" for warning in status["warnings"])
@@ -115,6 +152,18 @@ def _warnings(site: Site) -> Iterator[str]:
     for twin in site.twins:
         report = twin.report
         yield from report.warnings
+        if twin.vigil.blocked_s >= vigil.SLOW_S:
+            limit_s = report.watchdog_s
+            end = (
+                f"It is killed after {_duration(limit_s)} (watchdog), or"
+                if limit_s
+                else "It is ended"
+            )
+            yield f"{_blocked(twin)}; {directory.LOG} shows where. {end} by restart --now"
+        elif twin.vigil.lingering_s >= vigil.SLOW_S:
+            yield f"{twin} has no work left, and does not exit. restart --now ends it"
+        for name in report.starting_services if twin.role == wire.ACTIVE else ():
+            yield f"the service {name!r} has not finished its start"
         if report.has_rival:
             yield "the active master runs in another directory on the same database"
         if twin.role == wire.STANDBY and report.errors:
@@ -130,6 +179,17 @@ def _warnings(site: Site) -> Iterator[str]:
     if site.node.trouble and site.node.status():
         yield f"the site runs without its node: {site.node.trouble}"
     yield from filter(None, [newer_version(site)])
+
+
+def _blocked(twin: Twin) -> str:
+    return f"{twin} has been busy or blocked for {_duration(twin.vigil.blocked_s)}"
+
+
+def _duration(seconds: float) -> str:
+    for unit, size in (("days", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.0f} s"
 
 
 def _undeployed(twin: Twin, deployed: dict[str, str]) -> list[str]:

@@ -6,23 +6,21 @@ import contextlib
 import os
 import signal
 import socket
-import sys
 import time
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from holdfast.buildbot.supervisor import directory, processes, sockets, wire
+from holdfast.buildbot.supervisor.environment import Environment
+from holdfast.buildbot.supervisor.vigil import SLOW_S, Vigil
 from holdfast.buildbot.supervisor.wire import Channel, Failure, Orders, Report
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-FROZEN_S = 20.0
-"""A master is killed if it has not reported for this long, in seconds."""
-FIRST_REPORT_S = 120.0
-"""The same before its first report, while Python loads."""
-_MAIN = "from holdfast.buildbot.supervised import main; main()"
+STACK_BYTES_MAX = 1 << 16
 _ADVICE = {
+    "already-running": "if a deploy has replaced the directory, stop the site in the old one first",
     "port-in-use": "stop the program that has the port, or choose another port in master.cfg",
     "old-schema": "a new schema needs a full stop: holdfast-buildbot stop --clean, "
     "buildbot upgrade-master, holdfast-buildbot start",
@@ -36,10 +34,21 @@ class Twin:
         orders: its first orders.
         generation: the number of the start or restart whose code it runs.
         shared: the descriptors that it inherits.
+        environment: its Python and its variables.
+        path: the directory as the start has named it. Commands look for it among the arguments.
     """
 
-    def __init__(self, orders: Orders, generation: int, shared: Sequence[int]) -> None:
-        self.orders = orders
+    def __init__(
+        self,
+        orders: Orders,
+        generation: int,
+        shared: Sequence[int],
+        environment: Environment,
+        path: str,
+    ) -> None:
+        self._stacks = processes.file_in_memory()
+        self.orders = replace(orders, stacks=self._stacks.fileno())
+        self.environment = environment
         self.generation = generation
         self.report = Report()
         self.started_at = time.time()
@@ -47,15 +56,20 @@ class Twin:
         """Whether it was started because another master had ended unasked."""
         self.signalled: signal.Signals | None = None
         """The last signal that has asked it to end."""
-        self.running_s = 0.0
-        """The time since it has finished its start."""
-        self.patience_s = FIRST_REPORT_S
-        """The time left for its next report."""
+        self.reconfigs_before = 0
+        """How many reconfigurations had been asked for when it was started."""
+        self.vigil = Vigil()
+        self._is_shown = False
+        """Whether it was asked for the stack of its present blockage."""
+        self._is_told = False
+        """Whether it was sent its newest orders."""
         (reports, far_reports), (loans, far_loans) = socket.socketpair(), socket.socketpair()
         with far_reports, far_loans:
             ends = [far_reports.fileno(), far_loans.fileno()]
-            command = [sys.executable, "-c", _MAIN, *map(str, ends)]
-            self._process = processes.spawn(command, pass_fds=[*ends, *shared])
+            command = [environment.python, "-c", wire.MAIN, *map(str, ends), path]
+            self._process = processes.spawn(
+                command, env=environment.variables, pass_fds=[*ends, *shared, self._stacks.fileno()]
+            )
         self.pid = self._process.pid
         self.reports, self.loans = Channel(reports), Channel(loans)
         reports.setblocking(False)
@@ -77,7 +91,7 @@ class Twin:
 
     def order(self, **changes: Any) -> None:
         """Changes its orders."""
-        if (changed := replace(self.orders, **changes)) != self.orders:
+        if (changed := replace(self.orders, **changes)) != self.orders or not self._is_told:
             self.orders = changed
             self._send()
 
@@ -88,12 +102,26 @@ class Twin:
             self.signalled is not signal.SIGTERM or how is signal.SIGKILL
         ):
             self.signalled = how
-            os.kill(self.pid, how)
+            processes.send(self.pid, how)
+
+    def watch(self, seconds: float, *, has_heir: bool) -> None:
+        """Counts the time, and logs where a slow master is. ``has_heir``: another one is active."""
+        report, vigil = self.report, self.vigil
+        is_done = has_heir and self.is_leaving and not (report.build_count or report.has_machines)
+        vigil.passed(seconds, report, is_stopped=processes.is_stopped(self.pid), is_done=is_done)
+        self._log_stacks()
+        # A short watchdog leaves no time for the stack after a minute.
+        is_slow = vigil.blocked_s >= min(SLOW_S, max(report.watchdog_s or SLOW_S, wire.REPORT_S))
+        if is_slow and not self._is_shown and report.pulse is not None:
+            is_locked = vigil.silent_s > 2 * wire.REPORT_S
+            processes.send(self.pid, wire.SHOW_THREADS if is_locked else wire.SHOW_REACTOR)
+        self._is_shown = is_slow
 
     def read_reports(self) -> None:
         """Takes in its newest report. Raises ``EOFError`` when it has ended."""
         for fields in self.reports.receive():
-            self.report, self.patience_s = wire.parsed(Report, fields), FROZEN_S
+            before, self.report = self.report, wire.parsed(Report, fields)
+            self.vigil.heard(before, self.report)
 
     def lend(self, kept: sockets.Sockets) -> None:
         """Answers its request for a socket. Raises ``EOFError`` when it has ended."""
@@ -118,6 +146,8 @@ class Twin:
                 self.read_reports()
         self.reports.socket.close()
         self.loans.socket.close()
+        self._log_stacks()
+        self._stacks.close()
 
     def failure(self, what: str) -> Failure:
         """Says why its start or its last reconfiguration has failed."""
@@ -131,9 +161,16 @@ class Twin:
         advice = _ADVICE.get(report.error_code, f"correct it and try again; {log} has the details")
         return Failure(report.error_code, what, cause.strip(), advice)
 
+    def _log_stacks(self) -> None:
+        # The master shares the file's position.
+        if self._stacks.tell():
+            text = os.pread(self._stacks.fileno(), STACK_BYTES_MAX, 0).decode(errors="replace")
+            self._stacks.truncate(self._stacks.seek(0))
+            directory.note(f"{self} is busy or blocked here:\n{text.rstrip()}")
+
     def _send(self) -> None:
-        try:
+        self._is_told = False
+        # It has ended, or is too busy to read. Orders are so short that none is sent in part.
+        with contextlib.suppress(OSError):
             self.reports.send(self.orders)
-        except OSError:
-            # It has ended, or has read no orders for a very long time.
-            self.patience_s = 0.0
+            self._is_told = True

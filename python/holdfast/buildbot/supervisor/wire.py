@@ -6,7 +6,6 @@ older supervisor: fields may be added with a default, and unknown ones are ignor
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import socket
 from dataclasses import dataclass, field
@@ -16,8 +15,19 @@ T = TypeVar("T")
 
 LINE_BYTES_MAX = 4 << 20
 """Far above a report, whose lists are limited."""
-REPORT_S = 0.5
-"""The longest time between two reports of a master, in seconds."""
+PULSE_S = 1.0
+"""The time between two reports of a master whose reactor runs, in seconds."""
+REPORT_S = 2.0
+"""The same while only its other threads run."""
+WATCHDOG_S = 1800.0
+"""The default of ``watchdog``, in seconds. A step may work inside the master for minutes."""
+SHOW_REACTOR, SHOW_THREADS = 50, 51
+"""The real-time signals that make a master write stacks. The second is safe only while none of its
+threads runs Python."""
+MAIN = "from holdfast.buildbot.supervised import main; main()"
+"""The program of a master, in all releases."""
+FAILED_TO_START = "has failed to start: "
+"""Part of the warning about a service, which also passes a supervisor of release 0.5.0."""
 
 STARTING, STANDBY, ACTIVE, DRAINING = "starting", "standby", "active", "draining"
 CONFIGURATION = "the loaded configuration"
@@ -56,6 +66,12 @@ class Orders:
     """That of the other masters, if any run. On another one, this master would be active too."""
     reconfig: int = 0
     """Rises when the master must reconfigure."""
+    is_foreground: bool = False
+    """Whether the site was started with ``--nodaemon``."""
+    stacks: int | None = None
+    """The descriptor of the file for its stacks."""
+    renewals: int = 0
+    """Rises when a deleted Unix socket was made again."""
 
 
 @dataclass(frozen=True)
@@ -92,6 +108,16 @@ class Report:
     version: str = ""
     last_line: str = ""
     """The last line of its log, while it starts."""
+    pulse: int | None = None
+    """Counts while its reactor runs. None in release 0.5.0, which also writes no stacks."""
+    watchdog_s: float = WATCHDOG_S
+    is_waiting: bool = False
+    """Whether its start waits for the database, or for another master to load."""
+    ages_s: list[int] = field(default_factory=list)
+    """How long each of ``builds`` has run."""
+    has_machines: bool = True
+    """Whether it may have a latent instance or machine."""
+    starting_services: list[str] = field(default_factory=list)
 
 
 def parsed(kind: type[T], fields: dict[str, Any]) -> T:
@@ -113,7 +139,7 @@ class Channel:
         Raises:
             OSError: the other end is closed, or has stopped reading.
         """
-        fields = message if isinstance(message, dict) else dataclasses.asdict(message)
+        fields = message if isinstance(message, dict) else vars(message)
         self.socket.sendall(json.dumps(fields).encode() + b"\n")
 
     def receive(self) -> list[dict[str, Any]]:

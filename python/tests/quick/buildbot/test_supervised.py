@@ -6,6 +6,7 @@ import contextlib
 import sqlite3
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
@@ -15,7 +16,7 @@ from holdfast.buildbot import Holdfast, adapter
 from holdfast.buildbot.core.outage import Outage, outage_of
 from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.supervised.configuration import with_plugin
-from holdfast.buildbot.supervisor import directory, processes
+from holdfast.buildbot.supervisor import directory, neighbours, processes
 from holdfast.buildbot.supervisor.wire import Failure
 from tests.support.checkout import ROOT
 
@@ -51,6 +52,13 @@ def arguments(tmp_path, monkeypatch):
 def test_settings_file_sees_the_configuration_also_as_windows_saves_it(arguments):
     found = arguments("\ufeffimport os\r\n_name = c['title']\r\nresume = [_name]\r\n")
     assert found == {"resume": ["t"], "database": "shared", "standby": True}
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("", 1800), ("watchdog = 0", 0)])
+def test_default_of_the_watchdog_is_the_supervisors(arguments, text, seconds):
+    plugin = Holdfast(**arguments(text))
+    plugin.supervision = SimpleNamespace(watchdog_s=1800, complete=lambda settings: settings)
+    assert plugin.settings().watchdog == seconds
 
 
 def test_plugin_in_master_cfg_is_honoured(arguments):
@@ -169,6 +177,6 @@ def test_stock_master_is_found_without_a_pid_file(tmp_path, monkeypatch, command
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, tmp_path / program, *rest], **pipes) as process:
         process.stdout.readline()
-        found = directory.stock_master()
+        found = neighbours.stock_master()
         process.communicate(b"\n")
     assert found == (process.pid if is_master else None)

@@ -90,6 +90,8 @@ class Heartbeat:
             time.sleep(self._period)
 
     def _tick(self) -> None:
+        if self._latest is None and self._membership.is_at_rest(self._listener.lease()):
+            return
         if self._is_answering and self._unanswered_s >= self._lease_s:
             self._is_answering = False
             self._tell(self._listener.database_changed, False)

@@ -11,16 +11,16 @@ A master joins when it starts, under a new *epoch*. It has:
 The member row counts the beats, and the fence rows count the commits. If the database has a lower
 count than the master remembers, it has gone back in time. Its ids will be used again, so nothing in
 the master's memory can be trusted, and the master exits.
+
+Twins on SQLite are *quiet*: they write a beat only if it has news, if another member needs beats,
+or after a *knock*. Each write would make a backup of the database begin again.
 """
 
 from __future__ import annotations
 
-import contextlib
 import json
-import os
 import secrets
 from dataclasses import asdict, dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple, NoReturn
 
 import sqlalchemy as sa
@@ -28,8 +28,10 @@ from buildbot.db import enginestrategy
 
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import cause_of
+from holdfast.buildbot.core.process import end_process
 from holdfast.buildbot.shared.database import dialects
 from holdfast.buildbot.shared.database.rows import Rows, parsed
+from holdfast.buildbot.shared.database.stillness import Stillness
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -47,6 +49,8 @@ _EPOCH_ENDED = (
 )
 _WENT_BACK = "the database has gone back in time, and lacks a commit of this master"
 _ACTIVE = "/last_active"
+KNOCK = "knock"
+"""Each member answers a new text in the row of this name with a beat."""
 
 
 @dataclass(frozen=True)
@@ -75,6 +79,8 @@ class Member:
     """The cluster that has issued its lease. Release 0.4.0 lacks this field."""
     home: str | None = None
     """Its host and directory, if a supervisor runs it."""
+    needs_beats: bool = True
+    """Whether it judges its twins by their beats, as release 0.5.0 does."""
 
     @property
     def text(self) -> str:
@@ -147,6 +153,12 @@ class Membership:
         self._my_fences = fences.query(f"{masterid}/")
         self._me = Member(self.epoch, masterid, master.name, 0.0, 0.0, sends_epoch=True)
         self._has_left = False
+        self.is_quiet = False
+        """Whether no member needed beats at the last read."""
+        self._knock: str | None = None
+        self._stillness = Stillness(master.db.pool.engine)
+        self._said: tuple[Member, HeldLease | None] | None = None
+        """What the last beat has said, if it has succeeded."""
         config = master.db.configured_db_config
         # Beats must not wait for a connection behind Buildbot's calls.
         self._engine = enginestrategy.create_engine(
@@ -169,6 +181,7 @@ class Membership:
             build_grace_s=settings.build_grace,
             has_standby=settings.standby,
             home=settings.supervision.home if settings.supervision else None,
+            needs_beats=settings.supervision is None or self._engine.dialect.name != "sqlite",
         )
 
     def set_ready(self, is_ready: bool) -> None:
@@ -206,14 +219,20 @@ class Membership:
         at = conn.scalar(sa.select(masters.c.last_active).where(masters.c.id == self.masterid))
         self._members.put(conn, f"{self.masterid}{_ACTIVE}", str(at))
 
+    def is_at_rest(self, lease: HeldLease | None) -> bool:
+        """Whether a beat would neither write nor read anything new."""
+        return self.is_quiet and self._stillness.lasts() and self._said == (self._me, lease)
+
     def beat(self, lease: HeldLease | None) -> list[Sighting]:
         """Rewrites this master's row, and returns the other members. Blocks."""
+        saying, self._said = (self._me, lease), None
         masters = self._master.db.model.masters
         with self._engine.connect() as conn:
             texts = self._write_beat(conn, lease)
             ids = [int(name) for name in texts if name.isdigit() and int(name) != self.masterid]
             query = sa.select(masters.c.id, masters.c.last_active).where(masters.c.id.in_(ids))
             active = dict(conn.execute(query).all()) if ids else {}
+        self._said = saying
         return [
             Sighting(
                 parsed(Member, texts[str(id_)]),
@@ -284,12 +303,7 @@ class Membership:
     def exit(self, why: str = _EPOCH_ENDED) -> NoReturn:
         """Exits at once, from any thread. An orderly stop would write to the database."""
         note(f"{why}: exiting with code {EXIT_RESTART}. Start it again")
-        # twistd refuses to start if the pid in this file is in use, as it may be in a container.
-        pid_file = Path(self._master.basedir, "twistd.pid")
-        with contextlib.suppress(OSError):
-            if pid_file.read_bytes().strip() == b"%d" % os.getpid():
-                pid_file.unlink()
-        os._exit(EXIT_RESTART)
+        end_process(self._master, EXIT_RESTART)
 
     def _end_sessions(self, member: Member) -> None:
         """A statement outlives its master, and holds a fence row until it ends.
@@ -321,12 +335,16 @@ class Membership:
                 # This changes no row, but fails on a replica that lacks the row only so far.
                 self._members.swap(conn, name, "", "")
                 self.exit()
-            me = replace(self._me, lease_id=lease_id, cluster=cluster, beat=stored.beat + 1)
+            me = replace(self._me, lease_id=lease_id, cluster=cluster, beat=stored.beat)
+            everyone = (parsed(Member, text) for key, text in texts.items() if key.isdigit())
+            self.is_quiet = not any(one.needs_beats or one.home != me.home for one in everyone)
+            is_due = not self.is_quiet or me != stored or texts.get(KNOCK) != self._knock
+            me = replace(me, beat=stored.beat + is_due)
             # The comparison keeps a delayed beat from lowering the count.
-            if self._members.swap(conn, name, texts[name], me.text):
+            if not is_due or self._members.swap(conn, name, texts[name], me.text):
                 if stored.beat < beats or _is_behind(counts, known):
                     self.exit(_WENT_BACK)
-                self._beats = me.beat
+                self._beats, self._knock = me.beat, texts.get(KNOCK)
                 return texts
 
     def _counts(self, conn: sa.Connection) -> dict[str, int]:

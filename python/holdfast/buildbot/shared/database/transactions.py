@@ -102,6 +102,11 @@ class Transactions:
         done: defer.Deferred[T] = self._pool.do_with_engine(self._in_thread, call)
         return done.addBoth(self._after_first_attempt, call)
 
+    def longest_wait_s(self) -> float:
+        """Returns the age of the oldest call that has not ended."""
+        now = time.monotonic()
+        return now - min((call.began for call in self._calls), default=now)
+
     def hurry(self, seconds: float) -> None:
         """Gives an outage only this many seconds from now, because the master stops."""
         self._stop_began = self._answered_at = time.monotonic()

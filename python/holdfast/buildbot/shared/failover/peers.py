@@ -79,7 +79,8 @@ class Peers:
         for seen in others or ():
             peer = before.get(seen.member.masterid)
             if peer is None or peer.seen != seen:
-                if not self._was_blind and seen.member.epoch is not None:
+                is_proven = not self._was_blind or self.is_living_twin(seen.member)
+                if is_proven and seen.member.epoch is not None:
                     self._beaten.add(seen.member.epoch)
                 if peer is not None and seen.member.epoch is None:
                     self._note_death(peer)
@@ -96,12 +97,26 @@ class Peers:
         return epoch in self._beaten
 
     def is_lively(self, masterid: int) -> bool:
-        """Whether a member has just beaten."""
+        """Whether a member has just beaten, or is a twin that lives."""
         peer = self.by_id.get(masterid)
+        if peer is not None and self._is_twin(peer):
+            return self.is_living_twin(peer.seen.member)
         return peer is not None and not peer.is_excused and peer.still_s < DEAD_S
 
+    def is_living_twin(self, member: Member) -> bool:
+        """Whether this master's supervisor runs a member."""
+        supervision, epoch = self._supervision, member.epoch
+        if supervision is None or epoch is None or member.home != supervision.home:
+            return False
+        return not supervision.has_ended(epoch)
+
+    def has_only_living_twins(self) -> bool:
+        """Whether there are other members, and the supervisor would announce the death of each."""
+        members = [one.seen.member for one in self.by_id.values()]
+        return bool(members) and all(map(self.is_living_twin, members))
+
     def is_alone(self) -> bool:
-        """Whether no other member has just beaten."""
+        """Whether no other member is lively."""
         return not any(map(self.is_lively, self.by_id))
 
     def is_foreign(self, member: Member) -> bool:

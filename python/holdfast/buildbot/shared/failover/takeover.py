@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, Callable
 
-from holdfast.buildbot.core.loops import Loop, spawn
+from holdfast.buildbot.core.loops import SWEEP_S, Loop, spawn
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.outage import Withheld
 from holdfast.buildbot.core.timers import steady
@@ -85,6 +85,7 @@ class Takeovers:
 
     async def _round(self) -> None:
         self._peers.judge_twins()
+        self.loop.period = SWEEP_S if self._peers.has_only_living_twins() else PERIOD_S
         suspects = self._peers.suspects()
         if suspects:
             self._peers.judge(suspects, await self._link().live_leases())

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from holdfast.buildbot.core.loops import Loop
+from holdfast.buildbot.core.loops import SWEEP_S, Loop
 from holdfast.buildbot.core.notes import note
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class Twins:
             if other.id in absent:
                 await pool.do_with_transaction(self._forget, other.id)
                 self._registry.loop.wake()
-        self._has_looked = True
+        self._has_looked, self.loop.period = True, SWEEP_S
 
     def _forget(self, conn: sa.Connection, masterid: int) -> None:
         # A master that has just started under this name writes its row again.

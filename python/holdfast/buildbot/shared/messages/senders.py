@@ -10,7 +10,7 @@ A sender is named ``MASTER/EPOCH``. A *legacy* sender, of release 0.3.0, is name
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Callable, NamedTuple
 
 from holdfast.buildbot.shared.messages.batches import AGE_MAX_S
 
@@ -39,9 +39,13 @@ class _Held(NamedTuple):
 
 
 class Senders:
-    """The masters that beat in this database, and the batches of those that have yet to."""
+    """The masters that beat in this database, and the batches of those that have yet to.
 
-    def __init__(self) -> None:
+    A member for which ``is_twin`` holds needs no beat: its supervisor vouches for it.
+    """
+
+    def __init__(self, is_twin: Callable[[Member], bool] = lambda _: False) -> None:
+        self._is_twin = is_twin
         self._first: set[Member] | None = None
         """The rows of the first read. They prove nothing."""
         self._beating: dict[str, tuple[Member, float]] = {}
@@ -58,7 +62,7 @@ class Senders:
         if self._first is None:
             self._first = set(members)
         for one in members:
-            if one.epoch is not None and one not in self._first:
+            if one.epoch is not None and (one not in self._first or self._is_twin(one)):
                 name = sender_name(one.masterid, one.epoch) if one.sends_epoch else one.masterid
                 self._beating[str(name)] = (one, self._watched_s)
         oldest = self._watched_s - PROOF_S

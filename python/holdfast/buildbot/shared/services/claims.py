@@ -13,7 +13,7 @@ from twisted.internet import defer
 
 from holdfast.buildbot import adapter
 from holdfast.buildbot.adapter.activity import claim_now, running, wake
-from holdfast.buildbot.core.loops import Loop, spawn
+from holdfast.buildbot.core.loops import Loop, spawn, wait_until
 from holdfast.buildbot.shared.database.claim_tables import ClaimTable
 from holdfast.buildbot.shared.services.holder import RELEASED, Holder
 
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from holdfast.buildbot.shared.database.rows import Rows
 
 H = TypeVar("H", bound=Holder)
+
+EVICTION_S = 3.0
+"""How long :meth:`Claims.evict` waits for work in hand, in seconds."""
 
 
 class Claims:
@@ -97,6 +100,12 @@ class Claims:
         self._is_resting = True
         for holder in self.holders(Holder):
             spawn(holder.hand_over(), f"handing over {holder.service.name!r}")
+
+    async def evict(self) -> None:
+        """Takes the claims from the resting services that do not release them soon."""
+        held = self.holders(Holder)
+        await wait_until(self._master.reactor, lambda: not any(x.tenure for x in held), EVICTION_S)
+        await _all(held, lambda one: one.evict(), "releasing")
 
     def resume(self) -> None:
         """Claims the free services. No service may be starting or stopping."""

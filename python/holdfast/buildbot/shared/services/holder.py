@@ -100,6 +100,13 @@ class Holder:
         self.is_resting = True
         await self._step_down()
 
+    async def evict(self) -> None:
+        """Fences a resting service out and releases it, without waiting for the site's code."""
+        if self.tenure is not None and self.is_resting:
+            self.tenure.is_over = True
+            spawn(self._deactivate(), f"deactivating {self.service.name!r}")
+            await self._release()
+
     async def leave(self, is_last: Callable[[], bool]) -> None:  # noqa: ARG002
         """Hands the service over because the master stops, perhaps as the last with the plug-in."""
         await self.hand_over()

@@ -28,12 +28,19 @@ async def start(service: Any, parent: Any) -> None:
     try:
         await service.setServiceParent(parent)
     except Exception:
-        # Otherwise its parent would fail to stop it, and no reconfiguration would start it.
-        if not service.running:
-            del parent.namedServices[service.name]
-            parent.services.remove(service)
-            service.parent = None
+        forget_unless_started(service, parent)
         raise
+
+
+def forget_unless_started(service: Any, parent: Any) -> None:
+    """Removes a service whose start has failed.
+
+    Otherwise its parent would fail to stop it, and no reconfiguration would start it.
+    """
+    if not service.running and parent.namedServices.get(service.name) is service:
+        del parent.namedServices[service.name]
+        parent.services.remove(service)
+        service.parent = None
 
 
 async def stop(service: Any) -> None:

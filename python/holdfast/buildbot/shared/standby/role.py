@@ -23,6 +23,7 @@ from holdfast.buildbot.core.loops import Loop, spawn, wait_at_most, wait_until
 from holdfast.buildbot.core.notes import note
 from holdfast.buildbot.core.supervision import Standing, Supervision
 from holdfast.buildbot.shared.database.role import RoleRows, View
+from holdfast.buildbot.shared.database.stillness import Stillness
 from holdfast.buildbot.shared.services.holder import RELEASED
 from holdfast.buildbot.shared.standby import configuration, latent, status, web
 from holdfast.buildbot.shared.standby.builds import Builds, Rules, running_builds
@@ -31,6 +32,7 @@ from holdfast.buildbot.shared.standby.footprints import Footprints
 from holdfast.buildbot.shared.standby.leftovers import Leftovers
 from holdfast.buildbot.shared.standby.locks import Locks
 from holdfast.buildbot.shared.standby.ports import Ports
+from holdfast.buildbot.shared.standby.reconfiguration import Reconfiguration
 from holdfast.buildbot.shared.standby.services import Services
 from holdfast.buildbot.shared.standby.workers import Workers
 
@@ -103,9 +105,16 @@ class Role:
         )
         self._configuration = configuration.Configuration(master, rows)
         patches.wrap(master, adapter.master.APPLY, self._configure)
+        self._reconfiguration = Reconfiguration(master, patches)
+        self._stillness = Stillness(master.db.pool.engine)
         patches.wrap(master.botmaster, adapter.distributor.CLEAN_SHUTDOWN, self._shut_down)
         claims.rest()
         self.loop = Loop(master.reactor, "checking who is active", self._round, BUSY_PERIOD_S)
+
+    @property
+    def stands_by(self) -> bool:
+        """Whether this master neither has the role nor drains."""
+        return self._state is State.STANDBY
 
     async def stop(self) -> None:
         """Hands the role to a ready heir, before Buildbot begins to stop."""
@@ -116,6 +125,15 @@ class Role:
         closing = spawn(web.close(self._master), "closing the web port")
         await wait_at_most(reactor, HAND_OVER_S, self.loop.run_now())
         await closing
+        if self._reconfiguration.is_running:
+            await self._reconfiguration.stop()
+            if self._reconfiguration.was_cancelled:
+                await self._claims.evict()
+            await wait_at_most(reactor, HAND_OVER_S, self.loop.run_now())
+
+    def stopped(self) -> None:
+        """Follows the last write of a master that exits."""
+        self._reconfiguration.leave()
 
     def leave(self, conn: sa.Connection) -> None:
         """Deletes this master's rows when all its services have stopped. Blocks."""
@@ -125,15 +143,19 @@ class Role:
 
     def status(self) -> dict[str, Any]:
         """Returns this master's part in the site, for operators."""
-        held = status.held(self._master, self._view) if self._state is State.ACTIVE else []
+        failed = [f"the service {name!r} has failed to start" for name in self._services.failures()]
         remarks = self._configuration.remarks if self._state is State.STANDBY else []
         return {
             # Operators stop the active master when they see a standby.
             "role": self._state.value if self._configured_at < math.inf else None,
             "configuration": self._configuration.reported,
             "drain": self._drain.status() if self._state is State.DRAINING else None,
-            "held": [*self._builds.warnings, *held, *remarks],
+            "held": [*failed, *self._warnings(), *remarks],
         }
+
+    def _warnings(self) -> list[str]:
+        held = status.held(self._master, self._view) if self._state is State.ACTIVE else []
+        return [*self._reconfiguration.warnings(), *self._builds.warnings, *held]
 
     async def _configure(self, apply: Call, new_config: Any) -> None:
         # An error leaves the digest unknown, and does not stop the configuration.
@@ -147,15 +169,13 @@ class Role:
         if master.masterHeartbeatService.parent is None:
             return
         self._configured_at = min(self._configured_at, time.monotonic())
-        await self._read()
+        if self._stillness.lasts() and self._is_quiet:
+            self._apply()
+        else:
+            await self._read()
         if self._state is State.ACTIVE and self._view.active and not self._has_claim:
             self._membership.exit("another master has become the active one")
-        if self._should_promote():
-            async with master.initLock:
-                await self._promote()
-        elif self._should_drain():
-            async with master.initLock:
-                await self._begin_drain()
+        await self._change_state()
         if self._state is State.ACTIVE:
             await self._as_active()
         elif self._state is State.DRAINING:
@@ -164,8 +184,24 @@ class Role:
             self.loop.wake()
         await self._footprints.write()
         await self._configuration.follow(self._view)
-        is_quiet = self._view.active and not (self._view.drain or self._view.leftovers)
-        self.loop.period = PERIOD_S if is_quiet else BUSY_PERIOD_S
+        self.loop.period = PERIOD_S if self._is_quiet else BUSY_PERIOD_S
+
+    async def _change_state(self) -> None:
+        """No round waits for a reconfiguration, which may never end."""
+        lock, reconfiguration = self._master.initLock, self._reconfiguration
+        if self._should_promote():
+            if self._state is State.DRAINING:
+                # The standbys leave the role to this master.
+                reconfiguration.cancel()
+            if not reconfiguration.is_running:
+                async with lock:
+                    await self._promote()
+        elif self._should_drain():
+            if not reconfiguration.is_running:
+                async with lock:
+                    await self._begin_drain()
+            elif reconfiguration.is_overdue:
+                await self._begin_drain()
 
     async def _read(self) -> None:
         self._view = await self._master.db.pool.do(self._rows.read)
@@ -174,6 +210,10 @@ class Role:
 
     def _is_sole(self) -> bool:
         return time.monotonic() < self._sole_at + FRESH_S
+
+    @property
+    def _is_quiet(self) -> bool:
+        return self._view.active is not None and not (self._view.drain or self._view.leftovers)
 
     @property
     def _has_claim(self) -> bool:
@@ -245,7 +285,8 @@ class Role:
     async def _begin_drain(self) -> None:
         master = self._master
         await self._builds.between_starts()
-        if not (master.running and self._should_drain()):
+        is_forced = self._reconfiguration.is_overdue
+        if not (master.running and self._should_drain() and self._reconfiguration.give_way()):
             return
         self._state, self._sole_at = State.DRAINING, -math.inf
         self._apply()
@@ -254,6 +295,8 @@ class Role:
         if not self._is_stopping:
             self._claims.rest()
         await self._services.close()
+        if is_forced:
+            await self._claims.evict()
         await self._drain.begin()
         master.mq.produce(RELEASED, {})
         note(f"no longer active; builds that still run here: {len(running_builds(master))}")
@@ -298,7 +341,6 @@ class Role:
     def _standing(self, is_ready: bool) -> Standing:
         active = self._view.active
         is_foreign = active is not None and self._peers.is_foreign(active)
-        remarks = self._configuration.remarks
         return Standing(
             self._state.value,
             is_ready,
@@ -308,7 +350,10 @@ class Role:
             has_rival=is_foreign,
             configuration=self._configuration.whole,
             # The supervisor compares configurations itself, and knows when they may differ.
-            warnings=[one for one in self.status()["held"] if one not in remarks],
+            warnings=self._warnings(),
+            has_machines=self._workers.has_machines(),
+            starting_services=sorted(self._services.starting),
+            failed_services=self._services.failures(),
         )
 
     def _rules(self) -> Rules:

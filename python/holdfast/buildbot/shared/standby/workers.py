@@ -78,6 +78,10 @@ class Workers:
             if isinstance(one, AbstractLatentMachine) and one.state is not MachineStates.STOPPED
         ]
 
+    def has_machines(self) -> bool:
+        """Whether this master has started a latent machine or instance that still runs."""
+        return bool(self.machines()) or any(map(latent.has_instance, self._master.workers))
+
     def siblings(self) -> list[int]:
         """Returns the ids of those machines' workers."""
         return [one.workerid for machine in self.machines() for one in machine.workers]

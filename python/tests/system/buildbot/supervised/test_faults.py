@@ -129,13 +129,13 @@ def test_the_same_on_a_database_server(new_rig, server):
 
 def test_long_write_of_another_program_moves_no_role_and_loses_no_change(rig):
     rig.wait_healthy()
-    masters, told = rig.status()["masters"], rig.log().count("its database does not answer")
+    waiting = "repeating a database call"
+    masters, told = rig.status()["masters"], rig.log().count(waiting)
     with Hooks(rig) as hooks:
         with contextlib.closing(sqlite3.connect(rig.directory / "state.sqlite", 60)) as other:
             other.execute("BEGIN IMMEDIATE")
-            wait_until(
-                lambda: rig.log().count("its database does not answer") > told, "a lease has passed"
-            )
+            # The line is logged at most every ten seconds.
+            wait_until(lambda: rig.log().count(waiting) > told + 1, "a lease has passed")
             time.sleep(scale(30, 0))
         hooks.wait_for_next()
     assert hooks.failed == []

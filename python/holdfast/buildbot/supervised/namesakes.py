@@ -1,0 +1,40 @@
+"""Finds living masters with this master's name, before the first master of a site joins.
+
+It would take them for dead, because its supervisor has the directory's lock. But the name is only
+a host and a path, and a deploy may have put another directory in that place.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING
+
+from twisted.internet import task
+
+from holdfast.buildbot.core.timers import steady
+from holdfast.buildbot.shared.database.members import KNOCK, Member
+from holdfast.buildbot.shared.database.rows import Rows, parsed
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from buildbot.master import BuildMaster
+
+ANSWER_S = 2.5
+"""Five beats, in seconds. Only a start after a crash waits for them in vain."""
+
+
+async def are_alive(master: BuildMaster, home: str, epoch: str) -> bool:
+    """Whether a member with this home answers a knock."""
+    rows, pool = await Rows.named(master, "members"), master.db.pool
+
+    def beats(conn: sa.Connection) -> set[tuple[str, int]]:
+        members = (parsed(Member, text) for name, text in rows.all(conn).items() if name.isdigit())
+        return {(one.epoch, one.beat) for one in members if one.epoch and one.home == home}
+
+    before = await pool.do(beats)
+    if not before:
+        return False
+    await pool.do_with_transaction(rows.put, KNOCK, json.dumps(epoch))
+    await task.deferLater(steady(master.reactor), ANSWER_S)
+    await pool.do_with_transaction(rows.delete, KNOCK)
+    return bool(await pool.do(beats) - before)

@@ -1,0 +1,89 @@
+"""Finds what runs in a master's directory without asking its files, which a deploy may delete."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from holdfast.buildbot.supervisor import directory, processes, wire
+from holdfast.buildbot.supervisor.wire import Failure
+
+_IN_FOREGROUND = re.compile(
+    rb"[^\0]*python.*[/\0](buildbot\0(re)?start\0.*--nodaemon|twistd\0.*buildbot\.tac)\0"
+)
+"""Matches the command line of a stock master under systemd or in a container."""
+
+
+class Supervisor(NamedTuple):
+    """A running supervisor, of any release."""
+
+    pid: int
+    python: str
+    """That of one of its masters."""
+    is_displaced: bool
+    """Whether the path of its start now leads to another directory, the working directory."""
+
+
+def path_as_named(named: str) -> str:
+    """Makes a path absolute, and keeps the links through which the caller has come."""
+    shell = os.environ.get("PWD", "")
+    with contextlib.suppress(OSError):
+        if os.path.isabs(shell) and os.path.samefile(shell, "."):
+            named = os.path.join(shell, named)
+    return os.path.abspath(named)
+
+
+def supervisor(path: str) -> Supervisor | None:
+    """Returns the supervisor of the working directory, or else one that was started as ``path``."""
+    found = []
+    for pid in processes.everyone():
+        # It may have ended meanwhile, or belong to another user.
+        with contextlib.suppress(OSError):
+            words = os.fsdecode(_command_of(pid)).split("\0")
+            # A fork of a master leads no session.
+            if words[1:3] != ["-c", wire.MAIN] or int(processes.stat_of(pid)[3]) != pid:
+                continue
+            parent = int(processes.stat_of(pid)[1])
+            is_here = os.path.samefile(f"/proc/{parent}/cwd", ".")
+            is_namesake = words[5:6] == [path] and os.path.samefile(f"/proc/{pid}/root", "/")
+            if (is_here or is_namesake) and _shares_directory(pid, parent):
+                found.append(Supervisor(parent, words[0], not is_here))
+    return min(found, key=lambda one: one.is_displaced, default=None)
+
+
+def stock_master() -> int | None:
+    """Returns the pid of a master that runs in this directory without the supervisor.
+
+    The pid file may be stale, or a copy of another directory's. With ``--nodaemon`` there is none.
+    """
+    named = directory.named_pid()
+    for pid in processes.everyone():
+        with contextlib.suppress(OSError):
+            if os.path.samefile(f"/proc/{pid}/cwd", "."):
+                command = _command_of(pid)
+                if (pid == named and b"twistd" in command) or _IN_FOREGROUND.match(command):
+                    return pid
+    return None
+
+
+def refuse_stock_master() -> None:
+    """Raises a failure if Buildbot runs here without the supervisor."""
+    if pid := stock_master():
+        raise Failure(
+            "already-running",
+            "Buildbot runs in this directory without the supervisor",
+            f"it is process {pid}",
+            "stop it, for example with buildbot stop --clean, then run holdfast-buildbot start",
+        )
+
+
+def _command_of(pid: int) -> bytes:
+    return Path(f"/proc/{pid}/cmdline").read_bytes()
+
+
+def _shares_directory(pid: int, parent: int) -> bool:
+    """For a moment, the masters of a killed supervisor are children of process 1."""
+    return os.path.samefile(f"/proc/{pid}/cwd", f"/proc/{parent}/cwd")

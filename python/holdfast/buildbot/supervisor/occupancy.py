@@ -1,0 +1,165 @@
+"""The supervisor's hold on its directory: the locks, the control socket and the pid file.
+
+A deploy may delete any of its files, so the lock that counts is on the directory itself. The lock
+on ``.holdfast`` keeps out release 0.5.0.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import resource
+import shutil
+import socket
+import time
+
+from holdfast.buildbot.supervisor import directory, neighbours, processes
+from holdfast.buildbot.supervisor.directory import CONTROL, ERROR_LOG, HOME, PID_FILE, note
+from holdfast.buildbot.supervisor.wire import Failure
+
+LOCK_S = 5.0
+"""How long a start waits for the processes of a killed supervisor to end, in seconds."""
+REPAIR_S = 1.0
+"""How long a file stays missing, in seconds. ``rm -r`` fails on a folder that fills up again."""
+LOG_BYTES_MAX = 10_000_000
+"""Beyond this size, a log that no master rotates is cut. One older part is kept."""
+PID_DESCRIPTOR = 1000
+"""So high that a new process with the same id does not have it."""
+_HOST_NAMESPACE = 0xEFFFFFFC
+"""The inode of the first process namespace: ``PROC_PID_INIT_INO`` of Linux."""
+
+
+class Occupancy:
+    """Takes the working directory, or raises a :class:`.Failure`."""
+
+    def __init__(self, *, is_foreground: bool) -> None:
+        self.is_foreground = is_foreground
+        self.locks = [_locked(".")]
+        """The descriptors that all children inherit."""
+        directory.make_home()
+        self.locks.append(_locked(str(HOME)))
+        neighbours.refuse_stock_master()
+        self.door = self._open_door()
+        self._missing_s: float | None = None
+        self._pid_link: str | None = None
+        self._trouble: str | None = None
+
+    def announce(self) -> None:
+        """Makes this process the one that Buildbot's commands signal."""
+        if self._pid_link is None and self.is_foreground and _is_in_container():
+            self._pid_link = _link_to_pid()
+        # Buildbot's commands fail on an empty file, which a full disk would leave.
+        aside = HOME / PID_FILE
+        aside.unlink(missing_ok=True)
+        if self._pid_link is None:
+            aside.write_text(str(os.getpid()))
+        else:
+            aside.symlink_to(self._pid_link)
+        aside.replace(PID_FILE)
+
+    def keep(self, seconds: float) -> None:
+        """Makes deleted files again, and bounds the logs."""
+        try:
+            if self._has_door() and directory.named_pid() == os.getpid():
+                self._missing_s = None
+            elif self._missing_s is None:
+                self._missing_s = 0.0
+            elif self._missing_s + seconds < REPAIR_S:
+                self._missing_s += seconds
+            else:
+                self._repair()
+            for log in (ERROR_LOG, directory.NODE_LOG):
+                if log.exists() and log.stat().st_size > LOG_BYTES_MAX:
+                    shutil.copyfile(log, f"{log}.1")
+                    os.truncate(log, 0)
+        except OSError as error:
+            if str(error) != self._trouble:
+                note(f"cannot keep its files in order, retrying: {error}")
+            self._trouble = str(error)
+
+    def let_go(self) -> None:
+        """Closes the descriptors, in a process whose child goes on with them."""
+        for lock in self.locks:
+            os.close(lock)
+        self.door.close()
+
+    def leave(self) -> None:
+        """Removes the files that say that the site runs."""
+        CONTROL.unlink(missing_ok=True)
+        if directory.named_pid() == os.getpid():
+            PID_FILE.unlink()
+
+    def _has_door(self) -> bool:
+        try:
+            return os.path.samestat(self._control, CONTROL.stat())
+        except FileNotFoundError:
+            return False
+
+    def _open_door(self) -> socket.socket:
+        HOME.chmod(0o700)
+        (HOME / ".gitignore").write_text("*\n")
+        CONTROL.unlink(missing_ok=True)
+        door = socket.socket(socket.AF_UNIX)
+        door.bind(str(CONTROL))
+        door.listen()
+        door.setblocking(False)
+        self._control = CONTROL.stat()
+        return door
+
+    def _repair(self) -> None:
+        directory.make_home()
+        if not os.path.samestat(os.fstat(self.locks[1]), HOME.stat()):
+            lock = os.open(HOME, os.O_RDONLY)
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                os.dup2(lock, self.locks[1], inheritable=False)
+            finally:
+                os.close(lock)
+        if not (self.is_foreground or ERROR_LOG.exists()):
+            with ERROR_LOG.open("ab") as errors:
+                os.dup2(errors.fileno(), 2)
+        self.announce()
+        if not self._has_door():
+            before, self.door = self.door, self._open_door()
+            before.close()
+            note(f"{HOME} was deleted, and is made again. Exclude it from your deploys")
+
+
+def _locked(path: str) -> int:
+    lock = os.open(path, os.O_RDONLY)
+    for _ in range(round(LOCK_S / 0.05)):
+        with contextlib.suppress(BlockingIOError):
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return lock
+        if end := directory.connect():
+            end.close()
+            break
+        time.sleep(0.05)
+    os.close(lock)
+    pid = directory.named_pid()
+    raise Failure(
+        "already-running",
+        "the site is already running",
+        f"its supervisor is process {pid}" if pid else "a process has locked its directory (flock)",
+        "holdfast-buildbot restart loads new code, and holdfast-buildbot status shows the masters",
+    )
+
+
+def _is_in_container() -> bool:
+    with contextlib.suppress(FileNotFoundError):
+        return os.stat("/proc/self/ns/pid").st_ino != _HOST_NAMESPACE
+    return False
+
+
+def _link_to_pid() -> str:
+    """Returns a path that has this process's id, and ends with the process.
+
+    A container's next start repeats the ids, so ``upgrade-master`` would take a file for current.
+    Elsewhere a file is better: other users can read it, and twistd can replace a stale one.
+    """
+    lowest = min(PID_DESCRIPTOR, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 1)
+    with processes.file_in_memory() as file:
+        file.write(b"%d" % os.getpid())
+        kept = fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, lowest)
+    return f"/proc/{os.readlink('/proc/self')}/fd/{kept}"
